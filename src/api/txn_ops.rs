@@ -121,7 +121,9 @@ mod tests {
         let deepest = of_depth(DEPTH_MAX).encode_to_vec();
         check(&deepest).expect("not too deep");
         pb::TxnRequest::decode(&deepest[..]).expect("decoded");
-        assert_too_many(&of_depth(DEPTH_MAX + 1).encode_to_vec());
+        let deeper = of_depth(DEPTH_MAX + 1).encode_to_vec();
+        assert_too_many(&deeper);
+        pb::TxnRequest::decode(&deeper[..]).expect_err("too deep for the decoder");
     }
 
     #[test]

@@ -157,26 +157,33 @@ fn parting(led: bool, leader: Option<NodeId>) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::thread;
 
     use super::*;
+
+    const PATIENCE: Duration = Duration::from_mins(1);
 
     #[test]
     fn a_part_that_a_disk_holds_up_is_named_and_not_waited_for() {
         let (release, held) = channel::<()>();
-        let hung: Part = ("hung", Box::new(move || held.recv().unwrap_or_default()));
+        let wait_for_release = move || held.recv_timeout(PATIENCE).unwrap_or_default();
+        let hung: Part = ("hung", Box::new(wait_for_release));
         let sound = || -> Part { ("sound", Box::new(|| ())) };
         assert_eq!(end_by(Instant::now(), [hung, sound()]), Some("hung"));
         drop(release);
-        let patient = Instant::now() + Duration::from_mins(1);
-        assert_eq!(end_by(patient, [sound(), sound()]), None);
+        assert_eq!(end_by(Instant::now() + PATIENCE, [sound(), sound()]), None);
     }
 
     #[test]
     fn an_event_loop_that_hangs_does_not_hold_up_the_stop() {
         let (handle, _ends) = Handle::for_tests(Arc::default(), vec![]);
         while handle.requests().try_send(Event::Stop).is_ok() {}
-        // This returns.
-        hand_over(&handle, Instant::now());
+        let (tell, ended) = channel();
+        thread::spawn(move || {
+            hand_over(&handle, Instant::now());
+            tell.send(())
+        });
+        ended.recv_timeout(PATIENCE).expect("it returns");
     }
 
     #[test]

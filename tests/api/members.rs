@@ -52,11 +52,7 @@ async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
     listed(&cluster, lead.id).await;
     // Until then they may be known from the introductions of connections alone.
     for id in cluster.ids() {
-        within(PATIENCE, "each to have it in the log", async || {
-            let log = cluster.member(id).log();
-            if log.contains("published") { Ok(()) } else { Err(log) }
-        })
-        .await;
+        cluster.member(id).logged("published").await;
     }
     let others = cluster.others(lead.id);
     for id in cluster.ids() {

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::common::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
+use crate::membership::two_replaced;
 use crate::watches::{end, everything, open};
 
 /// All voters are needed after it, so the member is one again.
@@ -96,11 +97,7 @@ async fn a_member_that_joined_is_taken_back_although_it_is_restarted_while_it_as
     cluster.kill(4);
     fs::remove_dir_all(&cluster.member(4).data_dir).expect("remove the data");
     cluster.restart(4);
-    eventually("the others to be asked", async || {
-        let log = cluster.member(4).log();
-        if log.contains("are asked to take this one back") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    cluster.member(4).logged("are asked to take this one back").await;
     cluster.kill(4);
     cluster.restart(4);
     is_voter_again(&mut cluster, 4).await;
@@ -110,13 +107,7 @@ async fn a_member_that_joined_is_taken_back_although_it_is_restarted_while_it_as
 /// still names the first members, which were replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_data_finds_the_present_members_after_it_was_accepted_again() {
-    let mut cluster = Cluster::start(Options::default()).await;
-    for (old, new, members) in [(2, 4, [1, 3, 4]), (3, 5, [1, 4, 5])] {
-        cluster.kill(old);
-        cluster.join(new, &[1], &[("RAFT_REPLACES", &old.to_string())]);
-        cluster.voters(&members, 1).await;
-    }
-    cluster.settled().await;
+    let mut cluster = two_replaced().await;
     cluster.client(4).surely_put("k", "v").await;
     cluster.kill(1);
     let directory = cluster.member(1).data_dir.clone();
@@ -195,11 +186,7 @@ async fn damage_in_an_old_segment_is_found_and_covered_while_the_member_runs() {
         client.surely_put(&format!("large {count}"), vec![b'x'; 1 << 20]).await;
     }
     flip(&cluster.member(1).data_dir.join("wal-0000000001"), 100_000);
-    eventually("the damage to be covered", async || {
-        let log = cluster.member(1).log();
-        if log.contains("the data directory is sound again") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    cluster.member(1).logged("the data directory is sound again").await;
     assert!(cluster.member(1).log().contains("wal-0000000001 is damaged at byte"));
     cluster.kill(1);
     cluster.restart(1);
@@ -219,11 +206,7 @@ async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_i
         // A file that is being written may have another name by now.
         let _ = fs::remove_file(file.expect("a file").path());
     }
-    eventually("the loss to be reported", async || {
-        let log = cluster.member(id).log();
-        if log.contains("the data directory was emptied") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    cluster.member(id).logged("the data directory was emptied").await;
     let addr = cluster.member(id).client_addr.clone();
     assert_eq!(http::gauge(&addr, "raft_node_disk_damages").await, 1);
     cluster.client(id).surely_put("served", "as before").await;
@@ -234,16 +217,9 @@ async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_i
 
 /// Waits until members without data have asked the others to take them back, and were refused.
 pub async fn ask_in_vain(cluster: &mut Cluster, ids: &[u64]) {
-    eventually("the emptied members to be refused", async || {
-        for id in ids {
-            let log = cluster.member(*id).log();
-            if !log.contains("not accepted yet") {
-                return Err(log);
-            }
-        }
-        Ok(())
-    })
-    .await;
+    for id in ids {
+        cluster.member(*id).logged("not accepted yet").await;
+    }
 }
 
 /// With two disks lost, nobody knows what the third one lacks.
@@ -288,11 +264,7 @@ async fn a_damaged_member_keeps_its_data_if_the_others_began_again_without_them(
     let segment = cluster.member(3).data_dir.join("wal-0000000001");
     flip(&segment, 100);
     cluster.restart(3);
-    eventually("the damaged member to be refused", async || {
-        let log = cluster.member(3).log();
-        if log.contains("have lost their data since this node met") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    cluster.member(3).logged("have lost their data since this node met").await;
     assert!(segment.exists(), "nothing is removed");
     // As the log says.
     cluster.kill(3);
@@ -317,11 +289,7 @@ async fn members_go_on_although_one_that_is_out_of_date_refuses_them() {
             cluster.restart(2);
         }
         for id in [1, 2] {
-            eventually("the member to be refused", async || {
-                let log = cluster.member(id).log();
-                if log.contains("a peer rejects this member") { Ok(()) } else { Err(log) }
-            })
-            .await;
+            cluster.member(id).logged("a peer rejects this member").await;
         }
         cluster.settled_among(&[1, 2]).await;
         cluster.client(1).surely_put("served", "as before").await;
@@ -341,11 +309,7 @@ async fn a_member_in_touch_keeps_its_place() {
         cluster.ids().into_iter().map(|id| format!("{id}={}", cluster.member(id).peer_addr));
     second.set("RAFT_PEERS", &peers.collect::<Vec<_>>().join(","));
     second.start();
-    eventually("the second machine to be refused", async || {
-        let log = second.log();
-        if log.contains("the member is in touch") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    second.logged("the member is in touch").await;
     assert_eq!(cluster.settled().await.term, lead.term, "no election");
     cluster.client(id).surely_put("k", "v").await;
 }

@@ -128,11 +128,7 @@ async fn a_cluster_that_was_left_does_not_take_back_a_damaged_member() {
 
 /// Waits until no member takes back the damaged member `id`, which has its data still.
 async fn refused_with_its_data(cluster: &mut Cluster, id: u64) {
-    eventually("the damaged member to be refused", async || {
-        let log = cluster.member(id).log();
-        if log.contains("its data are of another cluster") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    cluster.member(id).logged("its data are of another cluster").await;
     assert!(cluster.member(id).data_dir.join("wal-0000000001").exists(), "nothing is removed");
 }
 

@@ -146,25 +146,31 @@ async fn a_member_removed_while_it_was_down_ends_when_it_returns() {
     assert_eq!(cluster.settled().await, new, "it disturbed nobody");
 }
 
-/// They are two of the three members in `RAFT_PEERS`, and only the third one knows of the removal.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
+/// A cluster in which members 4 and 5 have replaced 2 and 3, which are down.
+pub async fn two_replaced() -> Cluster {
     let mut cluster = Cluster::start(Options::default()).await;
     for (old, new, members) in [(2, 4, [1, 3, 4]), (3, 5, [1, 4, 5])] {
         cluster.kill(old);
         cluster.join(new, &[1], &[("RAFT_REPLACES", &old.to_string())]);
         cluster.voters(&members, 1).await;
-        std::fs::remove_dir_all(&cluster.member(old).data_dir).expect("remove the data");
     }
     cluster.settled().await;
+    cluster
+}
+
+/// They are two of the three members in `RAFT_PEERS`, and only the third one knows of the removal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
+    let mut cluster = two_replaced().await;
     for old in [2, 3] {
+        std::fs::remove_dir_all(&cluster.member(old).data_dir).expect("remove the data");
         // The refusal comes before an election, also on a busy machine.
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MIN_MS", "8000");
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MAX_MS", "9000");
         cluster.restart(old);
     }
     for old in [2, 3] {
-        cluster.member(old).exit(Duration::from_secs(20)).await;
+        cluster.ended_as_removed(old).await;
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tonic::Code;
 
-use crate::common::{Cluster, Load, Member, Options, despite_stalls, eventually};
+use crate::common::{Cluster, Load, Member, Options, despite_stalls};
 
 /// A hand-over takes milliseconds; without one, an election timeout would pass. The limit is for
 /// machines that do much else.
@@ -103,11 +103,7 @@ async fn a_member_does_not_wait_for_names_to_be_resolved() {
             "peer not reached"
         };
         member.start();
-        eventually("the member to look for others in vain", async || {
-            let log = member.log();
-            if log.contains(said) { Ok(()) } else { Err(log) }
-        })
-        .await;
+        member.logged(said).await;
         member.terminate();
         let status = member.exit(Duration::from_secs(15)).await;
         assert_eq!(status.code(), Some(0), "{status}");

@@ -254,6 +254,15 @@ impl Member {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
+    /// Waits until the process has printed `text`.
+    pub async fn logged(&self, text: &str) {
+        super::eventually(&format!("member {} to log {text:?}", self.id), async || {
+            let log = self.log();
+            if log.contains(text) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
+
     /// Forgets what was printed so far.
     pub fn clear_log(&self) {
         File::options().write(true).open(&self.log).and_then(|log| log.set_len(0)).ok();

@@ -93,7 +93,9 @@ async fn a_call_ends_with_the_time_that_its_client_gives() {
         .header("grpc-timeout", "20m")
         .body(Body::new(axum::body::Body::from_stream(silent)))
         .expect("a request");
-    let response = node.service.clone().oneshot(request).await.expect("infallible");
+    let answer = node.service.clone().oneshot(request);
+    let ended = tokio::time::timeout(Duration::from_secs(20), answer).await;
+    let response = ended.expect("it ends").expect("infallible");
     let status = Status::from_header_map(response.headers()).expect("a status");
     let expected = (Code::DeadlineExceeded, "context deadline exceeded");
     assert_eq!((status.code(), status.message()), expected);
