@@ -8,7 +8,7 @@ use tracing::info;
 use crate::config::Config;
 use crate::node::recovery::{self, Recovered};
 use crate::raft::{DirectoryId, NodeId};
-use crate::storage::{Identity, Options, PeerDirectories, RealDisk};
+use crate::storage::{self, Identity, Options, PeerDirectories, RealDisk};
 
 use super::bootstrap::Bootstrap;
 use super::error::StartError;
@@ -38,7 +38,7 @@ pub(super) fn recover(
     let cache_bytes = config.log_cache_bytes;
     let read = || recovery::recover(disk, options, identity, &bootstrap.first, cache_bytes);
     let mut recovered = read()?;
-    let is_blank = !recovered.has_data();
+    let is_blank = !storage::has_data(disk);
     if let Some(restore) = bootstrap.restore
         && restore.begin(config, &mut recovered)?
     {

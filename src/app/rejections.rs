@@ -13,10 +13,10 @@
 //! empty directories could form a cluster of their own, although a member that knows of their
 //! removal rejects them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future;
 
-use crate::raft::{Configuration, NodeId};
+use crate::raft::{Configuration, NodeId, is_quorum};
 use crate::transport::PeerRejection;
 
 use super::start::Node;
@@ -68,7 +68,7 @@ fn reason_to_end(
     membership: &Configuration,
     is_blank: bool,
 ) -> Option<PeerRejection> {
-    let has_quorum = has_quorum_without(rejections, membership);
+    let has_quorum = is_quorum(membership, |id| !rejections.contains_key(&id));
     let counts = |why: &PeerRejection| match why {
         // Without data it loses nothing. If it was not removed, it asks the cluster to accept it
         // with another directory.
@@ -83,17 +83,10 @@ fn reason_to_end(
     rejections.values().copied().filter(counts).min()
 }
 
-/// Whether the voters that do not reject this node could be a quorum.
-fn has_quorum_without(rejections: &Rejections, membership: &Configuration) -> bool {
-    let is_majority = |voters: &BTreeSet<NodeId>| {
-        let left = voters.iter().filter(|id| !rejections.contains_key(id)).count();
-        left > voters.len() / 2
-    };
-    is_majority(&membership.voters) && (!membership.is_joint() || is_majority(&membership.outgoing))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::transport::PeerRejection::{ClusterHasData, ClusterLeft, OtherDirectory, Removed};
 

@@ -69,13 +69,6 @@ impl<D: Disk> Recovered<D> {
         *hard_state == HardState::default() && base.last == EntryId::default() && entries.is_empty()
     }
 
-    /// Whether it has data that it could miss: a snapshot, or more of a log than the entry with
-    /// which the first leader begins. A snapshot at index 1 is the backup with which a cluster
-    /// begins ([`begin_with`](Self::begin_with)), and does not count.
-    pub fn has_data(&self) -> bool {
-        self.latest_snapshot > Index(1) || self.wal.last().index > Index(1)
-    }
-
     /// Gives a new member a snapshot to start with, in place of the first entry of its log.
     /// `produce` passes the chunks of the snapshot to the function that it gets. The directory is
     /// to be restored again afterwards.

@@ -158,6 +158,7 @@ pub use config::{Config, Restored};
 pub use message::{Body, Message, Refusal};
 pub use node::RaftNode;
 pub use notice::{Cause, Notice};
+pub use quorum::is_quorum;
 pub use ready::{Persist, ReadState, Ready, Role, SoftState};
 pub use snapshot::LogCacheLimits;
 pub use status::{PeerState, PeerStatus, Status};

@@ -4,7 +4,7 @@
 //! Two nodes with equal configurations and equal lists behave alike from there on, up to the
 //! numbering of the members. What has no influence on that is left out:
 //!
-//! - the settings, which never change but for the number of the data directory, and addresses;
+//! - the settings, which never change but for the id of the data directory, and addresses;
 //! - future random numbers: they choose timeouts, and a model checker tries every timeout;
 //! - the last reported `SoftState`, which only prevents a second report;
 //! - ticks, if the caller lets no timeout expire (see [`Ticks`](super::state_encoding::Ticks));

@@ -1,7 +1,7 @@
 //! Majorities (§5.3, §5.4.2), and those of a joint configuration (§6).
 //!
-//! Every decision of a quorum uses these functions: the commit index, elections, read rounds, and
-//! how long ago a quorum was heard from.
+//! Every decision of a quorum uses these functions: the commit index, elections, read rounds, how
+//! long ago a quorum was heard from, and whether a member is still accepted by one.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +35,11 @@ fn reached_by<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: impl Fn(NodeId) -
     }
     // Sorted upwards, the value at len - majority is reached by a majority.
     values.len().checked_sub(majority(values.len())).map(|at| values[at])
+}
+
+/// Whether a quorum agrees; in a joint configuration, a quorum of each half.
+pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
+    reached(config, agrees) == Some(true)
 }
 
 /// How a vote stands.

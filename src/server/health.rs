@@ -16,7 +16,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream that requires a leader ends if there was none for this long. etcd waits for three
 /// election timeouts.
-pub(super) const NO_LEADER_MAX: Duration = Duration::from_secs(3);
+const NO_LEADER_MAX: Duration = Duration::from_secs(3);
 
 /// Follows the health of one member. Clones are the same monitor.
 #[derive(Clone)]
@@ -69,12 +69,8 @@ impl HealthMonitor {
         self.0.leaderless.subscribe()
     }
 
-    /// `led` is the last time at which there was a leader.
     fn look_for_leader(&self, led: &mut Instant) {
-        if self.0.handle.status().leader.is_some() {
-            *led = Instant::now();
-        }
-        let is_leaderless = led.elapsed() > NO_LEADER_MAX;
+        let is_leaderless = is_leaderless(&self.0.handle.status(), led);
         let is_news = |told: &mut bool| std::mem::replace(told, is_leaderless) != is_leaderless;
         self.0.leaderless.send_if_modified(is_news);
     }
@@ -96,6 +92,14 @@ impl HealthMonitor {
             stopping.send_if_modified(|told| !std::mem::replace(told, true));
         }
     }
+}
+
+/// Whether streams that require a leader end. `led` is the last time at which there was one.
+pub(super) fn is_leaderless(status: &Status, led: &mut Instant) -> bool {
+    if status.leader.is_some() {
+        *led = Instant::now();
+    }
+    led.elapsed() > NO_LEADER_MAX
 }
 
 #[cfg(test)]

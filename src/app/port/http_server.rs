@@ -56,6 +56,7 @@ pub async fn serve_http(
     let connections = GracefulShutdown::new();
     let accepting = async {
         let mut incoming = incoming;
+        // This does not end: `Incoming` handles all errors of the listener, and has no last item.
         while let Some(Ok(connection)) = incoming.next().await {
             start(&builder, &connections, connection, service.clone());
         }

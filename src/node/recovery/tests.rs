@@ -11,6 +11,19 @@ use crate::node::snapshotter::{self, Saving};
 use crate::raft::{DirectoryId, HardState, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};
 use crate::storage::testing::SimDisk;
 
+/// The only member of its cluster.
+fn node_id() -> NodeId {
+    NodeId::new(1).expect("not zero")
+}
+
+/// Restores that member.
+fn open(disk: &SimDisk) -> Recovered<SimDisk> {
+    let identity = Identity { cluster_id: 7, node_id: node_id() };
+    let first = Configuration::of_voters([node_id()]);
+    recover(&disk.for_process(), Options::default(), identity, &first, 0)
+        .unwrap_or_else(|error| panic!("the directory opens: {error}"))
+}
+
 fn id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
@@ -30,19 +43,12 @@ fn batch(seq: u64, term: u64, commit: u64, entries: &[EntryId]) -> Persist {
 #[test]
 fn an_entry_of_an_older_term_beyond_the_snapshot_was_never_applied() {
     let disk = SimDisk::new(1);
-    let node_id = NodeId::new(1).expect("not zero");
-    let config = Configuration::of_voters([node_id]);
-    let identity = Identity { cluster_id: 7, node_id };
-    let open = || {
-        recover(&disk.for_process(), Options::default(), identity, &config, 0)
-            .unwrap_or_else(|error| panic!("the directory opens: {error}"))
-    };
-    let found = open();
+    let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
     log.take(Job::Write(batch(1, 1, 0, &[id(1, 1), id(2, 1), id(3, 1)]))).expect("room");
     log.take(Job::Write(batch(2, 2, 0, &[]))).expect("room");
 
-    let meta = SnapshotMeta { last: id(2, 2), config: config.clone() };
+    let meta = SnapshotMeta { last: id(2, 2), config: found.config };
     let cursor = SnapshotCursor::new(found.machine.store());
     let machine = RwLock::new(found.machine);
     let job = snapshotter::Job { meta: meta.clone(), cursor };
@@ -54,7 +60,7 @@ fn an_entry_of_an_older_term_beyond_the_snapshot_was_never_applied() {
     log.sync().expect("a sound disk");
     drop((log, found.snapshots));
 
-    let found = open();
+    let found = open(&disk);
     assert_eq!(found.applied, id(2, 2));
     assert_eq!(found.wal.last(), id(3, 2));
     let kept: Vec<EntryId> = found.restored.entries.iter().map(|entry| entry.id).collect();
@@ -62,39 +68,11 @@ fn an_entry_of_an_older_term_beyond_the_snapshot_was_never_applied() {
     assert_eq!(found.restored.base.last, id(2, 2));
 }
 
-/// If its peers refuse such a member, it begins again by itself.
-#[test]
-fn a_term_and_the_first_entry_are_no_data() {
-    let disk = SimDisk::new(1);
-    let node_id = NodeId::new(1).expect("not zero");
-    let config = Configuration::of_voters([node_id]);
-    let identity = Identity { cluster_id: 7, node_id };
-    let open = || {
-        recover(&disk.for_process(), Options::default(), identity, &config, 0)
-            .unwrap_or_else(|error| panic!("the directory opens: {error}"))
-    };
-    for (entries, has_data) in [(vec![], false), (vec![id(1, 3)], false), (vec![id(2, 3)], true)] {
-        let found = open();
-        let mut log = Persister::new(found.wal, found.snapshots.clone());
-        log.take(Job::Write(batch(1, 3, 0, &entries))).expect("room");
-        log.sync().expect("a sound disk");
-        drop((log, found.snapshots));
-        assert_eq!(open().has_data(), has_data, "after {entries:?}");
-    }
-}
-
 /// An emptied member of a restored cluster begins with the backup again.
 #[test]
 fn a_backup_with_which_the_cluster_begins_is_no_data() {
     let disk = SimDisk::new(1);
-    let node_id = NodeId::new(1).expect("not zero");
-    let config = Configuration::of_voters([node_id]);
-    let identity = Identity { cluster_id: 7, node_id };
-    let open = || {
-        recover(&disk.for_process(), Options::default(), identity, &config, 0)
-            .unwrap_or_else(|error| panic!("the directory opens: {error}"))
-    };
-    let mut found = open();
+    let mut found = open(&disk);
     let backup = RwLock::new(Machine::new());
     let mut cursor = SnapshotCursor::new(backup.read().expect("no panic").store());
     let begun = found.begin_with(|write| {
@@ -105,24 +83,17 @@ fn a_backup_with_which_the_cluster_begins_is_no_data() {
     });
     begun.expect("a sound disk");
     drop(found);
-    let found = open();
-    assert_eq!((found.applied, found.has_data()), (id(1, 1), false));
+    assert!(!storage::has_data(&disk));
+    assert_eq!(open(&disk).applied, id(1, 1));
 }
 
 #[test]
 fn a_start_stops_in_front_of_a_command_that_it_does_not_understand_and_keeps_what_follows() {
     let disk = SimDisk::new(1);
-    let node_id = NodeId::new(1).expect("not zero");
-    let config = Configuration::of_voters([node_id]);
-    let identity = Identity { cluster_id: 7, node_id };
-    let open = || {
-        recover(&disk.for_process(), Options::default(), identity, &config, 0)
-            .unwrap_or_else(|error| panic!("the directory opens: {error}"))
-    };
-    let found = open();
+    let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
     let command = |index: u64, data: Bytes| {
-        let proposal = Proposal { id: RequestId { origin: node_id, sequence: index }, data };
+        let proposal = Proposal { id: RequestId { origin: node_id(), sequence: index }, data };
         Entry { id: id(index, 1), payload: Payload::Command(proposal) }
     };
     let put = Command::Put(PutRequest { key: "a".into(), ..PutRequest::default() }).encode();
@@ -134,7 +105,7 @@ fn a_start_stops_in_front_of_a_command_that_it_does_not_understand_and_keeps_wha
     drop((log, found.snapshots));
 
     for start in 1..3 {
-        let found = open();
+        let found = open(&disk);
         assert_eq!(found.applied, id(1, 1), "start {start}");
         assert_eq!(found.machine.store().revision(), 2);
         let kept: Vec<EntryId> = found.restored.entries.iter().map(|entry| entry.id).collect();

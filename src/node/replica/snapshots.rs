@@ -1,4 +1,4 @@
-//! When a snapshot is due, and which followers wait for one.
+//! When a snapshot is due, which followers wait for one, and which received ones are removed.
 
 use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, SnapshotMeta};
 use crate::testpoints::{Mark, mark};

@@ -11,7 +11,7 @@ use crate::kv::RevisionReader;
 use crate::node::{Handle, RequestError};
 
 use super::super::Error;
-use super::super::health::NO_LEADER_MAX;
+use super::super::health::is_leaderless;
 use super::WatchLimits;
 use super::memory::WatchMemory;
 use super::queue::{Item, Queue};
@@ -155,10 +155,7 @@ impl Hub {
     fn look_at_member(&self, led: &mut Instant) {
         self.release_history(HISTORY_HELD_MAX);
         let status = self.handle().status();
-        if status.leader.is_some() {
-            *led = Instant::now();
-        }
-        let leaderless = led.elapsed() > NO_LEADER_MAX;
+        let leaderless = is_leaderless(&status, led);
         let end = |stream: &Stream| {
             if status.shutting_down {
                 Some(RequestError::Stopped)
