@@ -5,6 +5,10 @@
 //! in a term, so a late or repeated reply confirms its own round and older ones, never a later one.
 //! Reads that arrive meanwhile share the next one, which does not wait for a round that takes long.
 //!
+//! A forwarded read needs no round if its follower and the leader are a quorum, as two of three
+//! are. The request left the follower after the read began, and in the leader's term. So it shows
+//! what a reply to a heartbeat would: the follower had not voted for a later leader by then.
+//!
 //! A new leader does not know the commit index of its predecessors until it has committed an entry
 //! of its own term; until then reads wait. There are no lease reads: they depend on clocks.
 
@@ -52,9 +56,28 @@ impl RaftNode {
 
     /// A follower forwards a read. If it repeats one that has its reply, it gets another.
     pub(super) fn handle_read_index(&mut self, from: NodeId, id: RequestId) {
-        if let Err(why) = self.admit_read(id) {
+        if self.is_confirmed_by(from) {
+            mark(Mark::ReadConfirmedByRequest);
+            self.release_read(id, self.log.committed());
+        } else if let Err(why) = self.admit_read(id) {
             self.send(from, Body::Refused { ids: vec![id], why });
         }
+    }
+
+    /// Whether the commit index is a read index for a request that `follower` sent in this term.
+    fn is_confirmed_by(&self, follower: NodeId) -> bool {
+        let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
+        let agrees = |voter| voter == self.config.id || voter == follower;
+        let mut is_quorum = quorum::is_quorum(self.membership.current(), agrees);
+        is_quorum |= mutant(Mutant::ReadConfirmedByMinority);
+        serves && is_quorum && self.has_own_commit()
+    }
+
+    /// §8, thesis §6.4: without a commit of this term, the commit index may be out of date.
+    fn has_own_commit(&self) -> bool {
+        let mut own_commit = self.log.term_at(self.log.committed()) == Some(self.term);
+        own_commit |= mutant(Mutant::ReadBeforeCommit);
+        own_commit
     }
 
     /// The leader's reply. It is valid however late it comes: the leader confirmed that it leads
@@ -70,10 +93,7 @@ impl RaftNode {
 
     /// Starts a round for the reads that wait, once the commit index is known.
     pub(super) fn start_read_round(&mut self) {
-        let committed = self.log.committed();
-        // §8, thesis §6.4: without a commit of this term, the commit index may be out of date.
-        let mut own_commit = self.log.term_at(committed) == Some(self.term);
-        own_commit |= mutant(Mutant::ReadBeforeCommit);
+        let (committed, own_commit) = (self.log.committed(), self.has_own_commit());
         let Some(leader) = self.role.leader_mut() else { return };
         if !own_commit {
             if leader.reads.pending() > 0 {
@@ -102,20 +122,21 @@ impl RaftNode {
             confirmed = Some(own_round);
         }
         let Some(confirmed) = confirmed else { return };
-        let mut answers = Vec::new();
         for (id, index) in leader.reads.confirmed(confirmed) {
-            if id.origin == self.config.id {
-                self.out.reads.push(ReadState { id, index });
-                continue;
-            }
-            if let Some(progress) = leader.peers.get_mut(&id.origin) {
-                progress.commit_wanted = progress.commit_wanted.max(index);
-            }
-            answers.push((id, index));
+            self.release_read(id, index);
         }
-        for (id, index) in answers {
-            self.send(id.origin, Body::ReadIndexReply { id, index });
+    }
+
+    /// Gives a read its index, at the member from which it came.
+    fn release_read(&mut self, id: RequestId, index: Index) {
+        if id.origin == self.config.id {
+            self.out.reads.push(ReadState { id, index });
+            return;
         }
+        if let Some(progress) = self.role.progress_mut(id.origin) {
+            progress.commit_wanted = progress.commit_wanted.max(index);
+        }
+        self.send(id.origin, Body::ReadIndexReply { id, index });
     }
 
     /// Refuses reads, to the members from which they came.

@@ -52,6 +52,7 @@ const WHERE: &[(Mutant, &[&str])] = &[
     (Mutant::SnapshotUnsaved, &["snapshots"]),
     (Mutant::ReadBeforeCommit, &["reads"]),
     (Mutant::ReadUnconfirmed, &["reads"]),
+    (Mutant::ReadConfirmedByMinority, &["reads-of-five"]),
     (Mutant::ReadRoundReused, &["reads"]),
     (Mutant::ReadJoinsRound, &["reads"]),
     (Mutant::ProposalTwice, &["forwarding"]),

@@ -47,6 +47,7 @@ pub fn all() -> Vec<Preset> {
         streaming(),
         forwarding(),
         reads(),
+        reads_of_five(),
         snapshots(),
         transfer(),
         joint(),
@@ -248,7 +249,32 @@ fn reads() -> Preset {
         },
         states: 150_000,
         goals: &[Goal::LeaderRead, Goal::FollowerRead, Goal::Refused, Goal::TwoLeaders],
-        marks: &[Mark::ReadBeforeFirstCommit],
+        marks: &[Mark::ReadBeforeFirstCommit, Mark::ReadConfirmedByRequest],
+    }
+}
+
+fn reads_of_five() -> Preset {
+    Preset {
+        name: "reads-of-five",
+        what: "a deposed leader of five has one follower left, and all members read",
+        rules: Rules {
+            terms_max: 2,
+            in_flight_max: 6,
+            opening: vec![
+                SetupStep::Elect(1, &[2, 3]),
+                SetupStep::Talk(1, 2),
+                SetupStep::Talk(1, 3),
+                SetupStep::Lose,
+                SetupStep::Elect(3, &[4, 5]),
+                SetupStep::Talk(3, 4),
+                SetupStep::Talk(3, 5),
+                SetupStep::Lose,
+            ],
+            ..Rules::new(5, voters(&[1, 2, 3, 4, 5])).allow(Budget::Reads, 1)
+        },
+        states: 20_000,
+        goals: &[Goal::LeaderRead, Goal::FollowerRead, Goal::Refused],
+        marks: &[],
     }
 }
 
