@@ -10,15 +10,16 @@ use super::role::{Follower, Leader, RoleState};
 use super::types::NodeId;
 
 impl RaftNode {
-    /// How many of the next ticks have no effect if nothing else happens meanwhile: less than a
-    /// heartbeat interval, so that a paused process counts little silence that was its own.
+    /// How many of the next ticks have no effect if nothing else happens meanwhile: at most a
+    /// heartbeat interval, so that a paused process counts little silence that was its own. A
+    /// punctual heartbeat arrives before the tick after them, so a follower wakes once for each.
     pub fn idle_ticks(&self) -> u32 {
         let ticks = match &self.role {
             RoleState::Follower(follower) => idle_ticks_of_follower(follower),
             RoleState::Leader(leader) => self.idle_ticks_of_leader(leader),
             RoleState::PreCandidate(_) | RoleState::Candidate(_) => 0,
         };
-        ticks.min(self.config.heartbeat_ticks.saturating_sub(1))
+        ticks.min(self.config.heartbeat_ticks)
     }
 
     fn idle_ticks_of_leader(&self, leader: &Leader) -> u32 {

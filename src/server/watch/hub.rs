@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{MissedTickBehavior, sleep};
 
 use crate::kv::RevisionReader;
 use crate::node::{Handle, RequestError};
@@ -26,6 +26,9 @@ const STREAMS_MAX: usize = 1 << 17;
 /// How often the hub checks whether the member is stopping, has halted, or knows no leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same while no stream is open.
+const UNUSED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// For how long a response in parts keeps its history from being compacted.
 const HISTORY_HELD_MAX: Duration = Duration::from_secs(30);
 
@@ -38,7 +41,7 @@ pub struct Hub {
 struct Shared {
     source: Source,
     state: Mutex<State>,
-    /// Wakes the task when a watch is synced.
+    /// Wakes the task when a watch is synced, and when the first stream opens.
     joined: Notify,
     /// The memory of all watches, synced or not.
     memory: WatchMemory,
@@ -116,7 +119,16 @@ impl Hub {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut led = Instant::now();
         loop {
-            let idle = self.lock().synced.count == 0;
+            let (idle, unused) = {
+                let synced = &self.lock().synced;
+                (synced.count == 0, synced.streams.is_empty())
+            };
+            let is_due = async {
+                if unused {
+                    sleep(UNUSED_LOOK_INTERVAL).await;
+                }
+                look.tick().await
+            };
             tokio::select! {
                 // While there are no watches, writes do not wake this task.
                 changed = revisions.changed(), if !idle => {
@@ -126,7 +138,7 @@ impl Hub {
                     self.tell_new().await;
                 }
                 () = self.shared.joined.notified() => self.tell_new().await,
-                _ = look.tick() => self.look_at_member(&mut led),
+                _ = is_due => self.look_at_member(&mut led),
             }
         }
     }
@@ -189,6 +201,9 @@ impl Hub {
         }
         if state.synced.streams.len() >= STREAMS_MAX {
             return Err(Error::Request(RequestError::TooManyRequests));
+        }
+        if state.synced.streams.is_empty() {
+            self.shared.joined.notify_one();
         }
         state.streams_opened += 1;
         let number = state.streams_opened;
