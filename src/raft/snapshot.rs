@@ -124,6 +124,12 @@ impl RaftNode {
         self.compact(upto);
     }
 
+    /// Whether this member leads, and a follower is unreachable. That needs entries on its return.
+    pub fn has_absent_follower(&self) -> bool {
+        let mut followers = self.role.leader().into_iter().flat_map(|leader| leader.peers.values());
+        followers.any(|progress| progress.ticks_since_contact >= self.config.election_ticks_max)
+    }
+
     /// What every reachable follower holds.
     fn least_matched_in_touch(&self) -> Option<Index> {
         let leader = self.role.leader()?;

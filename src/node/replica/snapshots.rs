@@ -34,6 +34,10 @@ pub(super) struct SnapshotWork {
 /// On an almost full disk, a snapshot is due after this fraction of the usual log.
 const SHORT_PART: u64 = 16;
 
+/// While no member is known to need old entries, the log in memory is this fraction of the data. It
+/// serves followers that are a little behind when this member becomes their leader.
+const UNNEEDED_PART: usize = 32;
+
 /// The longest delay before the next attempt is this power of two election timeouts.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
@@ -111,10 +115,12 @@ impl<T: Replies> Replica<T> {
     pub(super) fn shrink_log(&mut self) {
         let enough_bytes = usize::try_from(self.enough_log_bytes()).unwrap_or(usize::MAX);
         let LogCacheLimits { bytes_max, lagging_bytes_max } = self.config.log_cache_limits;
-        self.raft.shrink_log(LogCacheLimits {
-            bytes_max: bytes_max.min(enough_bytes),
-            lagging_bytes_max,
-        });
+        let mut bytes_max = bytes_max.min(enough_bytes);
+        if !self.raft.has_absent_follower() {
+            bytes_max =
+                bytes_max.min((enough_bytes / UNNEEDED_PART).max(self.config.raft.ready_bytes_max));
+        }
+        self.raft.shrink_log(LogCacheLimits { bytes_max, lagging_bytes_max });
     }
 
     /// A member that joined has an empty configuration before the first one in its log: a snapshot

@@ -145,3 +145,30 @@ fn a_leader_replaces_a_snapshot_that_it_cannot_read_before_it_sends_one_again() 
     leader.handle(Event::SnapshotSaved { meta: base });
     assert!(sends(&settle(&mut leader)));
 }
+
+#[test]
+fn a_long_log_is_kept_in_memory_only_while_a_follower_is_absent() {
+    const ENTRIES: u32 = 40;
+    let mut cluster = Cluster::with(|member| {
+        let mut config = config(member);
+        config.raft.ready_bytes_max = 1;
+        config
+    });
+    let leader = cluster.elect();
+    let absent = id(follower_of(leader));
+    let kept = |cluster: &Cluster, member| {
+        let raft = cluster.members[&id(member)].raft();
+        raft.last_index().next().0 - raft.first_index().0
+    };
+    cluster.down.insert(absent);
+    for reply in 0..ENTRIES {
+        cluster.give(leader, Event::ProposeAll(vec![(put(b"key", 10_000), reply)]));
+        cluster.tick(5);
+    }
+    assert!(kept(&cluster, leader) >= ENTRIES.into());
+    assert_eq!(kept(&cluster, follower_of(absent.get())), 3);
+    cluster.down.clear();
+    cluster.tick(40);
+    assert_eq!(cluster.applied[&absent].len(), ENTRIES as usize, "it needs no snapshot");
+    assert_eq!(kept(&cluster, leader), 3);
+}
