@@ -8,9 +8,6 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pause after each step, as a multiple of its duration.
-const REST_PER_WORK: u32 = 2;
-
 /// The longest pause: a step may have waited for a slow disk.
 const REST_MAX: Duration = Duration::from_millis(20);
 
@@ -27,7 +24,7 @@ impl Throttle {
         Self { began: Instant::now() }
     }
 
-    /// A step is done: pauses in proportion.
+    /// A step is done: pauses for as long as it took.
     pub fn rest(&mut self) {
         thread::sleep(rest_after(self.began.elapsed()));
         self.began = Instant::now();
@@ -35,7 +32,7 @@ impl Throttle {
 }
 
 fn rest_after(worked: Duration) -> Duration {
-    (worked * REST_PER_WORK).min(REST_MAX)
+    worked.min(REST_MAX)
 }
 
 #[cfg(test)]
@@ -44,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_not_waited_for_again() {
-        assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(2));
+        assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(1));
         assert_eq!(rest_after(Duration::from_secs(5)), REST_MAX);
     }
 }

@@ -326,7 +326,7 @@ impl Config {
             ping_interval: Duration::from_secs(1),
             vote_timeout: Duration::from_secs(1),
             snapshot_chunk_bytes: 256 << 10,
-            snapshot_bytes_per_second: Some(96 << 20),
+            snapshot_bytes_per_second: Some(192 << 20),
             snapshot_stall_timeout: Duration::from_secs(10),
         }
     }
