@@ -124,8 +124,7 @@ fn rest_after_damage(rest: Duration, was_damaged: bool, interval: Duration) -> D
 fn damages(disk: &RealDisk) -> Vec<String> {
     let read = || -> Result<Vec<String>, storage::Error> {
         for name in disk.list().unwrap_or_default() {
-            // The file may have been removed. If it stays cached, it is read from there.
-            let _ = disk.forget_cached(&name);
+            disk.forget_cached(&name);
         }
         Ok(inspect::directory(disk)?.all_damages().map(ToString::to_string).collect())
     };

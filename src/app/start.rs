@@ -13,7 +13,6 @@ use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::raft::{Configuration, NodeId};
-use crate::storage::RealDisk;
 
 use super::advice::Advice;
 use super::bootstrap::Bootstrap;
@@ -28,7 +27,7 @@ use super::settings::{
 };
 use super::threads::runtime;
 use super::unused;
-use super::workers::{Workers, WorkersParts};
+use super::workers::{Workers, WorkersParts, open_disk};
 
 /// Most messages of peers that wait for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
@@ -67,7 +66,7 @@ impl Node {
         security: &Security,
     ) -> Result<Self, StartError> {
         let Listeners { clients, peers } = Listeners::bind(config)?;
-        let disk = RealDisk::open(&config.data_dir)?;
+        let disk = open_disk(&config.data_dir)?;
         let Opened { recovered, directories, is_blank: began_blank } =
             recover(config, bootstrap, &disk, security)?;
         let (ref bootstrap, left) = bootstrap.in_force(&disk)?;

@@ -1,6 +1,7 @@
-//! The threads that wait for the disk: the log writer, its spare segments, the applier, and the
-//! writer of snapshots.
+//! The threads that wait for the disk: the log writer, its spare segments, the applier, the writer
+//! of snapshots, and the one that frees removed files.
 
+use std::path::Path;
 use std::sync::mpsc as thread_channel;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
@@ -21,6 +22,18 @@ use super::advice::Advice;
 use super::error::StartError;
 use super::exit;
 use super::threads::{SystemError, start_thread};
+
+/// Most removed files that wait to be freed: 2 GiB of log. Each takes a descriptor.
+pub(super) const REMOVED_MAX: usize = 32;
+
+/// Opens the data directory, and starts the thread that frees its removed files. That ends with the
+/// last clone of the disk.
+pub(super) fn open_disk(data_dir: &Path) -> Result<RealDisk, StartError> {
+    let (removed, files) = thread_channel::sync_channel(REMOVED_MAX);
+    let disk = RealDisk::open(data_dir)?.with_deferred_freeing(removed);
+    start_thread("free", move || files.into_iter().for_each(drop))?;
+    Ok(disk)
+}
 
 /// What the threads need.
 pub(super) struct WorkersParts {

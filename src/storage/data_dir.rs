@@ -269,7 +269,9 @@ fn form<D: Disk>(
     };
     let name = segment::spare_name(1);
     let bytes = options.urgent_segment_bytes;
-    let spare = SpareJob { disk: disk.clone(), name, reuse: false, bytes, left_bytes: 0 }.run()?;
+    let spare =
+        SpareJob { disk: disk.clone(), name, reuse: false, bytes, left_bytes: 0, sealed: None }
+            .run()?;
     let place = Place { segment: 1, offset_bytes: 0, previous: 0 };
     let active = wal::begin_segment(disk, spare, place, state.start(identity, 0))?;
     active.file.sync_data().context("sync", || disk.path(&segment::name(1)))?;

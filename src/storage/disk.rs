@@ -12,11 +12,15 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 
 use rustix::fs::{Advice, fadvise};
 
 use super::descriptors::DescriptorReserve;
 use super::error::{Context, Error};
+
+/// With less free space, a removed file is freed at once: the next write may need its blocks.
+pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +52,9 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn sync_dir(&self) -> io::Result<()>;
     /// Locks the directory for this process, by a file `name`; `None` if another process holds it.
     fn lock(&self, name: &str) -> io::Result<Option<Self::Lock>>;
+    /// Lets the system drop what it has cached of the file `name`, so that the next reads are of
+    /// the disk. What is not written back yet stays. This is advice, and may have no effect.
+    fn forget_cached(&self, _name: &str) {}
     /// Bytes that may still be written.
     fn free_bytes(&self) -> io::Result<u64>;
     /// The path of the file `name`, for messages; that of the directory for the empty name.
@@ -73,6 +80,7 @@ pub struct RealDisk {
     /// Held open, so that a sync needs no descriptor.
     directory: Arc<File>,
     descriptors: Arc<DescriptorReserve>,
+    removed: Option<SyncSender<File>>,
 }
 
 impl RealDisk {
@@ -99,25 +107,23 @@ impl RealDisk {
         let directory = File::open(&root).context("open the directory", || root.clone())?;
         let directory = Arc::new(directory);
         let descriptors = Arc::new(DescriptorReserve::of(Arc::clone(&directory)));
-        Ok(Self { root: Arc::new(root), directory, descriptors })
+        Ok(Self { root: Arc::new(root), directory, descriptors, removed: None })
     }
-}
 
-impl RealDisk {
+    /// The same, which sends the files that it removes to `removed`, still open, while that has
+    /// room. The system frees the blocks of a file when it is closed, which takes up to half a
+    /// second for a gigabyte. So the receiver waits for that, and the log does not.
+    #[must_use]
+    pub fn with_deferred_freeing(self, removed: SyncSender<File>) -> Self {
+        Self { removed: Some(removed), ..self }
+    }
+
     /// Bytes of the whole file system.
     pub fn total_bytes(&self) -> Result<u64, Error> {
         let stat = rustix::fs::statvfs(self.root.as_path());
         let stat =
             stat.map_err(io::Error::from).context("ask for the size of", || self.path(""))?;
         Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
-    }
-
-    /// Lets the kernel forget what it has cached of the file `name`, so that the next reads are of
-    /// the disk. What is not written back yet stays.
-    pub fn forget_cached(&self, name: &str) -> Result<(), Error> {
-        let file = self.open(name, Access::Read).context("open", || self.path(name))?;
-        let forgotten = fadvise(&file.0, 0, None, Advice::DontNeed).map_err(io::Error::from);
-        forgotten.context("forget the cache of", || self.path(name))
     }
 }
 
@@ -141,7 +147,17 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.root.join(name))
+        let path = self.root.join(name);
+        if let Some(removed) = &self.removed
+            && self.free_bytes().is_ok_and(|free_bytes| free_bytes > AMPLE_FREE_BYTES)
+            && let Ok(file) = File::open(&path)
+        {
+            fs::remove_file(path)?;
+            // If there is no room, it is closed here.
+            drop(removed.try_send(file));
+            return Ok(());
+        }
+        fs::remove_file(path)
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -172,6 +188,12 @@ impl Disk for RealDisk {
             Ok(()) => Ok(Some(RealLock { _file: file })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+
+    fn forget_cached(&self, name: &str) {
+        if let Ok(file) = self.open(name, Access::Read) {
+            let _ = fadvise(&file.0, 0, None, Advice::DontNeed);
         }
     }
 

@@ -9,10 +9,11 @@ use crate::testpoints::{Mutant, mutant};
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error, is_full};
 
-/// One write of zeros.
-const STEP_BYTES: u64 = 1 << 20;
+/// One write of zeros. Linux caches a file in pieces as large as the writes that made them, and
+/// every later write and sync walks through all blocks of its piece.
+const STEP_BYTES: u64 = 32 << 10;
 /// Zeros written between two syncs: a sync of the log may have to wait for them.
-const SYNC_BYTES: u64 = 8 << 20;
+const SYNC_BYTES: u64 = 512 << 10;
 static ZEROS: [u8; STEP_BYTES as usize] = [0; STEP_BYTES as usize];
 
 /// A file that is durably blank.
@@ -32,6 +33,9 @@ pub struct SpareJob<D: Disk> {
     pub(super) bytes: u64,
     /// Free space that must remain.
     pub(super) left_bytes: u64,
+    /// The last full segment. Only a start reads it, so the spare takes its place in the system's
+    /// cache, which would otherwise grow with the log.
+    pub(super) sealed: Option<String>,
 }
 
 impl<D: Disk> SpareJob<D> {
@@ -50,7 +54,10 @@ impl<D: Disk> SpareJob<D> {
     }
 
     fn make(self) -> Result<SpareSegment<D>, Error> {
-        let Self { disk, name, reuse, bytes, left_bytes } = self;
+        let Self { disk, name, reuse, bytes, left_bytes, sealed } = self;
+        if let Some(sealed) = sealed {
+            disk.forget_cached(&sealed);
+        }
         let path = || disk.path(&name);
         if !reuse {
             let free_bytes = disk.free_bytes().context("ask for the room left for", path)?;

@@ -272,6 +272,7 @@ impl<D: Disk> Wal<D> {
                 reuse: self.spares.reserve_exists,
                 bytes: self.options.reserve_bytes(),
                 left_bytes: 0,
+                sealed: None,
             });
         }
         let recycled = self.spares.recyclable.pop();
@@ -286,6 +287,7 @@ impl<D: Disk> Wal<D> {
             reuse,
             bytes: self.options.segment_bytes,
             left_bytes: self.options.reserve_bytes(),
+            sealed: self.sealed.back().map(|sealed| segment::name(sealed.number)),
         })
     }
 
@@ -484,7 +486,7 @@ impl<D: Disk> Wal<D> {
         let bytes = bytes.max(self.options.urgent_segment_bytes);
         let name = self.spares.next_name();
         let disk = self.disk.clone();
-        SpareJob { disk, name, reuse: false, bytes, left_bytes: 0 }.run()
+        SpareJob { disk, name, reuse: false, bytes, left_bytes: 0, sealed: None }.run()
     }
 
     fn sync_active(&mut self) -> Result<(), Error> {

@@ -1,11 +1,11 @@
 //! Tests on the real file system, for what the simulated disk cannot show.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, read_to_string};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::raft::types::{DirectoryId, Term};
-use crate::storage::{self, Error, Identity, Options, RealDisk, Rejoined};
+use crate::storage::{self, Disk as _, Error, Identity, Options, RealDisk, Rejoined};
 
 use super::model::*;
 
@@ -146,4 +146,20 @@ fn what_is_not_the_members_stays_when_it_begins_again() {
     names.sort();
     assert_eq!(names, ["backups", "instances", "lock", "lost+found", "old.db"]);
     recover(&disk, small()).unwrap();
+}
+
+#[test]
+fn a_removed_file_loses_its_name_at_once_and_is_freed_by_the_receiver() {
+    let dir = tempfile::tempdir().unwrap();
+    let (removed, files) = std::sync::mpsc::sync_channel(1);
+    let disk = RealDisk::open(dir.path()).unwrap().with_deferred_freeing(removed);
+    for name in ["first", "second"] {
+        fs::write(disk.path(name), name).unwrap();
+        disk.remove(name).unwrap();
+    }
+    assert!(disk.list().unwrap().is_empty());
+    assert_eq!(disk.remove("first").unwrap_err().kind(), ErrorKind::NotFound);
+    let open: Vec<_> = files.try_iter().map(|file| read_to_string(file).unwrap()).collect();
+    let is_ample = disk.free_bytes().unwrap() > storage::disk::AMPLE_FREE_BYTES;
+    assert_eq!(open, Vec::from_iter(is_ample.then_some("first")), "the second found no room");
 }
