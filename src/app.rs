@@ -6,6 +6,7 @@
 //! | `consensus` | one-threaded runtime: driver, transport, peer port | events, bounded | all |
 //! | `wal` | the persister | batches | driver, snapshotter |
 //! | `spare` | allocates log segments in advance | jobs | persister |
+//! | `free` | closes removed files, which frees their blocks | files, bounded | persister |
 //! | `apply` | the applier | committed entries | driver |
 //! | `snapshot` | the snapshotter | exports | applier |
 //! | `responses` | sorts and frees long lists | work, bounded | clients |
@@ -21,6 +22,7 @@
 //! | task of `clients` | does |
 //! |---|---|
 //! | `read_batcher` | requests one read index for all reads that wait |
+//! | `proposal_batcher` | passes commands that arrived together to the driver in one event |
 //! | `reply_batcher` | replies to the callers of commands that were applied |
 //! | `server::LeaseBatcher` | sends lease requests to the leader, in batches |
 //! | `server::Hub` | delivers new events to the matching watches |
@@ -41,7 +43,7 @@
 //!
 //! | channel | holds | bound | when full |
 //! |---|---|---|---|
-//! | client port → read batcher | linearizable reads | [`REQUESTS_MAX`](settings::REQUESTS_MAX) | `RESOURCE_EXHAUSTED` to the client |
+//! | client port → read batcher, proposal batcher | linearizable reads, commands | [`REQUESTS_MAX`](settings::REQUESTS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | client port → lease task | keep-alives | 16384 | the client's stream waits |
 //! | clients → driver | requests | [`REQUESTS_MAX`](settings::REQUESTS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | clients → responses | lists to sort or free | [`RESPONSE_WORK_MAX`](serve::RESPONSE_WORK_MAX) | `clients` does it itself |
@@ -54,6 +56,7 @@
 //! | watches → a client's stream | events | 1024, or 1 MiB | the stream reads history instead |
 //! | driver → status | the newest status | one | the newest replaces it |
 //! | persister → spare, applier → snapshotter → persister | one piece of work | one at a time | – |
+//! | persister → free | removed files | [`REMOVED_MAX`](workers::REMOVED_MAX) | the persister frees the file |
 //! | driver → persister, applier | batches | the core's windows of uncommitted and unapplied bytes | – |
 //!
 //! The consensus thread does no work for clients except to pass their requests on, so no load from

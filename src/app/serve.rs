@@ -18,7 +18,7 @@ use crate::config::{AutoCompaction, Config};
 use crate::metrics::Metrics;
 use crate::node::driver::{Driver, DriverParts, Identity};
 use crate::node::reply_batcher::{self, ReplyBatch};
-use crate::node::{Event, Handle, ReplyChannels, read_batcher};
+use crate::node::{Event, Handle, ReplyChannels, proposal_batcher, read_batcher};
 use crate::storage::{PeerDirectories, RealDisk, SnapshotStore};
 use crate::tls::{PeerConnection, PresentedCertificate};
 use crate::trace::Tracer;
@@ -190,12 +190,9 @@ impl Clients {
             .with_tls("clients", security.clients.clone())?
             .with_authority_repair();
         let names = allowed_names(config);
-        let (reads, queued_reads) = mpsc::channel(REQUESTS_MAX);
-        runtime.spawn(read_batcher::run(queued_reads, handle.requests()));
-        runtime.spawn(reply_batcher::run(replies));
         runtime.spawn(memory::give_back());
         runtime.spawn(publish::publish(handle.clone(), publish::attributes(config)));
-        let handle = handle.clone().with_read_batcher(reads);
+        let handle = start_batchers(&runtime, handle, replies);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());
         let progress_interval = Duration::from_millis(config.watch_progress_interval_ms);
@@ -290,6 +287,21 @@ impl Clients {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+/// Starts the tasks that pass requests and replies between `runtime` and the node in batches.
+/// Returns the handle that uses them.
+fn start_batchers(
+    runtime: &Runtime,
+    handle: &Handle,
+    replies: mpsc::UnboundedReceiver<ReplyBatch>,
+) -> Handle {
+    let (reads, queued_reads) = mpsc::channel(REQUESTS_MAX);
+    let (commands, queued_commands) = mpsc::channel(REQUESTS_MAX);
+    runtime.spawn(read_batcher::run(queued_reads, handle.requests()));
+    runtime.spawn(proposal_batcher::run(queued_commands, handle.requests()));
+    runtime.spawn(reply_batcher::run(replies));
+    handle.clone().with_read_batcher(reads).with_proposal_batcher(commands)
 }
 
 /// Creates the memory limit for large responses, and starts the thread that sorts and frees them.

@@ -49,9 +49,9 @@ const COMPACT_CHANGES: usize = 1000;
 /// The same with each slice of entries: more than a slice of small commands adds.
 const COMPACT_WITH_SLICE: usize = 2 * SLICE_MAX;
 
-/// Entries that are applied on the spot, at most, and their bytes: tens of microseconds.
-const AT_ONCE_MAX: usize = 16;
-const AT_ONCE_BYTES_MAX: usize = 8 << 10;
+/// Entries that are applied on the spot, at most, and their bytes: a fraction of a millisecond.
+const AT_ONCE_MAX: usize = SLICE_MAX;
+const AT_ONCE_BYTES_MAX: usize = 32 << 10;
 
 /// Committed entries, each with the caller that waits for it.
 pub type Entries<T> = Vec<(Entry, Option<T>)>;

@@ -41,6 +41,8 @@ pub enum Event<T: Replies> {
         /// Leaves with [`Effect::Apply`] or [`Effect::Fail`].
         reply: T::Proposal,
     },
+    /// The same for several commands, in order.
+    ProposeAll(Vec<(Bytes, T::Proposal)>),
     /// A client begins a linearizable read.
     Read {
         /// Leaves with [`Effect::ReadReady`] or [`Effect::Fail`].

@@ -19,6 +19,7 @@ use super::event::{Event, LeaseRequest};
 use super::lessor::LeaseTime;
 use super::load::LoadHistory;
 use super::members::{Member, Members};
+use super::proposal_batcher;
 use super::read_batcher;
 use super::reply::{Applied, ReplyChannels};
 use super::status::{MemberReport, Status};
@@ -41,6 +42,7 @@ pub struct Handle {
     requests: mpsc::Sender<Event<ReplyChannels>>,
     /// The task that requests one read index for many reads, if there is one.
     read_batcher: Option<mpsc::Sender<read_batcher::Waiting>>,
+    proposal_batcher: Option<mpsc::Sender<proposal_batcher::Waiting>>,
     status: watch::Receiver<Arc<Status>>,
     watchdog: Watchdog,
     machine: Arc<RwLock<kv::Machine>>,
@@ -80,6 +82,7 @@ impl Handle {
         Self {
             requests,
             read_batcher: None,
+            proposal_batcher: None,
             status,
             watchdog,
             machine,
@@ -132,6 +135,12 @@ impl Handle {
         Self { read_batcher: Some(reads), ..self }
     }
 
+    /// The same node, whose commands go through the [`proposal_batcher`] that receives `commands`.
+    #[must_use]
+    pub fn with_proposal_batcher(self, commands: mpsc::Sender<proposal_batcher::Waiting>) -> Self {
+        Self { proposal_batcher: Some(commands), ..self }
+    }
+
     /// Replicates a command. Resolves once it is applied on this member.
     ///
     /// # Errors
@@ -152,7 +161,10 @@ impl Handle {
         let admitted = self.admission.admit(data.len()).await?;
         stages::enter(Stage::Commit);
         let (reply, outcome) = oneshot::channel();
-        self.request(Event::Propose { data, reply })?;
+        match &self.proposal_batcher {
+            Some(batcher) => batcher.try_send((data, reply)).map_err(|refused| unsent(&refused))?,
+            None => self.request(Event::Propose { data, reply })?,
+        }
         let outcome = match admitted.deadline {
             None => outcome.await,
             Some(deadline) => match tokio::time::timeout_at(deadline, outcome).await {

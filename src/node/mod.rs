@@ -41,6 +41,7 @@ pub mod members;
 pub mod pending;
 pub mod pending_proposals;
 pub mod persister;
+pub mod proposal_batcher;
 pub mod read_batcher;
 pub mod reads;
 pub mod received;

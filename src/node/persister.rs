@@ -69,11 +69,11 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MARK_AFTER: Duration = Duration::from_millis(2);
 
 /// The largest batch that the driver writes itself.
-const AT_ONCE_MAX: usize = 16;
-const AT_ONCE_BYTES_MAX: usize = 8 << 10;
+const AT_ONCE_MAX: usize = 128;
+const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
 /// The driver writes nothing itself if the last sync took longer.
-const QUICK: Duration = Duration::from_millis(1);
+const QUICK: Duration = Duration::from_millis(3);
 
 /// The log, and the jobs since its last sync.
 ///

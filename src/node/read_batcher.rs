@@ -70,7 +70,12 @@ pub async fn run(mut reads: mpsc::Receiver<Waiting>, driver: mpsc::Sender<Event<
             }
         };
         if let Some(outcome) = replied {
+            let is_shared = waiting.len() > 1;
             reply_to(waiting.drain(..), outcome);
+            if is_shared {
+                // Their responses leave first: reads that arrive meanwhile join the next request.
+                tokio::task::yield_now().await;
+            }
         } else {
             let waiting = std::mem::take(&mut waiting);
             slow.push(async move { reply_to(waiting, outcome.await) });

@@ -237,6 +237,11 @@ impl<T: Replies> Replica<T> {
             Event::PeerReached { peer, address } => self.raft.peer_reached(peer, Some(address)),
             Event::PeerLost(peer) => self.peer_lost(peer),
             Event::Propose { data, reply } => self.propose(data, reply),
+            Event::ProposeAll(commands) => {
+                for (data, reply) in commands {
+                    self.handle(Event::Propose { data, reply });
+                }
+            }
             Event::Read { reply } => self.read(reply),
             Event::Persisted { seq } => self.persisted(seq),
             Event::Applied { index, data_bytes, leases } => {

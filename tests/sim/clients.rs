@@ -152,7 +152,7 @@ impl Simulator {
                     unreachable!("it was written")
                 };
                 let envelope = Envelope { origin: Origin::Member, command: command.clone() };
-                Event::Propose { data: envelope.encode(), reply: call_id }
+                Event::ProposeAll(vec![(envelope.encode(), call_id)])
             }
             What::Operation { operation, .. } => {
                 let Some(event) = self.begin_call(at, call_id, operation) else { return };
