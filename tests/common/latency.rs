@@ -1,6 +1,5 @@
 //! Measures the latency of an ordinary client during a fault or a load: it sends one request at a
-//! time. The claim is that the 99th percentile at most doubles, unless a test allows more
-//! ([`Rounds::with_growth`]).
+//! time. The claim is that the 99th percentile at most doubles.
 //!
 //! The members, the load and this client share one machine, which must not affect the result:
 //!
@@ -148,26 +147,13 @@ fn p99<'a>(answers: impl Iterator<Item = &'a Answer>) -> Option<Duration> {
 }
 
 /// Times without trouble and times with it, in turns.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Rounds {
-    /// What trouble may add to a p99, beyond doubling it.
-    slack: Duration,
     calm: Vec<Range<Instant>>,
     trouble: Vec<Range<Instant>>,
 }
 
-impl Default for Rounds {
-    fn default() -> Self {
-        Self::with_slack(SCHEDULING)
-    }
-}
-
 impl Rounds {
-    /// Trouble that may double a p99 and add so much to it.
-    pub fn with_slack(slack: Duration) -> Self {
-        Self { slack, calm: Vec::new(), trouble: Vec::new() }
-    }
-
     /// Lets some time pass without trouble.
     pub async fn calm(&mut self) {
         self.calm_for(CALM).await;
@@ -189,7 +175,7 @@ impl Rounds {
     }
 
     /// Whether a client was always answered, and its p99 at most doubled by the trouble, apart from
-    /// the slack. The trouble has this name.
+    /// [`SCHEDULING`]. The trouble has this name.
     pub fn judge(&self, name: &str, seen: &Seen) -> Result<(), String> {
         let Seen { who, failures, .. } = seen;
         if !failures.is_empty() {
@@ -199,7 +185,7 @@ impl Rounds {
         let [Some(beside), Some(alone)] = medians else {
             return Err(format!("{who}, beside {name}: not answered in most of the rounds"));
         };
-        at_most_doubles_but_for(self.slack, who, (name, beside), ("alone", alone))
+        at_most_doubles(who, (name, beside), ("alone", alone))
     }
 
     /// The median of the client's p99s in trouble.
@@ -220,15 +206,6 @@ impl Rounds {
 /// Whether a p99 beside some trouble is at most twice what it is compared with. Prints both.
 pub fn at_most_doubles(
     who: &str,
-    beside: (&str, Duration),
-    alone: (&str, Duration),
-) -> Result<(), String> {
-    at_most_doubles_but_for(SCHEDULING, who, beside, alone)
-}
-
-fn at_most_doubles_but_for(
-    slack: Duration,
-    who: &str,
     (trouble, beside): (&str, Duration),
     (calm, alone): (&str, Duration),
 ) -> Result<(), String> {
@@ -238,7 +215,7 @@ fn at_most_doubles_but_for(
         "p99 beside {trouble}: {beside_ms:.1} ms, {calm} {alone_ms:.1} ms: {times:.1} times ({who})"
     );
     println!("{told}");
-    if beside <= 2 * alone + slack { Ok(()) } else { Err(told) }
+    if beside <= 2 * alone + SCHEDULING { Ok(()) } else { Err(told) }
 }
 
 /// A client that behaves is served beside `trouble`, which has this name: every request is

@@ -21,17 +21,13 @@ use crate::frames::{self, Attack, frame, stream};
 use crate::loads::{cluster_that_ships, started_as_it_ships};
 
 /// How long it is calm before each attack.
-const CALM: Duration = Duration::from_secs(1);
+const CALM: Duration = Duration::from_secs(2);
 /// How long an attack goes on once all of its connections have begun.
-const ATTACKED_FOR: Duration = Duration::from_secs(1);
+const ATTACKED_FOR: Duration = Duration::from_secs(2);
 
 /// A response to which the hostile clients listen with half an ear.
 const LARGE: &str = "large";
 const LARGE_BYTES: usize = 1 << 20;
-
-/// What an attack may add to the p99 of an ordinary client, beyond doubling it. Most add nothing.
-/// The moment in which 40,000 streams are opened adds 40 to 90 ms.
-const SLACK: Duration = Duration::from_millis(200);
 
 /// From the end of an attack until the member has back what it took.
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
@@ -257,14 +253,14 @@ async fn suffer(attacks: &[Attack], port: Port, cluster: &mut Cluster) {
     }
 }
 
-/// Whether the leader withstands the attack, which follows a calm second.
+/// Whether the leader withstands the attack, which follows a calm time.
 async fn withstands(attack: Attack, port: Port, cluster: &mut Cluster) -> Result<(), String> {
     let name = attack.name;
     let lead = cluster.settled().await;
     let addr = port(cluster.member(lead.id));
     let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
     let before = Resources::of(cluster.member(lead.id));
-    let mut rounds = Rounds::with_slack(SLACK);
+    let mut rounds = Rounds::default();
     let newcomer = cluster.new_client(lead.id);
     let member = cluster.member(lead.id);
     rounds.calm_for(CALM).await;

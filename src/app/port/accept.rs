@@ -37,6 +37,9 @@ const BACKLOG: i32 = 4096;
 /// connections in each, their tasks would pile up before those of others.
 const ACCEPT_BYTES: usize = 32 << 10;
 
+/// The least pace at which a burst of clients is accepted, per second.
+const CLIENT_BURST_PER_S: u32 = 1400;
+
 /// How long accepting pauses when the system cannot give a connection.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -55,10 +58,10 @@ pub fn listen(addr: SocketAddr) -> io::Result<StdListener> {
 /// How many new connections and requests a port takes, and how long it waits for their clients.
 #[derive(Clone, Copy, Debug)]
 pub struct IntakeLimits {
-    /// Connections that are accepted without a pause.
-    burst: u32,
-    /// Connections per second after that.
-    per_s: u32,
+    /// The limit for new connections.
+    rate: Rate,
+    /// The pace within a burst, at which the thread has time for its other work.
+    pace: Rate,
     /// What a request costs a connection: see [`FloodControl`].
     request_price: i64,
     timeouts: Timeouts,
@@ -68,19 +71,40 @@ impl IntakeLimits {
     /// The limits of the client port: first as many connections as the kernel holds, then as many a
     /// second as the operator allows. Accepting a thousand takes the thread a twentieth of a
     /// second. The price of a request is less than what any response pays.
-    pub const fn of_clients(limits: &ClientLimits) -> Self {
+    pub fn of_clients(limits: &ClientLimits) -> Self {
         let timeouts = Timeouts {
             opening: Duration::from_millis(limits.opening_timeout_ms),
             unread: Duration::from_millis(limits.unread_timeout_ms),
         };
         let (burst, per_s) = (BACKLOG.unsigned_abs(), limits.connections_per_s);
-        Self { burst, per_s, request_price: 16, timeouts }
+        let pace = Rate::even(per_s.max(CLIENT_BURST_PER_S));
+        Self { rate: Rate { burst, per_s }, pace, request_price: 16, timeouts }
     }
 
     /// The limits of the peer port. Members are few and use few streams, and the thread of this
     /// port also runs consensus.
-    pub const PEERS: Self =
-        Self { burst: 64, per_s: 100, request_price: 256, timeouts: Timeouts::PEERS };
+    pub const PEERS: Self = Self {
+        rate: Rate { burst: 64, per_s: 100 },
+        pace: Rate::even(1000),
+        request_price: 256,
+        timeouts: Timeouts::PEERS,
+    };
+}
+
+/// How fast connections are accepted.
+#[derive(Clone, Copy, Debug)]
+struct Rate {
+    /// Connections that are accepted without a pause.
+    burst: u32,
+    /// Connections per second after that.
+    per_s: u32,
+}
+
+impl Rate {
+    /// With the smallest burst at which timers reach `per_s`: a pause takes up to 2 ms.
+    const fn even(per_s: u32) -> Self {
+        Self { burst: per_s / 500, per_s }
+    }
 
     /// How long accepting pauses after a connection that is accepted `now`. Earlier connections
     /// have used the rate up to `paid`.
@@ -108,6 +132,8 @@ pub struct Incoming<I> {
     limits: IntakeLimits,
     /// The connections so far have used the rate up to this time.
     paid: Instant,
+    /// The same for the pace.
+    paced: Instant,
     /// When a pause was last logged.
     logged: Option<Instant>,
 }
@@ -138,6 +164,7 @@ impl<I> Incoming<I> {
             pause: None,
             limits,
             paid: Instant::now(),
+            paced: Instant::now(),
             logged: None,
         })
     }
@@ -186,16 +213,18 @@ impl<I> Incoming<I> {
 
     /// Begins a pause if connections come too fast.
     fn limit_rate(&mut self) {
-        let pause = self.limits.pause(&mut self.paid, Instant::now());
-        if pause.is_zero() {
-            return;
+        let (IntakeLimits { rate, pace, .. }, now) = (self.limits, Instant::now());
+        let held_back = rate.pause(&mut self.paid, now);
+        if !held_back.is_zero() {
+            self.connections.counts().held_back.inc();
+            if self.may_log() {
+                warn!(per_s = rate.per_s, "connections come too fast: new ones wait");
+            }
         }
-        self.connections.counts().held_back.inc();
-        if self.may_log() {
-            let IntakeLimits { per_s, .. } = self.limits;
-            warn!(per_s, "connections come too fast: new ones wait");
+        let pause = held_back.max(pace.pause(&mut self.paced, now));
+        if !pause.is_zero() {
+            self.pause = Some(Box::pin(tokio::time::sleep(pause)));
         }
-        self.pause = Some(Box::pin(tokio::time::sleep(pause)));
     }
 
     /// Whether a pause may be logged now, which counts as done then.
@@ -297,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_accepted_at_once_and_the_rest_at_the_rate() {
-        let limits = IntakeLimits { burst: 10, per_s: 100, ..IntakeLimits::PEERS };
+        let limits = Rate { burst: 10, per_s: 100 };
         let start = Instant::now();
         let mut paid = start;
         for _ in 0..10 {

@@ -3,6 +3,9 @@
 //! Only connections from outside can use any number of descriptors, so their number is limited. The
 //! descriptors that are left are enough for the disk, the connections to peers and the runtimes.
 
+use std::io::stderr;
+
+use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::{info, warn};
 
@@ -10,6 +13,9 @@ use tracing::{info, warn};
 const RESERVE: u64 = 150;
 /// The part of the reserve for incoming connections of peers.
 const PEERS: u64 = 64;
+
+/// The highest descriptor for which room is made in advance.
+const PREPARED_MAX: i32 = 65_535;
 
 /// How many connections each port may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +59,7 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     }
     let limit = getrlimit(Resource::Nofile).current;
     let limits = ConnectionLimits::of_process().with_clients_max(clients_max);
+    grow_descriptor_table(limits.clients + limits.peers);
     info!(
         // Not logged if there is no limit.
         limit,
@@ -62,9 +69,26 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     );
 }
 
+/// Makes room for so many descriptors now, at 8 bytes each. Linux doubles the table of a process
+/// when it is full, and the thread that accepts the connection then waits for 10 to 30 ms (a grace
+/// period of RCU), with all its clients.
+fn grow_descriptor_table(descriptors: usize) {
+    let highest = i32::try_from(descriptors).unwrap_or(i32::MAX).min(PREPARED_MAX);
+    // If this fails, the table grows when it is needed.
+    drop(fcntl_dupfd_cloexec(stderr(), highest));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_has_room_before_the_connections_come() {
+        grow_descriptor_table(1000);
+        let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).expect("a line");
+        assert!(size.trim().parse::<u32>().expect("a number") > 1000);
+    }
 
     #[test]
     fn clients_get_what_the_rest_does_not_need() {

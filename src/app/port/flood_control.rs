@@ -69,6 +69,11 @@ const CREDIT: i64 = 16 << 10;
 /// After so long a connection is not paused again but closed, if there was always more to read.
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The further work of a request with which a connection has more in progress than ever before, in
+/// nanoseconds. It takes new memory, which the system has to provide. So a connection begins with
+/// few requests in a round, and one whose requests never end stays at that.
+const GROWTH_NS: u64 = 120_000;
+
 /// What a frame costs on a connection with so many `requests` in progress: its price, in bytes of
 /// responses, and about how many nanoseconds it takes the server. At the client port an ordinary
 /// call pays for itself: its response has at least 60 bytes.
@@ -82,8 +87,8 @@ fn cost(kind: u8, request_price: i64, requests: u32) -> (i64, u64) {
         // for room at the client.
         SETTINGS => (1024 + 16 * i64::from(requests), 200 + 1000 * u64::from(requests)),
         // Its reply pays 17 of them.
-        PING => (33, 200),
-        _ => (16, 200),
+        PING => (33, 2000),
+        _ => (16, 500),
     }
 }
 
@@ -108,6 +113,8 @@ struct Frames {
     newest: u32,
     /// The stream whose headers have begun and not ended.
     unfinished: Option<u32>,
+    /// The most requests that were in progress at once.
+    requests_peak: u32,
 }
 
 impl Frames {
@@ -115,12 +122,20 @@ impl Frames {
     fn new(request_price: i64) -> Self {
         let head = [0; FRAME_HEAD_BYTES];
         let skip_bytes = PREFACE.len();
-        Self { request_price, head, head_bytes: 0, skip_bytes, newest: 0, unfinished: None }
+        Self {
+            request_price,
+            head,
+            head_bytes: 0,
+            skip_bytes,
+            newest: 0,
+            unfinished: None,
+            requests_peak: 1,
+        }
     }
 
     /// Takes the first of `bytes`, up to the end of the frame with which their work reaches
     /// `work_max_ns`. An error if the connection has to close.
-    fn take(&mut self, bytes: &[u8], requests: u32, work_max_ns: u64) -> io::Result<Charged> {
+    fn take(&mut self, bytes: &[u8], mut requests: u32, work_max_ns: u64) -> io::Result<Charged> {
         let mut charged = Charged::default();
         let mut rest = bytes;
         loop {
@@ -143,12 +158,24 @@ impl Frames {
             self.head_bytes = 0;
             let (price, work_ns) = cost(kind, self.request_price, requests);
             charged.price += price;
-            charged.work_ns += work_ns;
+            charged.work_ns += work_ns + self.follow_requests(kind, &mut requests);
             if matches!(kind, HEADERS | CONTINUATION) {
                 let stream = u32::from_be_bytes(stream) & STREAM;
                 self.follow_headers(kind, flags & END_HEADERS != 0, stream)?;
             }
         }
+    }
+
+    /// Counts the request that a frame begins or cancels. Returns the work of growth, if any.
+    fn follow_requests(&mut self, kind: u8, requests: &mut u32) -> u64 {
+        match kind {
+            HEADERS => *requests = requests.saturating_add(1),
+            RESET => *requests = requests.saturating_sub(1),
+            _ => return 0,
+        }
+        let grows = *requests > self.requests_peak;
+        self.requests_peak = self.requests_peak.max(*requests);
+        if grows { GROWTH_NS } else { 0 }
     }
 
     /// Takes note of a frame with headers, after its head.
@@ -353,6 +380,22 @@ mod tests {
             charged.bytes / SETTINGS_BYTES
         };
         assert_eq!([taken(0), taken(100), taken(10_000)], [1000, 5, 1]);
+    }
+
+    #[test]
+    fn more_requests_are_taken_at_once_only_if_earlier_ones_have_ended() {
+        let request = frame(HEADERS, 1);
+        let taken_in_the_end = |requests_end: bool| {
+            let mut frames = Frames { skip_bytes: 0, ..Frames::new(0) };
+            let (mut in_progress, mut taken) = (0, 0);
+            for _ in 0..100 {
+                let charged = frames.take(&request.repeat(200), in_progress, 500_000);
+                taken = charged.expect("requests").bytes / request.len();
+                in_progress += if requests_end { 0 } else { taken as u32 };
+            }
+            taken
+        };
+        assert_eq!([taken_in_the_end(true), taken_in_the_end(false)], [84, 4]);
     }
 
     #[test]

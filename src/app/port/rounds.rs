@@ -173,10 +173,10 @@ mod tests {
         let (mut second, _client) = connected(&port, 0, &many).await;
         let (mut third, _client) = connected(&port, 0, &opening(1)).await;
         let read = read_now(&mut first).expect("the round has time");
-        let as_many = opening(64).len()..opening(128).len();
+        let as_many = opening(4).len()..opening(16).len();
         assert!(as_many.contains(&read), "{read} bytes at once");
         let read = read_now(&mut second).expect("a few requests never wait");
-        assert!((1..opening(16).len()).contains(&read), "{read} bytes beside others");
+        assert!((1..opening(4).len()).contains(&read), "{read} bytes beside others");
         assert_eq!(read_now(&mut second), None, "the round has no more time");
         assert_eq!(read_now(&mut third), Some(opening(1).len()), "a single request waits");
         let mut rest = vec![0; many.len() - read];
