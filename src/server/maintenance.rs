@@ -1,5 +1,8 @@
 //! Administration of one member.
 
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
 use crate::kv::{HashScan, Store, StoreHash};
 use crate::node::RequestError;
 use crate::raft::{Index, NodeId, Term};
@@ -28,6 +31,35 @@ pub struct MemberStatus {
     pub quota_bytes: u64,
     /// Whether it is a learner.
     pub is_learner: bool,
+}
+
+/// How many hashes a member keeps, as in etcd.
+const HASHES_KEPT_MAX: usize = 10;
+
+/// The latest hashes that clients requested by revision. A compaction to such a revision discards
+/// history that its hash covers, and clients expect the same hash afterwards. etcd hashes all data
+/// at each compaction for that; here a compaction stays proportional to what it discards.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeptHashes(Arc<Mutex<VecDeque<StoreHash>>>);
+
+impl KeptHashes {
+    /// The answer for the revision of `computed`, which is kept for the next request.
+    fn answer(&self, computed: StoreHash) -> StoreHash {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = kept.iter().position(|hash| hash.hash_revision == computed.hash_revision);
+        let answer = match at.and_then(|at| kept.remove(at)) {
+            Some(earlier)
+                if earlier.compact_revision < computed.compact_revision
+                    && computed.compact_revision == computed.hash_revision =>
+            {
+                StoreHash { revision: computed.revision, ..earlier }
+            }
+            Some(_) | None => computed,
+        };
+        kept.push_front(answer);
+        kept.truncate(HASHES_KEPT_MAX);
+        answer
+    }
 }
 
 impl Server {
@@ -66,7 +98,8 @@ impl Server {
         while !self.handle.with_store(|store| scan.step(store, STEP_KEYS))? {
             tokio::task::yield_now().await;
         }
-        Ok(scan.finish())
+        let hash = scan.finish();
+        Ok(if revision > 0 { self.hashes.answer(hash) } else { hash })
     }
 
     /// Transfers leadership from this member to `target`.

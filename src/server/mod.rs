@@ -77,6 +77,7 @@ pub struct Server {
     lease_ttl_min_s: i64,
     tokens: Arc<Tokens>,
     passwords: Passwords,
+    hashes: maintenance::KeptHashes,
 }
 
 /// Identifies an open connection.
@@ -120,6 +121,7 @@ impl Server {
             lease_ttl_min_s: LEASE_TTL_MIN_S,
             tokens: Arc::new(Tokens::signed(TOKEN_TTL)),
             passwords: Passwords::unattended(),
+            hashes: maintenance::KeptHashes::default(),
         }
     }
 

@@ -304,3 +304,25 @@ async fn an_answer_may_be_larger_than_any_request() {
     let sizes: Vec<usize> = found.kvs.iter().map(|kv| kv.value.len()).collect();
     assert_eq!(sizes, [1 << 20; 12]);
 }
+
+#[tokio::test]
+async fn the_hash_at_a_revision_is_the_same_after_a_compaction_to_it() {
+    let cluster = lone().await;
+    let client = cluster.client(1);
+    for value in 2..=9 {
+        client.surely_put("key", value.to_string()).await;
+    }
+    let hash = async |revision| {
+        let answer = client.maintenance().hash_kv(pb::HashKvRequest { revision }).await;
+        answer.map(tonic::Response::into_inner).map(|hash| (hash.hash, hash.compact_revision))
+    };
+    for revision in [4, 7] {
+        let before = hash(revision).await.expect("a hash");
+        let compaction = pb::CompactionRequest { revision, physical: true };
+        client.kv().compact(compaction).await.expect("compacted");
+        assert_eq!(hash(revision).await.expect("a hash"), before);
+        assert_eq!(hash(9).await.expect("a hash").1, revision, "later ones cover what is left");
+    }
+    let compacted = "etcdserver: mvcc: required revision has been compacted";
+    refused(hash(4).await, Code::OutOfRange, compacted);
+}
