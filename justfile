@@ -48,10 +48,13 @@ mutants: proof
 proof SEEDS="1200" STATES="650000":
     .ci/proof {{SEEDS}} {{STATES}}
 
-# Measure etcd and this under the same load, in turns: `just compare 5`
-compare ROUNDS="3":
+# Measure etcd and this under the same load, in turns, for hours; the table is target/compare.txt
+compare ROUNDS="5":
+    cargo build --release
     .ci/fetch-etcd target/etcd
-    ETCD=$PWD/target/etcd/usr/bin/etcd deploy/bench/compare.sh {{ROUNDS}}
+    ETCD=$PWD/target/etcd/usr/bin/etcd deploy/bench/compare.sh {{ROUNDS}} > target/compare.txt
+    deploy/bench/join.sh >> target/compare.txt
+    cat target/compare.txt
 
 # Start the three members in containers
 compose-up:

@@ -11,7 +11,9 @@
 #   DURATION_S        seconds per measurement (default 10)
 #   CONNECTIONS       HTTP/2 connections that the clients share (default 3: one to each member,
 #                     the best for etcd)
-#   PARTS             what to measure (default "requests memory")
+#   PARTS             what to measure (default: all of the functions `measure_…` below)
+#   KEYS              of the part `keys` (default 10000000)
+#   LEASES            of the parts `leases` and `expiry` (default 100000)
 #   SYSTEMS           which to run (default "etcd raft-node"; "etcd" measures it alone)
 #   RESULTS           where the JSON lines go (default: a temporary file, printed at the end)
 #   PORT_BASE         the ports of the members are counted from here (default 23790)
@@ -26,62 +28,176 @@ positive ROUNDS "$rounds"
 duration_s=${DURATION_S:-10}
 connections=${CONNECTIONS:-3}
 systems=${SYSTEMS:-etcd raft-node}
-parts=${PARTS:-requests memory}
+parts=${PARTS:-requests memory watches watchers leases expiry keys members floors failover}
+keys=${KEYS:-10000000}
+leases=${LEASES:-100000}
 results=${RESULTS:-$(mktemp)}
 build_missing "$drill"
 [[ $systems != *raft-node* ]] || build_missing "$raft"
 
 # run COMMAND ARGUMENT...: one measurement of the system that runs.
 run() {
-  "$drill" "$@" --pids "$(IFS=, && echo "${PIDS[*]}")" --duration-s "$duration_s" \
+  "$drill" "$@" --pids "$(IFS=, && echo "${PIDS[*]}")" --disk "$work" --duration-s "$duration_s" \
     --json --label "$system" | tee -a "$results" >&2
 }
+
+# figure WHAT UNIT VALUE: one that this script has measured itself.
+figure() {
+  printf '{"label":"%s","what":"%s","figures":{"%s":%s}}\n' "$system" "$@" | tee -a "$results" >&2
+}
+
+now_us() { echo "${EPOCHREALTIME//[.,]/}"; }
 
 # load KIND CLIENTS CONNECTIONS TARGET ARGUMENT...
 load() {
   local kind=$1 clients=$2 connections=$3 target=$4
   shift 4
   run load "$kind" --endpoints "$ENDPOINTS" --clients "$clients" --connections "$connections" \
-    --target "$target" "$@"
+    --target "$target" --warmup-s 1 "$@"
 }
 
-requests() {
+fill() { "$drill" fill --endpoints "$ENDPOINTS" "$@" >&2; }
+
+measure_requests() {
+  start_cluster "$system"
   load put 1 1 leader
   load put 1 1 followers
   load put 16 "$connections" all
   load put 64 "$connections" all
   load put 256 "$connections" all
-  load put 64 "$connections" all --value-bytes 16384
-  load put 64 "$connections" all --value-bytes 65536 --keys 1000
   load get 64 "$connections" all
   load get 256 "$connections" all
   load get 64 "$connections" all --serializable
   load page 16 "$connections" all
   load count 16 "$connections" all --keys 100000
+  load put 64 "$connections" all --value-bytes 16384
+  load put 64 "$connections" all --value-bytes 65536 --keys 1000
 }
 
-# What a cluster takes at rest; what memory a store takes, and what it gives back: 300,000 puts to
-# 100,000 keys, then compaction.
-memory() {
-  sleep 5
+# What a cluster takes at rest; what memory a store takes, and what it gives back.
+measure_memory() {
+  start_cluster "$system"
+  sleep 2
   run idle
   for _ in 1 2 3; do
-    "$drill" fill --endpoints "$ENDPOINTS" --keys 100000 >/dev/null 2>&1
+    fill --keys 100000
   done
-  run idle --after "300,000 puts to 100,000 keys"
+  duration_s=2 run idle --after "300,000 puts to 100,000 keys"
   compact
-  sleep 10
-  run idle --after "their compaction"
+  duration_s=10 run idle --after "their compaction"
+}
+
+measure_watches() {
+  start_cluster "$system"
+  local watch=(run watch --endpoints "$ENDPOINTS")
+  # First, while the members have no freed memory that the watches could use.
+  "${watch[@]}" --watchers 10000 --keys 10000 --streams 100 --window 64
+  "${watch[@]}" --watchers 1 --streams 1 --window 1
+  "${watch[@]}" --watchers 1 --streams 1 --window 64 --note "64 writers"
+  "${watch[@]}" --watchers 100 --streams 10
+  "${watch[@]}" --watchers 10000 --streams 100
+  "${watch[@]}" --watchers 0 --idle --window 16
+  "${watch[@]}" --watchers 10000 --keys 10000 --streams 10000 --idle --window 16
+}
+
+# beside NOTE ARGUMENT...: writes, first alone and then beside these watchers.
+beside() {
+  local note=$1
+  shift
+  load put 16 "$connections" all --note "before $note"
+  "$drill" watchers --endpoints "${ENDPOINTS%%,*}" --duration-s $((duration_s + 2)) "$@" >&2 &
+  load put 16 "$connections" all --note "beside $note"
+  wait $!
+}
+
+# What demanding watchers cost clients that write.
+measure_watchers() {
+  start_cluster "$system"
+  while (($(revision) < 1000000)); do
+    "$drill" load put --endpoints "$ENDPOINTS" --clients 1024 --duration-s 1 >/dev/null
+  done
+  beside "a watch over 1,000,000 revisions" --revision 1
+  beside "100 watchers that never read" --streams 100 --unread
+  beside "10,000 open streams" --streams 10000 --prefix other/
+}
+
+measure_leases() {
+  start_cluster "$system"
+  run lease --endpoints "$ENDPOINTS"
+  run lease --endpoints "$ENDPOINTS" --leases "$leases" --ttl-s 60
+}
+
+measure_expiry() {
+  start_cluster "$system"
+  run lease --endpoints "$ENDPOINTS" --leases "$leases" --expire-after-s 20
+}
+
+# A large store of keys with 64 bytes, 15 in the key and 49 in the value.
+measure_keys() {
+  local count began
+  start_cluster "$system"
+  for count in 100000 "$keys"; do
+    fill --keys "$count" --value-bytes 49 --prefix load/
+    run idle --after "loading $count keys"
+    load put 64 "$connections" all --keys "$count" --value-bytes 49 --note "$count keys"
+  done
+  stop_cluster
+  began=$(now_us)
+  start_members "$system"
+  figure "restart of all members with $keys keys" ms $((($(now_us) - began) / 1000))
+  run idle --after "that restart"
+}
+
+measure_members() {
+  local members
+  for members in 3 5 7; do
+    start_cluster "$system" "$members"
+    load put 64 "$members" all --note "$members members"
+    stop_cluster
+  done
+}
+
+# What no store avoids: a call by HTTP/2, and a synced write over existing blocks.
+measure_floors() {
+  [[ $system == raft-node ]] || return 0
+  local bytes began writes=1000
+  ENDPOINTS=127.0.0.1:$((PORT_BASE + 1))
+  "$drill" echo --listen "$ENDPOINTS" &
+  PIDS=($!)
+  # The library gives a response of 256 bytes or more a system call of its own, which members avoid.
+  load put 1 1 all --value-bytes 200 --note "a bare echo"
+  load put 64 "$connections" all --value-bytes 200 --note "a bare echo"
+  for bytes in 512 262144; do
+    local write=(dd if=/dev/zero "of=$work/floor" "bs=$bytes" "count=$writes" status=none)
+    "${write[@]}" conv=fsync
+    began=$(now_us)
+    "${write[@]}" conv=notrunc oflag=dsync
+    figure "a bare synced write of $bytes B" µs $((($(now_us) - began) / writes))
+  done
+  rm "$work/floor"
+}
+
+# As processes. `raft-drill drill` does the same to containers.
+measure_failover() {
+  local fault binary=$raft gap_ms
+  [[ $system == raft-node ]] || binary=$(etcd_binary)
+  for fault in stop kill pause; do
+    gap_ms=$("$drill" drill "$fault" --processes --system "$system" --binary "$binary" --rounds 1 \
+      --json | sed 's/.*"gap_ms":\([0-9.]*\).*/\1/') || continue
+    figure "$fault of the leader" "ms without a write" "$gap_ms"
+  done
 }
 
 # A function, which bash has read to its end before it begins: this file may change meanwhile.
 main() {
-  for ((round = 1; round <= rounds; round++)); do
-    for system in $systems; do
-      for part in $parts; do
-        echo "round $round of $rounds: $system" >&2
-        start_cluster "$system"
-        "$part"
+  for part in $parts; do
+    declare -F "measure_$part" >/dev/null || fail "PARTS: no such part: $part"
+  done
+  for part in $parts; do
+    for ((round = 1; round <= rounds; round++)); do
+      for system in $systems; do
+        echo "$part, round $round of $rounds: $system" >&2
+        "measure_$part"
         stop_cluster
       done
     done

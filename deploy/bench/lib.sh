@@ -1,4 +1,4 @@
-# Starts and stops a cluster of three on loopback, of etcd or of raft-node. Sourced, not run.
+# Starts and stops a cluster on loopback, of etcd or of raft-node. Sourced, not run.
 #
 # Both get what a user would give them: their own defaults, a data directory each on the same disk,
 # fsync on. Every start is from an empty directory. When the script ends, so do the members, and
@@ -12,10 +12,13 @@ work=${BENCH_DIR:-$(mktemp -d)}
 
 ETCD_VERSION=3.5.1
 PORT_BASE=${PORT_BASE:-23790}
-CLIENT_PORTS=($((PORT_BASE + 1)) $((PORT_BASE + 2)) $((PORT_BASE + 3)))
-PEER_PORTS=($((PORT_BASE + 11)) $((PORT_BASE + 12)) $((PORT_BASE + 13)))
-ENDPOINTS="127.0.0.1:${CLIENT_PORTS[0]},127.0.0.1:${CLIENT_PORTS[1]},127.0.0.1:${CLIENT_PORTS[2]}"
+# Those of the cluster that runs.
+CLIENT_PORTS=()
+PEER_PORTS=()
+ENDPOINTS=
 PIDS=()
+# The largest quota that etcd recommends, for both: ten million keys exceed their default.
+QUOTA_BYTES=$((8 << 30))
 
 fail() {
   echo "bench: $*" >&2
@@ -58,45 +61,45 @@ etcd_binary() {
 # start_etcd BINARY
 start_etcd() {
   local binary=$1 dir=$work/data i cluster=
-  for i in 0 1 2; do
+  for i in "${!PEER_PORTS[@]}"; do
     cluster+="${cluster:+,}n$i=http://127.0.0.1:${PEER_PORTS[i]}"
   done
-  for i in 0 1 2; do
+  for i in "${!PEER_PORTS[@]}"; do
     "$binary" --name "n$i" --data-dir "$dir/n$i" \
       --listen-client-urls "http://127.0.0.1:${CLIENT_PORTS[i]}" \
       --advertise-client-urls "http://127.0.0.1:${CLIENT_PORTS[i]}" \
       --listen-peer-urls "http://127.0.0.1:${PEER_PORTS[i]}" \
       --initial-advertise-peer-urls "http://127.0.0.1:${PEER_PORTS[i]}" \
-      --initial-cluster "$cluster" >"$dir/n$i.log" 2>&1 &
+      --quota-backend-bytes "$QUOTA_BYTES" --initial-cluster "$cluster" >>"$dir/n$i.log" 2>&1 &
     PIDS+=($!)
   done
 }
 
 start_raft() {
   local i
-  for i in 0 1 2; do
+  for i in "${!PEER_PORTS[@]}"; do
     start_member "$i"
   done
 }
 
-# start_member NUMBER: one of the three, from 0, in a clean environment, since any RAFT_… of the
+# start_member NUMBER: one member, from 0, in a clean environment, since any RAFT_… of the
 # caller is not the members'.
 start_member() {
   local number=$1 dir=$work/data i peers=
-  for i in 0 1 2; do
+  for i in "${!PEER_PORTS[@]}"; do
     peers+="${peers:+,}$((i + 1))=127.0.0.1:${PEER_PORTS[i]}"
   done
   env -i RAFT_NODE_ID=$((number + 1)) "RAFT_PEERS=$peers" "RAFT_DATA_DIR=$dir/n$number" \
     "RAFT_PEER_LISTEN=127.0.0.1:${PEER_PORTS[number]}" \
     "RAFT_CLIENT_LISTEN=127.0.0.1:${CLIENT_PORTS[number]}" \
-    "$raft" >>"$dir/n$number.log" 2>&1 &
+    "RAFT_QUOTA_BYTES=$QUOTA_BYTES" "$raft" >>"$dir/n$number.log" 2>&1 &
   PIDS[number]=$!
 }
 
 # leader: the number of the member of raft-node that leads, from 0.
 leader() {
   local i
-  for i in 0 1 2; do
+  for i in "${!PEER_PORTS[@]}"; do
     if env -i "RAFT_CLIENT_LISTEN=127.0.0.1:${CLIENT_PORTS[i]}" "$raft" health leader \
       >/dev/null 2>&1; then
       echo "$i"
@@ -119,12 +122,26 @@ ports_free() {
   done
 }
 
-# start_cluster SYSTEM: an empty cluster of `etcd` or of `raft-node`.
+# start_cluster SYSTEM [MEMBERS]: an empty cluster of `etcd` or of `raft-node`; by default of three.
 start_cluster() {
-  local etcd
+  local i
+  CLIENT_PORTS=() PEER_PORTS=() ENDPOINTS=
+  for ((i = 1; i <= ${2:-3}; i++)); do
+    CLIENT_PORTS+=($((PORT_BASE + i)))
+    PEER_PORTS+=($((PORT_BASE + 10 + i)))
+    ENDPOINTS+=${ENDPOINTS:+,}127.0.0.1:$((PORT_BASE + i))
+  done
   ports_free
   rm -rf "$work/data"
   mkdir -p "$work/data"
+  # What the last cluster left in the cache is not to be written beside this one.
+  sync
+  start_members "$1"
+}
+
+# start_members SYSTEM: all of them, with the data that they have.
+start_members() {
+  local etcd
   case $1 in
     etcd)
       etcd=$(etcd_binary)
@@ -136,11 +153,12 @@ start_cluster() {
   wait_healthy
 }
 
-# wait_healthy: until every member answers a write, or one of them has ended.
+# wait_healthy: until every member answers a write, or one of them has ended. A transaction
+# of `fill` has 128 keys.
 wait_healthy() {
-  local deadline=$((SECONDS + 30)) pid
-  until timeout 5 "$drill" fill --endpoints "$ENDPOINTS" --keys 3 --clients 3 --prefix ready/ \
-    >/dev/null 2>&1; do
+  local deadline=$((SECONDS + 600)) pid
+  until timeout 5 "$drill" fill --endpoints "$ENDPOINTS" --keys $((128 * ${#PIDS[@]})) \
+    --value-bytes 1 --clients ${#PIDS[@]} --prefix ready/ >/dev/null 2>&1; do
     for pid in "${PIDS[@]}"; do
       kill -0 "$pid" 2>/dev/null || deadline=0
     done
@@ -152,32 +170,18 @@ wait_healthy() {
   done
 }
 
-# compact: all revisions but the latest, at the first member.
-compact() {
-  local url=http://${ENDPOINTS%%,*}/v3/kv revision
-  revision=$(curl --silent --fail --data '{"key":"AA=="}' "$url/range" |
-    sed 's/.*"revision":"\([0-9]*\)".*/\1/')
-  curl --silent --fail --data "{\"revision\":\"$revision\",\"physical\":true}" \
-    "$url/compaction" >/dev/null
-}
+# post CALL JSON: to the key-value service of the first member.
+post() { curl --silent --fail --data "$2" "http://${ENDPOINTS%%,*}/v3/kv/$1"; }
 
-# stop_cluster: ends the members that this shell started, if need be by force.
+revision() { post range '{"key":"AA=="}' | sed 's/.*"revision":"\([0-9]*\)".*/\1/'; }
+
+# compact: all revisions but the latest.
+compact() { post compaction "{\"revision\":\"$(revision)\",\"physical\":true}" >/dev/null; }
+
+# stop_cluster: kills the members that this shell started.
 stop_cluster() {
-  local pid deadline=$((SECONDS + 15))
-  for pid in "${PIDS[@]}"; do
-    kill -TERM "$pid" 2>/dev/null || true
-  done
-  for pid in "${PIDS[@]}"; do
-    while kill -0 "$pid" 2>/dev/null; do
-      if ((SECONDS > deadline)); then
-        echo "bench: process $pid does not end; killed" >&2
-        kill -KILL "$pid" 2>/dev/null || true
-        break
-      fi
-      sleep 0.05
-    done
-    wait "$pid" 2>/dev/null || true
-  done
+  ((${#PIDS[@]} > 0)) || return 0
+  { kill -KILL "${PIDS[@]}"; wait "${PIDS[@]}"; } 2>/dev/null || true
   PIDS=()
 }
 

@@ -142,6 +142,32 @@ struct Tally {
     errors: BTreeMap<String, u64>,
 }
 
+/// What a run takes of the machine.
+#[derive(Clone, Copy)]
+struct Usage {
+    own_cpu_s: f64,
+    members_cpu_s: f64,
+    disk_bytes: f64,
+}
+
+impl Usage {
+    fn so_far(measuring: &Measuring) -> Self {
+        Self {
+            own_cpu_s: cpu_seconds("self"),
+            members_cpu_s: measuring.cpu_s(),
+            disk_bytes: measuring.disk_bytes(),
+        }
+    }
+
+    fn since(self, before: Self) -> Self {
+        Self {
+            own_cpu_s: self.own_cpu_s - before.own_cpu_s,
+            members_cpu_s: self.members_cpu_s - before.members_cpu_s,
+            disk_bytes: self.disk_bytes - before.disk_bytes,
+        }
+    }
+}
+
 /// The measured time: from, to.
 type Window = (Instant, Instant);
 
@@ -157,7 +183,7 @@ pub fn run(args: &LoadArgs) -> Result<(), String> {
     let from = Instant::now() + Duration::from_secs(args.warmup_s);
     let window = (from, from + Duration::from_secs(args.duration_s));
     let answered = Answered::default();
-    let (tallies, own_cpu_s, members_cpu_s) = std::thread::scope(|scope| {
+    let (tallies, usage) = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..args.threads)
             .map(|thread| {
                 let mut endpoints = endpoints.clone();
@@ -169,16 +195,15 @@ pub fn run(args: &LoadArgs) -> Result<(), String> {
             .collect();
         let mut ticker = output::Ticker::start();
         watch_until(window.0, "warming up", &answered, &mut ticker);
-        let (own_before, members_before) = (cpu_seconds("self"), args.measuring.cpu_s());
+        let before = Usage::so_far(&args.measuring);
         watch_until(window.1, "measuring", &answered, &mut ticker);
-        let own = cpu_seconds("self") - own_before;
-        let members = args.measuring.cpu_s() - members_before;
+        let usage = Usage::so_far(&args.measuring).since(before);
         let joined = threads.into_iter().map(|thread| {
             thread.join().unwrap_or_else(|_| Err("a load thread panicked".to_owned()))
         });
-        (joined.collect::<Result<Vec<Tally>, String>>(), own, members)
+        (joined.collect::<Result<Vec<Tally>, String>>(), usage)
     });
-    report(args, tallies?, own_cpu_s, members_cpu_s)
+    report(args, tallies?, usage)
 }
 
 /// Waits until `end`, and says at intervals how far the run is.
@@ -378,12 +403,8 @@ impl Template {
 }
 
 /// Prints the figures, and each error with its number.
-fn report(
-    args: &LoadArgs,
-    tallies: Vec<Tally>,
-    own_cpu_s: f64,
-    members_cpu_s: f64,
-) -> Result<(), String> {
+fn report(args: &LoadArgs, tallies: Vec<Tally>, usage: Usage) -> Result<(), String> {
+    let Usage { own_cpu_s, members_cpu_s, disk_bytes } = usage;
     let mut latency_ns: Histogram<u64> =
         Histogram::new_with_max(LATENCY_NS_MAX, 3).expect("valid bounds");
     let mut errors: BTreeMap<String, u64> = BTreeMap::new();
@@ -399,6 +420,7 @@ fn report(
         let quantile_us = |q: f64| latency_ns.value_at_quantile(q) as f64 / 1e3;
         let cpu_us = |cpu_s: f64| cpu_s * 1e6 / operations as f64;
         let servers_us = if members_cpu_s > 0.0 { cpu_us(members_cpu_s) } else { f64::NAN };
+        let put_bytes = if args.kind == Kind::Put { args.value_bytes as f64 } else { f64::NAN };
         let figures = [
             ("operations/s", operations as f64 / args.duration_s as f64),
             ("µs, p50", quantile_us(0.5)),
@@ -406,6 +428,7 @@ fn report(
             ("µs, p99.9", quantile_us(0.999)),
             ("µs, longest", latency_ns.max() as f64 / 1e3),
             ("µs of the servers' processors per operation", servers_us),
+            ("bytes to disk per byte put", disk_bytes / put_bytes / operations as f64),
             (GENERATOR_CPU, cpu_us(own_cpu_s)),
             (GENERATOR_LATE, late.as_secs_f64() * 1e3),
             ("errors", errors.values().sum::<u64>() as f64),

@@ -9,6 +9,7 @@
 
 mod bulk;
 mod drill;
+mod echo;
 #[cfg(test)]
 mod fake;
 mod game_day;
@@ -23,12 +24,17 @@ mod probe;
 mod summary;
 mod verdict;
 mod watch;
+mod watchers;
 
 use clap::{Args, Parser, Subcommand};
 use raft_node::tls::{Dialling, client_config};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use verdict::Failure;
+
+/// The generator shares its processors with the servers, and allocates for each request.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The exit code of a wrong command line.
 const USAGE: u8 = 2;
@@ -86,10 +92,14 @@ enum Command {
     Hash(bulk::HashArgs),
     /// Events delivered to watchers: rate, latency, cost
     Watch(watch::WatchArgs),
+    /// Watches as a load for other clients: many, unread, or far in the past
+    Watchers(watchers::WatchersArgs),
     /// Keep-alives of leases, or the end of many at once
     Lease(leases::LeaseArgs),
     /// What the members take while no client requests anything
     Idle(idle::IdleArgs),
+    /// Answer each call with its request: with `load put`, the cost of HTTP/2 alone
+    Echo(echo::EchoArgs),
     /// Medians and ratios of two systems from the lines of `--json --label`
     Summary(summary::SummaryArgs),
 }
@@ -108,6 +118,8 @@ fn main() -> ExitCode {
         Command::Fill(args) => bulk::run_fill(&args).map_err(Failure::from),
         Command::Hash(args) => bulk::run_hash(&args).map_err(Failure::from),
         Command::Watch(args) => watch::run(&args).map_err(Failure::from),
+        Command::Watchers(args) => watchers::run(&args).map_err(Failure::from),
+        Command::Echo(args) => echo::run(&args).map_err(Failure::from),
         Command::Lease(args) => leases::run(&args).map_err(Failure::from),
         Command::Idle(args) => {
             idle::run(&args);
@@ -159,6 +171,7 @@ mod tests {
             &["fill"],
             &["hash"],
             &["watch"],
+            &["watchers"],
             &["lease"],
         ] {
             let words = ["raft-drill"].iter().chain(words);

@@ -5,6 +5,8 @@ use crate::output;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 /// Linux counts processor time in hundredths of a second.
 const CPU_TICKS_PER_S: f64 = 100.0;
@@ -15,6 +17,12 @@ pub struct Measuring {
     /// The processes of the members, to measure their processor time and memory
     #[arg(long, value_delimiter = ',', value_name = "PID,…")]
     pids: Vec<u32>,
+    /// A directory on the members' disk, to measure what is written to that device
+    #[arg(long, value_name = "DIRECTORY")]
+    disk: Option<PathBuf>,
+    /// The circumstances of the run, for the report
+    #[arg(long)]
+    note: Option<String>,
     /// Print one line of JSON
     #[arg(long)]
     json: bool,
@@ -45,6 +53,11 @@ impl Measuring {
         self.sum(resident_bytes)
     }
 
+    /// Bytes written to the disk so far, by any process; not a number without `--disk`.
+    pub fn disk_bytes(&self) -> f64 {
+        self.disk.as_deref().and_then(written_bytes).unwrap_or(f64::NAN)
+    }
+
     /// A sum over no process would be reported as a measured 0.
     fn sum(&self, of: impl Fn(u32) -> f64) -> f64 {
         if self.pids.is_empty() { f64::NAN } else { self.pids.iter().copied().map(of).sum() }
@@ -52,6 +65,10 @@ impl Measuring {
 
     /// Prints the figures.
     pub fn report(&self, what: String, figures: &[(&str, f64)]) {
+        let what = match &self.note {
+            Some(note) => format!("{what}, {note}"),
+            None => what,
+        };
         let known = figures.iter().filter(|(_, figure)| figure.is_finite());
         let figures = known.map(|(name, figure)| ((*name).to_owned(), *figure)).collect();
         let measured = Measured { label: self.label.clone(), what, figures };
@@ -76,6 +93,16 @@ pub fn cpu_seconds(process: &str) -> f64 {
     ticks / CPU_TICKS_PER_S
 }
 
+/// As the device counts them. The count of a process is of the cache that it has modified.
+fn written_bytes(directory: &Path) -> Option<f64> {
+    const SECTOR_BYTES: f64 = 512.0;
+    let device = directory.metadata().ok()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    let sectors: f64 = stat.split_whitespace().nth(6)?.parse().ok()?;
+    Some(sectors * SECTOR_BYTES)
+}
+
 fn resident_bytes(pid: u32) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
@@ -89,7 +116,8 @@ mod tests {
 
     #[test]
     fn what_was_not_measured_is_no_figure() {
-        let of = |pids| Measuring { pids, json: false, label: String::new() };
+        let of =
+            |pids| Measuring { pids, disk: None, note: None, json: false, label: String::new() };
         assert!(of(Vec::new()).cpu_s().is_nan() && of(Vec::new()).memory_bytes().is_nan());
         assert!(of(vec![std::process::id()]).cpu_s() >= 0.0);
     }

@@ -57,11 +57,21 @@ fn row(what: &str, theirs: &[f64], ours: &[f64]) -> Vec<String> {
         theirs.iter().zip(ours).map(|(theirs, ours)| format!("{:.2}", ours / theirs)).collect();
     vec![
         what.to_owned(),
-        format!("{:.0}", median(theirs)),
-        format!("{:.0}", median(ours)),
-        format!("{:.2}", median(ours) / median(theirs)),
+        cell(median(theirs)),
+        cell(median(ours)),
+        cell(median(ours) / median(theirs)),
         by_round.join(" "),
     ]
+}
+
+/// At least three digits, or a dash for what was not measured.
+fn cell(figure: f64) -> String {
+    match figure.abs() {
+        0.0..10.0 => format!("{figure:.2}"),
+        10.0..100.0 => format!("{figure:.1}"),
+        100.0..f64::INFINITY => format!("{figure:.0}"),
+        _ => "-".to_owned(),
+    }
 }
 
 /// The middle one, or the mean of the two in the middle; not a number when there is none.
