@@ -30,12 +30,12 @@ positive() {
   [[ $2 =~ ^[1-9][0-9]*$ ]] || fail "$1 must be a positive number, not '$2'"
 }
 
-# build_missing BINARY...: builds all binaries if one of these is missing.
+# build_missing BINARY...: builds both binaries if one of these is missing.
 build_missing() {
   local binary
   for binary in "$@"; do
     if [[ ! -x $binary ]]; then
-      (cd "$root" && cargo build --release --bins)
+      (cd "$root" && cargo build --release --bin raft-node --bin raft-drill)
       return
     fi
   done
