@@ -1,17 +1,20 @@
 //! Requests about leases, sent to the leader in batches.
 //!
-//! Clients repeat a keep-alive after a third of the time to live, so a short delay does not matter.
-//! Requests that arrive within a few milliseconds share one read index at the leader and, from
-//! another member, one message: a hundred thousand leases need some dozens of them per second. If
-//! the leader changes, the batch is sent to the next one, since a repeated keep-alive is harmless.
+//! The requests of a batch share one read index and, from a follower, one message to the leader.
+//! If the leader changes, the batch is sent to the next one: a repeated keep-alive is harmless.
+//!
+//! A batch leaves when it has as many requests as were in progress at the last reply, or after
+//! [`GATHER_TIME`]. So a single request is not delayed, and neither are clients that send one after
+//! the other. With many independent clients the batches grow: a hundred thousand leases need about
+//! a hundred of them per second.
 
-use std::future::poll_fn;
 use std::mem;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -20,7 +23,7 @@ use crate::raft::NodeId;
 
 use super::super::Error;
 
-/// How long a request waits for others to share its batch.
+/// The longest time that a request waits for others to share its batch.
 const GATHER_TIME: Duration = Duration::from_millis(10);
 
 /// A batch of this size is sent at once.
@@ -114,42 +117,45 @@ impl LeaseBatcher {
         let Self { queue, shared } = self;
         drop(queue);
         let queued = shared.queued.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(mut queued) = queued else { return };
-        let mut batch = Vec::new();
-        let mut send_at: Option<Instant> = None;
-        let mut sending: Vec<BoxFuture<'static, ()>> = Vec::new();
-        loop {
-            let room = BATCH_MAX - batch.len();
-            let due = send_at.unwrap_or_else(Instant::now);
-            tokio::select! {
-                () = any_done(&mut sending), if !sending.is_empty() => {}
-                () = sleep_until(due), if send_at.is_some() && sending.len() < BATCHES_MAX => {
-                    send_at = None;
-                    let batch = mem::take(&mut batch);
-                    sending.push(Box::pin(send(Arc::clone(&shared), batch)));
-                }
-                received = queued.recv_many(&mut batch, room), if room > 0 => {
-                    if received == 0 {
-                        return;
-                    }
-                    let send_at = send_at.get_or_insert_with(|| Instant::now() + GATHER_TIME);
-                    if batch.len() >= GATHERED_ENOUGH {
-                        *send_at = Instant::now();
-                    }
-                }
-            }
-        }
+        let Some(queued) = queued else { return };
+        gather(queued, |batch| send(Arc::clone(&shared), batch)).await;
     }
 }
 
-/// Waits until at least one batch is done, and removes those that are.
-async fn any_done(sending: &mut Vec<BoxFuture<'static, ()>>) {
-    poll_fn(|cx| {
-        let before = sending.len();
-        sending.retain_mut(|one| one.as_mut().poll(cx).is_pending());
-        if sending.len() < before { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
+/// Passes the requests to `send` in batches, until the queue is closed.
+async fn gather<T, F: Future<Output = ()>>(
+    mut queued: mpsc::Receiver<T>,
+    send: impl Fn(Vec<T>) -> F,
+) {
+    let mut batch = Vec::new();
+    let mut due = Instant::now();
+    let mut sending = FuturesUnordered::new();
+    let (mut in_progress, mut enough) = (0, 1);
+    loop {
+        let room = BATCH_MAX - batch.len();
+        let may_send = !batch.is_empty() && sending.len() < BATCHES_MAX;
+        if may_send && (batch.len() >= enough || Instant::now() >= due) {
+            let (count, reply) = (batch.len(), send(mem::take(&mut batch)));
+            sending.push(reply.map(move |()| count));
+            continue;
+        }
+        tokio::select! {
+            Some(answered) = sending.next() => {
+                enough = GATHERED_ENOUGH.min(in_progress);
+                in_progress -= answered;
+            }
+            () = sleep_until(due), if may_send => {}
+            received = queued.recv_many(&mut batch, room), if room > 0 => {
+                if received == 0 {
+                    return;
+                }
+                if received == batch.len() {
+                    due = Instant::now() + GATHER_TIME;
+                }
+                in_progress += received;
+            }
+        }
+    }
 }
 
 /// Sends a batch to the leader, and again until it replies or the time is up. Then replies to the
@@ -212,5 +218,67 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
         _ = statuses.wait_for(|status| status.leader != Some(leader)) => {
             Err(RequestError::LeaderChanged)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use futures_util::future::join_all;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const ROUND_TRIP: Duration = Duration::from_millis(2);
+
+    /// A queue whose requests are answered after a round trip, and the number of batches so far.
+    fn start() -> (mpsc::Sender<oneshot::Sender<()>>, Arc<AtomicU32>) {
+        let (queue, queued) = mpsc::channel(QUEUE_MAX);
+        let batches = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&batches);
+        tokio::spawn(gather(queued, move |batch: Vec<oneshot::Sender<()>>| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            async move {
+                sleep(ROUND_TRIP).await;
+                for reply in batch {
+                    let _ = reply.send(());
+                }
+            }
+        }));
+        (queue, batches)
+    }
+
+    async fn request(queue: &mpsc::Sender<oneshot::Sender<()>>) {
+        let (reply, answer) = oneshot::channel();
+        queue.send(reply).await.expect("the batcher runs");
+        answer.await.expect("a reply");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_send_one_request_after_the_other_wait_only_for_the_leader() {
+        for clients in [1, 20] {
+            let ((queue, _), began) = (start(), Instant::now());
+            let client = async |_| {
+                for _ in 0..100 {
+                    request(&queue).await;
+                }
+            };
+            join_all((0..clients).map(client)).await;
+            assert_eq!(began.elapsed(), 100 * ROUND_TRIP, "{clients} clients");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn independent_requests_share_batches_and_none_waits_long() {
+        let (queue, batches) = start();
+        let client = async |number: u64| {
+            sleep(Duration::from_millis(number / 5)).await;
+            let began = Instant::now();
+            request(&queue).await;
+            assert!(began.elapsed() <= GATHER_TIME + ROUND_TRIP);
+        };
+        join_all((0..5000).map(client)).await;
+        assert!(batches.load(Ordering::Relaxed) < 120, "{batches:?} in a second");
     }
 }
