@@ -123,8 +123,12 @@ measure_watchers() {
 
 measure_leases() {
   start_cluster "$system"
-  run lease --endpoints "$ENDPOINTS"
-  run lease --endpoints "$ENDPOINTS" --leases "$leases" --ttl-s 60
+  # At the leader, where etcd is ten times as fast as at a follower.
+  local lease=(run lease --endpoints "127.0.0.1:${CLIENT_PORTS[$(leader)]}")
+  "${lease[@]}"
+  "${lease[@]}" --streams 64 --window 1 --note "one at a time"
+  "${lease[@]}" --streams 1 --window 1 --note "one at a time"
+  "${lease[@]}" --leases "$leases" --ttl-s 60
 }
 
 measure_expiry() {

@@ -96,12 +96,12 @@ start_member() {
   PIDS[number]=$!
 }
 
-# leader: the number of the member of raft-node that leads, from 0.
+# leader: the number of the member that leads, from 0.
 leader() {
   local i
   for i in "${!PEER_PORTS[@]}"; do
-    if env -i "RAFT_CLIENT_LISTEN=127.0.0.1:${CLIENT_PORTS[i]}" "$raft" health leader \
-      >/dev/null 2>&1; then
+    if [[ $(curl --silent "http://127.0.0.1:${CLIENT_PORTS[i]}/metrics") == \
+      *"etcd_server_is_leader 1"* ]]; then
       echo "$i"
       return
     fi

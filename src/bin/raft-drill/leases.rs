@@ -13,12 +13,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::time::{Interval, interval_at};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Grants under way at a time.
 const GRANTS: u32 = 256;
-/// Keep-alives under way on a stream.
-const KEEP_ALIVES: usize = 100;
+/// How often etcd's client sends the keep-alives that are due.
+const PACE: Duration = Duration::from_millis(500);
 /// No lease that is to be kept alive ends during a run.
 const KEPT_TTL_S: i64 = 600;
 /// How long leases may take to end after their time.
@@ -44,6 +45,9 @@ pub struct LeaseArgs {
     /// Streams of keep-alives
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     streams: u32,
+    /// Keep-alives in progress on each stream
+    #[arg(long, default_value_t = 100, conflicts_with = "ttl_s")]
+    window: usize,
     /// How long to measure keep-alives
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     duration_s: u64,
@@ -64,8 +68,8 @@ pub fn run(args: &LeaseArgs) -> Result<(), String> {
 }
 
 /// Leases of different runs are different ones.
-fn lease_id(ttl_s: i64, number: u32) -> i64 {
-    (ttl_s << 32) + i64::from(number)
+fn lease_id(number: u32) -> i64 {
+    (i64::from(std::process::id()) << 32) + i64::from(number)
 }
 
 /// Grants the leases; when the last one was.
@@ -75,7 +79,7 @@ async fn grant(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<Instant
         let (link, leases) = (link.clone(), args.leases);
         granting.push(tokio::task::spawn_local(async move {
             for id in (first..=leases).step_by(GRANTS as usize) {
-                let request = LeaseGrantRequest { ttl: ttl_s, id: lease_id(ttl_s, id) };
+                let request = LeaseGrantRequest { ttl: ttl_s, id: lease_id(id) };
                 let granted: Result<LeaseGrantResponse, _> =
                     link.unary(grpc::LEASE_GRANT, &request, DEADLINE).await;
                 granted.map_err(|failure| failure.to_string())?;
@@ -99,7 +103,7 @@ async fn expire(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<(), St
             .unary(grpc::LEASE_LEASES, &request, DEADLINE)
             .await
             .map_err(|failure| failure.to_string())?;
-        let own = lease_id(ttl_s, 1)..=lease_id(ttl_s, args.leases);
+        let own = lease_id(1)..=lease_id(args.leases);
         let left = left.leases.iter().filter(|lease| own.contains(&lease.id)).count();
         if left == 0 {
             break;
@@ -124,18 +128,19 @@ async fn expire(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<(), St
 async fn keep_alive(args: &LeaseArgs, link: &Arc<Link>) -> Result<(), String> {
     let ttl_s = args.ttl_s.unwrap_or(KEPT_TTL_S);
     grant(args, link, ttl_s).await?;
-    // Between two keep-alives of a stream.
-    let all = args.ttl_s.map(|ttl_s| Duration::from_secs(ttl_s.unsigned_abs()) / 3);
-    let pause = all.map(|all| all * args.streams / args.leases);
     let answered = Rc::new(Cell::new(0_u64));
     for stream in 0..args.streams {
         let (link, answered) = (link.clone(), answered.clone());
-        let (leases, streams) = (args.leases, args.streams);
-        tokio::task::spawn_local(async move {
-            let numbers = (stream + 1..=leases).step_by(streams as usize);
-            let ids: Vec<i64> = numbers.map(|number| lease_id(ttl_s, number)).collect();
-            keep(&link, &ids, &answered, pause).await
-        });
+        let numbers = (stream + 1..=args.leases).step_by(args.streams as usize);
+        let ids: Vec<i64> = numbers.map(lease_id).collect();
+        let (window, pace) = if args.ttl_s.is_some() {
+            let due = (PACE * 3 * ids.len() as u32).as_secs().div_ceil(ttl_s.unsigned_abs());
+            let first = Instant::now() + PACE * stream / args.streams;
+            (due as usize, Some(interval_at(first.into(), PACE)))
+        } else {
+            (args.window, None)
+        };
+        tokio::task::spawn_local(async move { keep(&link, &ids, &answered, window, pace).await });
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (before, cpu_s, began) = (answered.get(), args.measuring.cpu_s(), Instant::now());
@@ -157,31 +162,33 @@ async fn keep_alive(args: &LeaseArgs, link: &Arc<Link>) -> Result<(), String> {
     Ok(())
 }
 
-/// Keeps these leases alive again and again: one after each pause, or with a number of questions
-/// under way.
+/// Keeps these leases alive in turn: `window` of them at each tick of `pace`, or else with so many
+/// requests in progress.
 async fn keep(
     link: &Link,
     ids: &[i64],
     answered: &Cell<u64>,
-    pause: Option<Duration>,
+    window: usize,
+    mut pace: Option<Interval>,
 ) -> Option<()> {
     let mut ids = ids.iter().cycle();
-    let mut questions = |count: usize| {
+    let mut requests = |count: usize| {
         let mut frames = BytesMut::new();
         for id in ids.by_ref().take(count) {
             frames.extend_from_slice(&grpc::encode_frame(&LeaseKeepAliveRequest { id: *id }));
         }
         frames.freeze()
     };
-    let mut pace = pause.map(tokio::time::interval);
-    let under_way = if pace.is_some() { 1 } else { KEEP_ALIVES };
-    let mut stream = link.open_stream(grpc::KEEP_ALIVE, questions(under_way)).await.ok()?;
-    while stream.next().await.ok()?.is_some() {
-        answered.set(answered.get() + 1);
+    let step = if pace.is_some() { window.max(1) } else { 1 };
+    let mut stream = link.open_stream(grpc::KEEP_ALIVE, requests(window)).await.ok()?;
+    loop {
+        for _ in 0..step {
+            stream.next().await.ok()??;
+            answered.set(answered.get() + 1);
+        }
         if let Some(pace) = &mut pace {
             pace.tick().await;
         }
-        stream.send(questions(1)).ok()?;
+        stream.send(requests(step)).ok()?;
     }
-    Some(())
 }

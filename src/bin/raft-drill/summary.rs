@@ -54,7 +54,7 @@ pub fn run(args: &SummaryArgs) -> Result<(), String> {
 
 fn row(what: &str, theirs: &[f64], ours: &[f64]) -> Vec<String> {
     let by_round: Vec<String> =
-        theirs.iter().zip(ours).map(|(theirs, ours)| format!("{:.2}", ours / theirs)).collect();
+        theirs.iter().zip(ours).map(|(theirs, ours)| cell(ours / theirs)).collect();
     vec![
         what.to_owned(),
         cell(median(theirs)),
