@@ -377,10 +377,11 @@ impl Simulator {
     }
 
     /// What a member is told of addresses when it starts. The environment of a first member names
-    /// all of them; a machine that joins hears them from the cluster, once.
-    pub fn told_addresses(&self, at: usize) -> BTreeMap<NodeId, String> {
+    /// all of them; a machine that joins hears them from the cluster, once. One that `rejoins` hears
+    /// them at each start until it has data.
+    pub fn told_addresses(&self, at: usize, rejoins: bool) -> BTreeMap<NodeId, String> {
         let joins = at >= self.plan.members;
-        if self.named.contains(&at) || joins && self.members[at].life == 0 {
+        if rejoins || self.named.contains(&at) || joins && self.members[at].life == 0 {
             let standing = self.checker.configurations.standing();
             let address = |id: NodeId| (id, found(id, standing.addresses.get(&id)));
             standing.members().into_iter().map(address).collect()

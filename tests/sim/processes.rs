@@ -89,7 +89,9 @@ impl Simulator {
             format!("member {at} starts: applied {}, last {last:?}", recovered.applied)
         });
         let seed = self.rng.next();
-        let addresses = self.told_addresses(at);
+        let is_empty = recovered.applied.index.0 == 0 && recovered.restored.entries.is_empty();
+        let rejoins = recovered.restored.rejoined_in.is_some() && is_empty;
+        let addresses = self.told_addresses(at, rejoins);
         let whose = (self.members[at].id, directories.own());
         let config = self.plan.replica(whose, recovered.restarts, seed, addresses);
         let member = &mut self.members[at];

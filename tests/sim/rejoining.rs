@@ -118,6 +118,8 @@ impl Simulator {
 
     /// Every member that lost its disk is back, before `deadline_us`.
     pub fn disks_are_rebuilt(&mut self, deadline_us: u64) {
+        // A member that is about to start has not found its damage yet.
+        self.run_until(self.now_us);
         loop {
             let standing = self.checker.configurations.standing();
             let mut members = standing.members().into_iter().map(Self::place);
