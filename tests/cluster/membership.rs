@@ -7,7 +7,7 @@ use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::NodeInfo;
 use tonic::Code;
 
-use crate::common::{Cluster, Load, Options, despite_stalls, eventually};
+use crate::common::{Cluster, Load, Options, despite_stalls, eventually, http};
 
 /// A planned change costs no more than a hand-over, some 50 ms; a busy machine needs patience.
 const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
@@ -162,6 +162,14 @@ pub async fn two_replaced() -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     let mut cluster = two_replaced().await;
+    // A member that is still dialled is refused for its directory, and not for its removal.
+    let addr = cluster.member(1).client_addr.clone();
+    eventually("member 1 to dial only the two new members", async || {
+        let metrics = http::get(&addr, "/metrics").await.body;
+        let dialled = metrics.matches("etcd_network_active_peers{").count();
+        if dialled == 2 { Ok(()) } else { Err(format!("{dialled} peers")) }
+    })
+    .await;
     for old in [2, 3] {
         std::fs::remove_dir_all(&cluster.member(old).data_dir).expect("remove the data");
         // The refusal comes before an election, also on a busy machine.

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
+use raft_node::proto::etcdserverpb::CompactionRequest;
+
 use crate::common::{Client, Cluster, Load, Options, eventually};
 use crate::lost_disks::flip;
 
@@ -75,12 +77,19 @@ async fn a_machine_that_joins_gets_a_snapshot() {
 async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    churn(cluster.client(lead.id), FAR_BEHIND_BYTES).await;
+    // Exactly one snapshot, recent enough to be sent: it is due after 16 MiB of log, if the data
+    // with its history is smaller than that.
+    let client = cluster.client(lead.id);
+    churn(client, 12 << 20).await;
+    let revision = client.put("last", "value").await.expect("a write");
+    let compact = CompactionRequest { revision, physical: true };
+    client.timely(client.kv().compact(compact)).await.expect("a compaction");
+    churn(client, 5 << 20).await;
     let emptied = cluster.others(lead.id)[0];
     cluster.kill(emptied);
     fs::remove_dir_all(&cluster.member(emptied).data_dir).expect("remove the data");
     let data_dir = cluster.member(lead.id).data_dir.clone();
-    let snapshot = eventually("the leader to have written its last snapshot", async || {
+    let snapshot = eventually("the leader to have written its snapshot", async || {
         let files = fs::read_dir(&data_dir).expect("a directory").filter_map(Result::ok);
         let mut found: Vec<PathBuf> = files.map(|file| file.path()).collect();
         found.retain(|path| path.display().to_string().contains("/snapshot-"));
@@ -92,9 +101,10 @@ async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot
     .await;
     flip(&snapshot, fs::metadata(&snapshot).expect("a file").len() / 2);
     cluster.restart(emptied);
-    let lead = cluster.settled().await;
+    cluster.settled().await;
     cluster.caught_up(emptied, lead.id).await;
     got_a_snapshot(&mut cluster, emptied);
+    cluster.member(lead.id).logged("is damaged").await;
 }
 
 /// All members start from snapshot and log together, with more in them than one segment holds.
