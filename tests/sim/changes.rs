@@ -448,14 +448,18 @@ impl Simulator {
 
     /// A member speaks with every other one whose answer a quorum may need: those in force, and
     /// those of the committed configuration. One that joined and was restarted knows nobody's
-    /// address until the log says it: the leader dials it.
+    /// address until the log says it: the leader dials it. One that rejoined does not know first
+    /// members that were removed.
     pub fn speaks_with_all_needed(&self, at: usize) {
         let process = self.members[at].process.as_ref().expect("it acts");
         let (raft, table) = (process.replica.raft(), &process.contacts.table);
         let (in_force, committed) = (raft.membership(), raft.membership_at(raft.committed()));
         let is_known = |id: &NodeId| {
             let logged = [&in_force.addresses, &committed.addresses];
-            at < self.plan.members || logged.iter().any(|addresses| addresses.contains_key(id))
+            let was_removed = self.checker.configurations.standing().was_removed(*id);
+            let is_forgotten = self.members[at].disks_lost > 0 && was_removed;
+            let is_configured = at < self.plan.members && !is_forgotten;
+            is_configured || logged.iter().any(|addresses| addresses.contains_key(id))
         };
         let needed = in_force.members().into_iter().chain(committed.members());
         let mut others = needed.filter(|id| *id != Self::id(at) && is_known(id));
