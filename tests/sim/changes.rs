@@ -377,8 +377,8 @@ impl Simulator {
     }
 
     /// What a member is told of addresses when it starts. The environment of a first member names
-    /// all of them; a machine that joins hears them from the cluster, once. One that `rejoins` hears
-    /// them at each start until it has data.
+    /// all of them; a machine that joins hears them from the cluster, once. One that `rejoins`
+    /// hears them at each start until it has data.
     pub fn told_addresses(&self, at: usize, rejoins: bool) -> BTreeMap<NodeId, String> {
         let joins = at >= self.plan.members;
         if rejoins || self.named.contains(&at) || joins && self.members[at].life == 0 {
