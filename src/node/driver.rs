@@ -12,10 +12,12 @@
 //! the peers. While nothing is in progress, the loop sleeps through ticks that have no effect.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::sleep_until;
 use tracing::info;
 
 use crate::metrics::{Metrics, mirror};
@@ -171,15 +173,21 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     pub async fn run(mut self) {
         // The first effect is the table of peers.
         self.perform();
+        let mut timer = pin!(sleep_until(self.ticker.after(0).into()));
         loop {
             let Inboxes { completions, peers, clients } = &mut self.inboxes;
             let idle_ticks = self.ticker.sleepable(self.replica.idle_ticks());
-            let wake = self.ticker.after(idle_ticks);
+            // An earlier deadline costs a system call. So a timer for the next tick stays, even if
+            // the member is idle between two requests of a single client.
+            let (next_tick, wake) = (self.ticker.after(0), self.ticker.after(idle_ticks));
+            if ![next_tick, wake].contains(&timer.deadline().into()) {
+                timer.set(sleep_until(wake.into()));
+            }
             let first = tokio::select! {
                 biased;
                 Some(event) = completions.recv() => Some(event),
                 Some(event) = peers.recv() => Some(event),
-                () = tokio::time::sleep_until(wake.into()) => None,
+                () = &mut timer => None,
                 request = clients.recv() => match request {
                     Some(event) => Some(event),
                     None => return,
