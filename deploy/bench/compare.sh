@@ -35,10 +35,10 @@ results=${RESULTS:-$(mktemp)}
 build_missing "$drill"
 [[ $systems != *raft-node* ]] || build_missing "$raft"
 
-# run COMMAND ARGUMENT...: one measurement of the system that runs.
+# run COMMAND ARGUMENT...: one measurement of the system that runs; of all its members, or of `pids`.
 run() {
-  "$drill" "$@" --pids "$(IFS=, && echo "${PIDS[*]}")" --disk "$work" --duration-s "$duration_s" \
-    --json --label "$system" | tee -a "$results" >&2
+  "$drill" "$@" --pids "${pids:-$(IFS=, && echo "${PIDS[*]}")}" --disk "$work" \
+    --duration-s "$duration_s" --json --label "$system" | tee -a "$results" >&2
 }
 
 # figure WHAT UNIT VALUE: one that this script has measured itself.
@@ -124,11 +124,15 @@ measure_watchers() {
 measure_leases() {
   start_cluster "$system"
   # At the leader, where etcd is ten times as fast as at a follower.
-  local lease=(run lease --endpoints "127.0.0.1:${CLIENT_PORTS[$(leader)]}")
+  local at
+  at=$(leader)
+  local lease=(run lease --endpoints "127.0.0.1:${CLIENT_PORTS[at]}")
   "${lease[@]}"
   "${lease[@]}" --streams 64 --window 1 --note "one at a time"
   "${lease[@]}" --streams 1 --window 1 --note "one at a time"
-  "${lease[@]}" --leases "$leases" --ttl-s 60
+  run lease --endpoints "127.0.0.1:${CLIENT_PORTS[(at + 1) % 3]}" --streams 64 --window 1 \
+    --note "one at a time, at a follower"
+  pids=${PIDS[at]} "${lease[@]}" --leases "$leases" --ttl-s 60 --note "the leader alone"
 }
 
 measure_expiry() {
