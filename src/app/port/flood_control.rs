@@ -81,8 +81,9 @@ fn cost(kind: u8, request_price: i64, requests: u32) -> (i64, u64) {
     match kind {
         DATA => (0, 100),
         HEADERS => (request_price, 6000),
-        // A request was begun for nothing, and its task ends.
-        RESET => (256, 4000),
+        // A request was begun for nothing, and its task ends. The price is higher at the peer port,
+        // whose thread also runs consensus.
+        RESET => ((4 * request_price).max(256), 4000),
         // The library adjusts each stream of the connection, and wakes the tasks of those that wait
         // for room at the client.
         SETTINGS => (1024 + 16 * i64::from(requests), 200 + 1000 * u64::from(requests)),
