@@ -90,12 +90,14 @@ measure_memory() {
 measure_watches() {
   start_cluster "$system"
   local watch=(run watch --endpoints "$ENDPOINTS")
-  # First, while the members have no freed memory that the watches could use.
+  # These two with new members, which have no freed memory that the watches could use.
+  "${watch[@]}" --watchers 10000 --streams 100
+  stop_cluster
+  start_cluster "$system"
   "${watch[@]}" --watchers 10000 --keys 10000 --streams 100 --window 64
   "${watch[@]}" --watchers 1 --streams 1 --window 1
   "${watch[@]}" --watchers 1 --streams 1 --window 64 --note "64 writers"
   "${watch[@]}" --watchers 100 --streams 10
-  "${watch[@]}" --watchers 10000 --streams 100
   "${watch[@]}" --watchers 0 --idle --window 16
   "${watch[@]}" --watchers 10000 --keys 10000 --streams 10000 --idle --window 16
 }
