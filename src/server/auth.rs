@@ -80,6 +80,12 @@ impl Caller {
     pub fn member() -> Self {
         Self::new(None, Credentials::Member)
     }
+
+    /// Whether it has credentials that `origin` ignores, because authentication was off.
+    pub(super) fn is_missing_from(&self, origin: &Origin) -> bool {
+        matches!(self.credentials, Credentials::Token(_) | Credentials::Certificate(_))
+            && *origin == Origin::default()
+    }
 }
 
 /// The auth revision at which a read was authorized.

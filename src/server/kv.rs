@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use crate::kv::{
-    Access, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, Found,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, Store, TxnRequest, TxnResponse,
+    self, Access, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    Found, PutRequest, PutResponse, RangeRequest, RangeResponse, Store, TxnRequest, TxnResponse,
     WriteRequest,
 };
 use crate::node::Applied;
@@ -125,11 +125,24 @@ impl Server {
         caller: &Caller,
         request: R,
     ) -> Result<Outcome<R::Response>, Error> {
-        let envelope = self.attributed(caller, request.into()).await?;
-        let reader = self.reader(caller);
-        let reservation = reader.prepare(&envelope.command).await?;
-        let Applied { answer, term, .. } = self.handle.propose(envelope).await?;
-        let (response, reservation) = reader.answer(answer?, reservation).await?;
-        Ok(Outcome { response: R::from_response(response), term, reservation })
+        let mut command = request.into();
+        loop {
+            let envelope = self.attributed(caller, command).await?;
+            let copy = caller.is_missing_from(&envelope.origin).then(|| envelope.command.clone());
+            let reader = self.reader(caller);
+            let reservation = reader.prepare(&envelope.command).await?;
+            let Applied { answer, term, .. } = self.handle.propose(envelope).await?;
+            // This member had yet to learn that authentication is on. The command had no effect,
+            // and now the credentials can be verified.
+            if let Some(copy) = copy
+                && matches!(answer, Err(kv::Error::UserEmpty))
+                && self.handle.auth().revision().is_some()
+            {
+                command = copy;
+                continue;
+            }
+            let (response, reservation) = reader.answer(answer?, reservation).await?;
+            return Ok(Outcome { response: R::from_response(response), term, reservation });
+        }
     }
 }

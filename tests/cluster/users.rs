@@ -114,6 +114,26 @@ async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_counts_at_a_member_that_has_yet_to_learn_that_authentication_is_on() {
+    let (mut cluster, lead) = with_users(Options::default().patient()).await;
+    let late = cluster.others(lead)[0];
+    let addr = cluster.member(late).client_addr.clone();
+    let mut root = login(&mut cluster, lead, "root").await;
+    for _ in 0..20 {
+        done(&mut cluster, late, "auth/disable", &root, "{}").await;
+        done(&mut cluster, lead, "kv/range", "", PUT).await;
+        cluster.member(late).freeze();
+        done(&mut cluster, lead, "auth/enable", "", "{}").await;
+        root = login(&mut cluster, lead, "root").await;
+        let header = format!("Authorization: {root}\r\n");
+        let put = Exchange::begin(&addr, "/v3/kv/put", &header, Some(PUT)).await;
+        cluster.member(late).thaw();
+        let answer = put.whole().await;
+        assert_eq!(answer.status, 200, "{}", answer.body);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_end_by_themselves_while_authentication_is_on() {
     let (mut cluster, _) = with_users(Options::single()).await;
     let ann = login(&mut cluster, 1, "ann").await;
