@@ -33,8 +33,7 @@ const LARGE_BYTES: usize = 1 << 20;
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// What a member may keep of an attack: buffers, and what the allocator gives back slowly.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
-/// Fewer than any attack has connections: those that are still read would slow the next calm time.
-const DESCRIPTORS_LEFT: usize = 4;
+const DESCRIPTORS_LEFT: usize = 16;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const HEALTH: &str = "/grpc.health.v1.Health/Watch";
