@@ -126,7 +126,7 @@ async fn a_token_counts_at_a_member_that_has_yet_to_learn_that_authentication_is
         done(&mut cluster, lead, "auth/enable", "", "{}").await;
         root = login(&mut cluster, lead, "root").await;
         let header = format!("Authorization: {root}\r\n");
-        let put = Exchange::begin(&addr, "/v3/kv/put", &header, Some(PUT)).await;
+        let mut put = Exchange::begin(&addr, "/v3/kv/put", &header, Some(PUT)).await;
         cluster.member(late).thaw();
         let answer = put.whole().await;
         assert_eq!(answer.status, 200, "{}", answer.body);
