@@ -35,7 +35,7 @@ results=${RESULTS:-$(mktemp)}
 build_missing "$drill"
 [[ $systems != *raft-node* ]] || build_missing "$raft"
 
-# run COMMAND ARGUMENT...: one measurement of the system that runs; of all its members, or of `pids`.
+# run COMMAND ARGUMENT...: one measurement of the system that runs; of all members, or of `pids`.
 run() {
   "$drill" "$@" --pids "${pids:-$(IFS=, && echo "${PIDS[*]}")}" --disk "$work" \
     --duration-s "$duration_s" --json --label "$system" | tee -a "$results" >&2
