@@ -1,4 +1,5 @@
 //! Compiles the protos without `protoc`: Rust code into `src/proto.rs`, descriptors for reflection.
+//! Also decides whether a build has the test points of `src/testpoints.rs`.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,12 @@ const COLLECTOR: &[&str] = &["proto/opentelemetry/trace.proto"];
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed={ROOT}");
+
+    // Benchmarks have the feature too, and must not pay for test points.
+    println!("cargo:rustc-check-cfg=cfg(testpoints)");
+    if env::var_os("CARGO_FEATURE_SIM").is_some() && env::var("PROFILE")? == "debug" {
+        println!("cargo:rustc-cfg=testpoints");
+    }
 
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     let all: Vec<&str> = PEER.iter().chain(CLIENT).chain(COLLECTOR).copied().collect();

@@ -3,11 +3,11 @@
 //!
 //! Marks show whether a run reached the paths for which it was written; a mutant that survives
 //! shows a gap in the tests. Both are local to a thread, so that parallel runs do not interfere.
-//! They exist only with the feature `sim` *and* debug assertions: in a production build [`mark`]
+//! They exist only with the feature `sim` *and* the profile `dev`: in a production build [`mark`]
 //! does nothing and [`mutant`] is the constant `false`.
 
 /// Whether the instruments are in this build.
-pub const ENABLED: bool = cfg!(all(feature = "sim", debug_assertions));
+pub const ENABLED: bool = cfg!(testpoints);
 
 /// Declares a closed set of instruments: each with its name and what it stands for.
 macro_rules! instruments {

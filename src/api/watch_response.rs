@@ -108,7 +108,7 @@ impl Writer {
         events_len: u64,
         frame: &mut Vec<u8>,
     ) -> Result<(), Status> {
-        debug_assert!(self.events.is_none() && self.pieces.is_empty(), "{self:?} is not written");
+        assert!(self.events.is_none() && self.pieces.is_empty(), "{self:?} is not written");
         let len = head.encoded_len() as u64 + events_len;
         let Some(len) = u32::try_from(len).ok().filter(|len| *len as usize <= ANSWER_BYTES_MAX)
         else {

@@ -170,7 +170,7 @@ impl Record {
     }
 
     fn push(&mut self, version: Version) {
-        debug_assert!(self.head.revision() < version.revision());
+        assert!(self.head.revision() < version.revision());
         let old = std::mem::replace(&mut self.head, version);
         let older = self.older.get_or_insert_with(|| Box::new(Older(VecDeque::with_capacity(1))));
         older.0.push_back(old);

@@ -263,7 +263,7 @@ impl<'a> Write<'a> {
         if has_changes {
             self.store.revision = self.next.main;
         }
-        debug_assert!(self.store.revision - self.begin <= 1);
+        assert!(self.store.revision - self.begin <= 1);
         self.next.sub - first.sub
     }
 }

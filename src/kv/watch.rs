@@ -210,7 +210,7 @@ impl ChangeReader {
         prev_kv: bool,
     ) -> Result<RevisionReader, Compacted> {
         if self.pin.is_of(&store.pins) {
-            debug_assert!(main > self.read, "{main} is not pinned: {self:?}");
+            assert!(main > self.read, "{main} is not pinned: {self:?}");
             return Ok(RevisionReader::new(store, keys, main, prev_kv, main - 1));
         }
         RevisionReader::begin(store, keys, main, prev_kv)

@@ -22,6 +22,10 @@ mod trials;
 
 use std::process::ExitCode;
 
+/// Faster than the system's allocator, in which a search would spend much of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match command::from_arguments() {
         Some(command) => command.run(),

@@ -16,7 +16,7 @@ pub fn run() -> ExitCode {
     let arguments = Arguments::from_args();
     let on = || {
         let on = raft_node::testpoints::ENABLED;
-        if on { Ok(()) } else { Err("no marks and no mutants without debug assertions".into()) }
+        if on { Ok(()) } else { Err("no marks and no mutants in a release build".into()) }
     };
     let mut trials = vec![Trial::test("the_instruments_are_in_this_build", on)];
     for preset in specs::all() {

@@ -48,6 +48,10 @@ mod workers;
 #[path = "../common/linearizability/mod.rs"]
 mod linearizability;
 
+/// Faster than the system's allocator, in which a search would spend much of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     run::silence_panics();
     let first = std::env::args().nth(1).unwrap_or_default();
