@@ -29,7 +29,7 @@ const RESPONSES: u32 = 3;
 const PART_BYTES: usize = 64 << 10;
 
 /// How many keys are measured before other tasks have their turn.
-const KEYS_MEASURED: usize = 16 * 1024;
+const KEYS_MEASURED: usize = 2048;
 
 /// A part of a message.
 #[derive(Debug)]
@@ -260,7 +260,7 @@ fn key_value_len(kv: &KeyValueRef<'_>) -> u64 {
 /// The size of a field that has a length, with its number and that length. All field numbers here
 /// are below 16, so each takes one byte.
 fn field_len(number: u32, len: u64) -> u64 {
-    debug_assert!(number < 16);
+    assert!(number < 16);
     1 + encoded_len_varint(len) as u64 + len
 }
 

@@ -41,7 +41,10 @@ use super::throttle::Throttle;
 mod tests;
 
 /// Entries applied under one hold of the store's lock.
-pub const SLICE_MAX: usize = 64;
+const SLICE_MAX: usize = 64;
+
+/// A slice also ends with the entry that makes it so large: the store copies each value.
+const SLICE_BYTES: usize = 1 << 20;
 
 /// Changes looked at by one step of compaction while there is nothing else to do.
 const COMPACT_CHANGES: usize = 1000;
@@ -112,13 +115,16 @@ pub struct Slice<T> {
 }
 
 impl<D: Disk> Applier<D> {
-    /// Applies the next slice of `batch`. The batch is done when fewer than [`SLICE_MAX`] entries
-    /// were left. After a halt, nothing is applied.
+    /// Applies the next slice of `batch`, and leaves the rest. After a halt, nothing is applied.
     pub fn apply_slice<T>(&mut self, batch: &mut Batch<T>) -> Slice<T> {
         let halted_before = self.halted;
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
         let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
-        for (entry, reply) in batch.by_ref().take(SLICE_MAX) {
+        let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
+        while bytes < SLICE_BYTES
+            && let Some((entry, reply)) = entries.next()
+        {
+            bytes += entry.size_bytes();
             if self.halted.is_some() {
                 unanswered.extend(reply);
                 continue;
@@ -453,7 +459,6 @@ fn apply<D: Disk, T>(
 ) -> Option<Index> {
     let mut halted_before = None;
     loop {
-        let more = batch.len() >= SLICE_MAX;
         let Slice { answers, unanswered, halted } = applier.apply_slice(&mut batch);
         let answered = answers
             .into_iter()
@@ -475,7 +480,7 @@ fn apply<D: Disk, T>(
             );
             halted_before = Some(id.index);
         }
-        if !more {
+        if batch.as_slice().is_empty() {
             return halted_before;
         }
     }

@@ -473,8 +473,8 @@ impl Simulator {
         }
         let process = self.process(at);
         let batch = process.batch.as_mut().expect("one is under way");
-        let more = batch.len() >= applier::SLICE_MAX;
         let slice = process.applier.lock().apply_slice(batch);
+        let more = !batch.as_slice().is_empty();
         if let Some(before) = self.answer_slice(at, slice) {
             let process = self.process(at);
             process.idle_ticks = 0;

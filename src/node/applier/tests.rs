@@ -306,3 +306,14 @@ fn the_lessor_is_told_what_an_alarm_keeps() {
     let applier = desk.applier.lock().expect("nobody panicked");
     assert_eq!(applier.leases.last(), Some(&LeaseChange::NotRevoked(LeaseId(7))));
 }
+
+#[test]
+fn readers_wait_for_few_large_values_at_a_time() {
+    let mut desk = Desk::new();
+    let value = vec![b'v'; SLICE_BYTES / 2].into();
+    let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();
+    let entries: Vec<_> = (0..5).flat_map(|_| desk.entry(&put).0).collect();
+    let mut batch = entries.into_iter();
+    let mut applier = desk.applier.lock().expect("nobody panicked");
+    assert_eq!([(); 3].map(|()| applier.apply_slice(&mut batch).answers.len()), [2, 2, 1]);
+}
