@@ -99,7 +99,7 @@ pub struct ReadPermit {
 /// The user whose permissions a watch needs as long as it exists.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOwner {
-    /// None if the watch was created while authentication was off.
+    /// None if the watch was created without a certificate while authentication was off.
     user: Option<Arc<str>>,
 }
 
@@ -206,12 +206,18 @@ impl Server {
             Origin::Client(identity) => store.permits(identity, Access::Watch(keys)),
             Origin::Member => Ok(()),
         };
-        match self.origin(caller, check).await? {
-            Origin::Client(identity) if identity.revision > 0 => {
-                Ok(WatchOwner { user: Some(identity.user) })
-            }
-            Origin::Client(_) | Origin::Member => Ok(WatchOwner::default()),
+        let has_token = matches!(caller.credentials, Credentials::Token(_));
+        if has_token && self.handle.auth().revision().is_none() {
+            // This member may have yet to learn that authentication is on. A watch needs no
+            // leader, so an error leaves it without a user.
+            let _ = self.handle.read_index().await;
         }
+        let user = match (self.origin(caller, check).await?, &caller.credentials) {
+            (Origin::Client(identity), _) if identity.revision > 0 => Some(identity.user),
+            (_, Credentials::Certificate(name)) => Some(Arc::clone(name)),
+            (_, Credentials::None | Credentials::Token(_) | Credentials::Member) => None,
+        };
+        Ok(WatchOwner { user })
     }
 
     /// Identifies `caller` and runs `check` for it. A rejection is repeated after a read index.
@@ -288,13 +294,24 @@ mod tests {
     use crate::node::Handle;
     use crate::server::ResponseMemory;
 
+    fn server() -> Server {
+        let (handle, _) = Handle::for_tests(Arc::default(), vec![]);
+        Server::new(handle, ResponseMemory::new(1 << 20, std::sync::mpsc::sync_channel(1).0))
+    }
+
     #[tokio::test]
     async fn commands_of_a_member_are_marked_as_its_own_before_authentication_is_on() {
-        let (handle, _) = Handle::for_tests(Arc::default(), vec![]);
-        let work = std::sync::mpsc::sync_channel(1).0;
-        let server = Server::new(handle, ResponseMemory::new(1 << 20, work));
+        let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
         let envelope = server.attributed(&Caller::member(), command()).await.expect("it may");
         assert_eq!(envelope.origin, Origin::Member);
+    }
+
+    #[tokio::test]
+    async fn a_certificate_names_the_owner_of_a_watch_before_authentication_is_on() {
+        let caller = Caller::new(None, Credentials::Certificate("ann".into()));
+        let keys = KeySet::One(Arc::from(*b"a"));
+        let owner = server().watch_owner(&caller, &keys).await.expect("it may");
+        assert_eq!(owner.user.as_deref(), Some("ann"));
     }
 }

@@ -127,9 +127,14 @@ async fn a_token_counts_at_a_member_that_has_yet_to_learn_that_authentication_is
         root = login(&mut cluster, lead, "root").await;
         let header = format!("Authorization: {root}\r\n");
         let mut put = Exchange::begin(&addr, "/v3/kv/put", &header, Some(PUT)).await;
+        let mut watch = Exchange::begin(&addr, "/v3/watch", &header, None).await;
+        watch.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
         cluster.member(late).thaw();
         let answer = put.whole().await;
         assert_eq!(answer.status, 200, "{}", answer.body);
+        watch.until("created").await;
+        done(&mut cluster, lead, "kv/put", &root, PUT).await;
+        watch.until("events").await;
     }
 }
 
