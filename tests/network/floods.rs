@@ -33,7 +33,7 @@ const LARGE_BYTES: usize = 1 << 20;
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// What a member may keep of an attack: buffers, and what the allocator gives back slowly.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
-const DESCRIPTORS_LEFT: usize = 16;
+const DESCRIPTORS_LEFT: usize = 4;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const HEALTH: &str = "/grpc.health.v1.Health/Watch";
@@ -237,10 +237,10 @@ pub async fn of_handshakes() {
     suffer(&AT_PEER_PORT_WITH_TLS, peer_port, &mut cluster).await;
 }
 
-/// `FLOOD_FACTOR=10`: ten times as many connections in each attack.
-fn flood_factor() -> usize {
-    let factor = std::env::var("FLOOD_FACTOR").ok();
-    factor.and_then(|factor| factor.parse().ok()).unwrap_or(1)
+/// The number in a variable, or 1. With `FLOOD_FACTOR=10` each attack has ten times as many
+/// connections. With `FLOOD_ROUNDS=5` it is made five times, and the medians count.
+fn scale(variable: &str) -> usize {
+    std::env::var(variable).map_or(1, |number| number.parse().expect("a number"))
 }
 
 /// Makes each attack on this port of the leader.
@@ -248,7 +248,7 @@ async fn suffer(attacks: &[Attack], port: Port, cluster: &mut Cluster) {
     let lead = cluster.settled().await;
     cluster.client(lead.id).surely_put(LARGE, vec![b'x'; LARGE_BYTES]).await;
     for attack in attacks {
-        let attack = Attack { connections: attack.connections * flood_factor(), ..*attack };
+        let attack = Attack { connections: attack.connections * scale("FLOOD_FACTOR"), ..*attack };
         despite_stalls(async || withstands(attack, port, cluster).await).await;
     }
 }
@@ -261,19 +261,20 @@ async fn withstands(attack: Attack, port: Port, cluster: &mut Cluster) -> Result
     let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
     let before = Resources::of(cluster.member(lead.id));
     let mut rounds = Rounds::default();
-    let newcomer = cluster.new_client(lead.id);
-    let member = cluster.member(lead.id);
-    rounds.calm_for(CALM).await;
-    let during = rounds.trouble(run_attack(attack, &addr, &newcomer, member)).await?;
-    given_back(name, before, member).await?;
+    let mut memory_bytes = before.memory_bytes;
+    for _ in 0..scale("FLOOD_ROUNDS") {
+        let newcomer = cluster.new_client(lead.id);
+        let member = cluster.member(lead.id);
+        rounds.calm_for(CALM).await;
+        let during = rounds.trouble(run_attack(attack, &addr, &newcomer, member)).await?;
+        memory_bytes = memory_bytes.max(during.memory_bytes);
+        given_back(name, before, member).await?;
+    }
     let mut wrong = Vec::new();
     for client in clients {
         wrong.extend(rounds.judge(name, &client.stop().await).err());
     }
-    println!(
-        "memory beside {name}: {} MiB more",
-        during.memory_bytes.saturating_sub(before.memory_bytes) >> 20
-    );
+    println!("memory beside {name}: {} MiB more", (memory_bytes - before.memory_bytes) >> 20);
     let after = cluster.settled().await;
     if after != lead {
         wrong.push(format!("beside {name}: {after:?} followed {lead:?}"));

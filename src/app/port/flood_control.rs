@@ -33,7 +33,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 
 use super::connections::{Paused, UnfinishedHeaders};
 use super::reserve::earned_in;
@@ -66,7 +66,7 @@ pub(super) const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// connection, and for 1000 pings or 60 cancelled requests.
 const CREDIT: i64 = 16 << 10;
 
-/// After so long a connection is not paused again but closed, if there was always more to read.
+/// After so long in the pauses of one flood, a connection is not paused again but closed.
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The further work of a request with which a connection has more in progress than ever before, in
@@ -81,6 +81,7 @@ fn cost(kind: u8, request_price: i64, requests: u32) -> (i64, u64) {
     match kind {
         DATA => (0, 100),
         HEADERS => (request_price, 6000),
+        CONTINUATION => (16, 6000),
         // A request was begun for nothing, and its task ends. The price is higher at the peer port,
         // whose thread also runs consensus.
         RESET => ((4 * request_price).max(256), 4000),
@@ -201,6 +202,16 @@ struct Unfinished {
     _count: UnfinishedHeaders,
 }
 
+/// Lasts from a pause until the client has got a response and all is read that it has sent.
+///
+/// An empty socket alone does not end it. The system of a client that is gone may have megabytes
+/// left, which it sends whenever there is room. It resets the connection only at a response.
+#[derive(Debug, Default)]
+struct Flood {
+    paused_for: Duration,
+    is_answered: bool,
+}
+
 /// The account of one connection.
 pub(super) struct FloodControl {
     /// None for HTTP/1.
@@ -208,9 +219,7 @@ pub(super) struct FloodControl {
     /// Negative if the connection owes something.
     credit: i64,
     pause: Option<(Pin<Box<Sleep>>, Paused)>,
-    /// From when on another pause would close the connection. None if it was not paused since all
-    /// was last read that the client had sent.
-    closes_at: Option<Instant>,
+    flood: Option<Flood>,
     unfinished: Option<Unfinished>,
 }
 
@@ -221,7 +230,7 @@ impl FloodControl {
             frames: Some(Frames::new(request_price)),
             credit: CREDIT,
             pause: None,
-            closes_at: None,
+            flood: None,
             unfinished: None,
         }
     }
@@ -250,13 +259,16 @@ impl FloodControl {
 
     /// Takes note that all is read that the client has sent.
     pub(super) fn caught_up(&mut self) {
-        self.closes_at = None;
+        self.flood.take_if(|flood| flood.is_answered);
     }
 
     /// Credits the connection with so many bytes, which were written to it.
     pub(super) fn wrote(&mut self, bytes: usize) {
         let earned = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.credit = self.credit.saturating_add(earned).min(CREDIT);
+        if let Some(flood) = &mut self.flood {
+            flood.is_answered = true;
+        }
     }
 
     /// Ready once the connection may be read; an error if its flood does not end. If it owes
@@ -277,15 +289,15 @@ impl FloodControl {
                 self.credit = CREDIT;
                 return Poll::Ready(Ok(()));
             };
-            let now = Instant::now();
-            let closes_at = *self.closes_at.get_or_insert(now + FLOOD_TIMEOUT);
-            if closes_at <= now {
+            let flood = self.flood.get_or_insert_default();
+            let left = FLOOD_TIMEOUT.saturating_sub(flood.paused_for);
+            if left.is_zero() {
                 let why = "its flood of frames does not end";
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
             }
-            let ends_at = now + pause(earned_in(debt), paused.count());
-            let sleep = tokio::time::sleep_until(ends_at.min(closes_at));
-            self.pause = Some((Box::pin(sleep), paused));
+            let pause = pause(earned_in(debt), paused.count()).min(left);
+            flood.paused_for += pause;
+            self.pause = Some((Box::pin(tokio::time::sleep(pause)), paused));
         }
         if let Some((sleep, _)) = &mut self.pause {
             ready!(sleep.as_mut().poll(cx));
@@ -333,6 +345,8 @@ mod tests {
     use std::slice;
     use std::sync::Arc;
     use std::task::Waker;
+
+    use tokio::time::Instant;
 
     use super::super::connections::Connections;
     use super::*;
@@ -418,6 +432,11 @@ mod tests {
     }
 
     #[test]
+    fn a_cancelled_request_costs_more_where_requests_cost_more() {
+        assert_eq!([16, 256].map(|request_price| cost(RESET, request_price, 1).0), [256, 1024]);
+    }
+
+    #[test]
     fn a_request_has_no_long_trailers() {
         let headers = |stream, payload_bytes| {
             let mut headers = frame(HEADERS, payload_bytes);
@@ -490,7 +509,7 @@ mod tests {
     async fn a_flood_that_does_not_end_closes_its_connection() {
         let port = Arc::new(Connections::new("clients", 1, PortMetrics::default()));
         let slot = poll_fn(|cx| port.poll_slot(None, cx)).await.expect("a free slot");
-        for ends in [false, true] {
+        for (is_answered, is_read) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut control = after(&[]).expect("a preface");
             let start = Instant::now();
             let mut ready = Ok(());
@@ -498,10 +517,14 @@ mod tests {
                 read(&mut control, &frame(RESET, 4).repeat(1000)).expect("resets");
                 let pay = |debt| slot.pay_or_pause(None, debt);
                 ready = poll_fn(|cx| control.poll_ready(cx, pay)).await;
-                if ends {
+                if is_answered {
+                    control.wrote(60);
+                }
+                if is_read {
                     control.caught_up();
                 }
             }
+            let ends = is_answered && is_read;
             assert_eq!(ready.is_ok(), ends, "{ready:?} after {:?}", start.elapsed());
         }
     }

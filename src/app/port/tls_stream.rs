@@ -4,9 +4,10 @@
 //! connections apply to it. It takes up to a millisecond of a processor. All handshakes of a port
 //! run on one thread of low priority: clients that connect again and again delay only each other.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -155,7 +156,7 @@ impl LazyTlsStream {
                 if let Some(stream) = waiting.take() {
                     let accepting = self.acceptor.tls.accept(stream, self.certificate.clone());
                     let mut handshake = JoinSet::new();
-                    handshake.spawn_on(accepting, &self.acceptor.handshakes);
+                    handshake.spawn_on(yielding(accepting), &self.acceptor.handshakes);
                     self.state = State::Handshake(handshake);
                 }
             }
@@ -184,6 +185,17 @@ impl LazyTlsStream {
             debug!(port = self.acceptor.port, why, "a TLS handshake ended early");
         }
     }
+}
+
+/// Offers the processor to other threads before each step of `work`. With a low priority alone, a
+/// thread finishes its time slice of some milliseconds while they wait.
+async fn yielding<F: Future>(work: F) -> F::Output {
+    let mut work = pin!(work);
+    poll_fn(|cx| {
+        std::thread::yield_now();
+        work.as_mut().poll(cx)
+    })
+    .await
 }
 
 fn broken() -> io::Error {
