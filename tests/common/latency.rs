@@ -19,7 +19,6 @@ use std::process::Command;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use rustix::process::setpriority_process;
 use tokio::sync::mpsc;
 
 use super::{Client, despite_stalls, eventually};
@@ -47,7 +46,7 @@ pub const SCHEDULING: Duration = Duration::from_millis(12);
 pub const ROUNDS: usize = 3;
 
 /// How long it is calm in each round: for a few hundred requests.
-const CALM: Duration = Duration::from_secs(2);
+pub const CALM: Duration = Duration::from_secs(2);
 
 /// A client in progress. It ends soon after this is dropped.
 pub struct LatencyProbe {
@@ -82,7 +81,8 @@ impl LatencyProbe {
         let (served, mut until) = mpsc::channel(1);
         let client = client.clone();
         let thread = std::thread::spawn(move || {
-            run_before_others();
+            // Before all other threads. Only root may ask for that.
+            schedule("--fifo", "1");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(ask(client, asks, served))
         });
@@ -233,12 +233,12 @@ pub async fn stays_low(client: &Client, asks: Asks, name: &str, mut trouble: imp
     .await;
 }
 
-/// Lets this thread run as soon as it can, before all that run in turns. Only root may do that.
-fn run_before_others() {
+/// Gives this thread a policy of the scheduler, by the arguments of `chrt`. If that fails,
+/// latencies contain more waits for a processor.
+fn schedule(policy: &str, priority: &str) {
     let thread = std::fs::read_link("/proc/thread-self").expect("Linux");
     let id = thread.file_name().expect("a thread has a number");
-    // Without it, latencies contain waits for a processor.
-    let _ = Command::new("chrt").args(["--fifo", "--pid", "1"]).arg(id).output();
+    let _ = Command::new("chrt").args([policy, "--pid", priority]).arg(id).output();
 }
 
 /// Runs `load` like one on another host: on a thread that gets what the members leave of the
@@ -250,7 +250,8 @@ where
 {
     let thread = tokio::task::spawn_blocking(move || {
         std::thread::spawn(move || {
-            setpriority_process(None, 19).expect("every thread may be less urgent");
+            // With only a low priority, it would finish its time slice while a member waits.
+            schedule("--idle", "0");
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(load())
         })

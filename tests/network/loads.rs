@@ -148,7 +148,9 @@ pub async fn large_responses() {
     latency::stays_low(&client, Asks::GetLocal, "reads of 100 MB", async || {
         let (addr, requests) = (addr.clone(), [local.clone(), sorted.clone()]);
         latency::run_load(async move || {
-            for request in requests.iter().cycle().take(4) {
+            // As long as the calm time, so that both percentiles are of as many requests.
+            let over = Instant::now() + latency::CALM;
+            for request in requests.iter().cycle().take_while(|_| Instant::now() < over) {
                 let received = bulk::read_whole(&addr, request).await;
                 assert!(received > 100 << 20, "{received} bytes");
             }
