@@ -10,6 +10,9 @@ spec:
   ordinals: {start: 1}
   # They wait for each other: started one by one, the first would never be ready.
   podManagementPolicy: Parallel
+  # A new pod has a new address, and the cluster's DNS gives the old one for up to 30 s. Two pods
+  # that are replaced within that time do not find each other, so an update waits after each.
+  minReadySeconds: 40
   selector:
     matchLabels: {app.kubernetes.io/name: raft-node}
   template:
