@@ -64,9 +64,21 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.as_slice().cmp(other.as_slice())
+        match (self, other) {
+            (Self::Inline { length, bytes }, Self::Inline { length: its_length, bytes: its }) => {
+                (numbers(bytes), length).cmp(&(numbers(its), its_length))
+            }
+            (Self::Heap(_), _) | (_, Self::Heap(_)) => self.as_slice().cmp(other.as_slice()),
+        }
     }
+}
+
+/// Two numbers that are ordered like `bytes`, and faster to compare. They overlap.
+fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
+    let (first, last) = bytes.first_chunk().zip(bytes.last_chunk()).expect("the array is longer");
+    (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
 }
 
 impl fmt::Debug for Key {
@@ -96,5 +108,21 @@ mod tests {
         assert_eq!(sorted, expected);
         assert!(matches!(keys[3], Key::Inline { .. }));
         assert!(matches!(keys[4], Key::Heap(_)));
+    }
+
+    #[test]
+    fn every_byte_and_the_length_count_in_a_comparison() {
+        let mut all = Vec::new();
+        for length in 0..INLINE_BYTES + 2 {
+            all.push(vec![0; length]);
+            for (place, byte) in (0..length).flat_map(|place| [(place, 1), (place, 255)]) {
+                let mut key = vec![0; length];
+                key[place] = byte;
+                all.push(key);
+            }
+        }
+        for (a, b) in all.iter().flat_map(|a| all.iter().map(move |b| (a, b))) {
+            assert_eq!(Key::new(a).cmp(&Key::new(b)), a.cmp(b), "{a:?} and {b:?}");
+        }
     }
 }

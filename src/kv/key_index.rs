@@ -2,22 +2,22 @@
 //! the values too, since all data is in memory).
 //!
 //! An ordered tree maps each key to the number of its record, and the records are in a slab. So the
-//! tree is small (24 bytes of key and 4 of number, in nodes that are half empty on average), a
-//! record is exactly one cache line, and the list of changes refers to a key in 4 bytes. Most keys
-//! have one version, which is in the record. Older ones are in a queue beside it, oldest first.
+//! tree is small (24 bytes of key and 4 of number), a record is exactly one cache line, and the
+//! list of changes refers to a key in 4 bytes. Most keys have one version, which is in the record.
+//! Older ones are in a queue beside it, oldest first.
 //!
 //! The tree also stores whether a key is deleted, so counting existing keys reads the tree only.
 //!
 //! The caller decides which versions may be removed.
 
-use std::collections::btree_map::{self, Entry};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::key::Key;
+use super::key_map::{Bounds, KeyMap};
 use super::revision::Revision;
 use super::slab::Slab;
 use super::types::KeyValue;
@@ -330,9 +330,6 @@ impl Slot {
     }
 }
 
-/// A range of keys, as [`KeyIndex::range`] takes it.
-pub(super) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
 /// Converts `key` and `range_end` from a request, as etcd interprets them. None if the range is
 /// empty.
 pub(super) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a>> {
@@ -353,7 +350,7 @@ pub(super) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a
 /// All keys, in order.
 #[derive(Debug, Default)]
 pub(super) struct KeyIndex {
-    order: BTreeMap<Key, Slot>,
+    order: KeyMap<Slot>,
     slab: Slab<Record>,
     scratch: Vec<u8>,
     bytes: u64,
@@ -376,8 +373,11 @@ impl KeyIndex {
     }
 
     /// The keys in `bounds` in order, including deleted keys.
-    pub(super) fn range(&self, bounds: Bounds<'_>) -> btree_map::Range<'_, Key, Slot> {
-        self.order.range::<[u8], _>(bounds)
+    pub(super) fn range(
+        &self,
+        bounds: Bounds<'_>,
+    ) -> impl Iterator<Item = (&Key, &Slot)> + use<'_> {
+        self.order.range(bounds)
     }
 
     /// The number of keys that have a record, including deleted keys.
@@ -394,31 +394,30 @@ impl KeyIndex {
     /// the key.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], lease: i64, at: Revision) -> (u32, i64) {
         let mut fields = Fields { at, create: at.main, version: 1, lease };
-        match self.order.entry(Key::new(key)) {
-            Entry::Occupied(mut entry) => {
-                let number = entry.get().number();
-                entry.insert(Slot::new(number, false));
-                let record = self.slab.get_mut(number).expect("every key has a record");
-                let mut exists = !record.head.is_tombstone();
+        let (mut number, mut lease_before) = (0, 0);
+        self.order.update(key, |slot| {
+            let record = slot.map(|slot| self.slab.get_mut(slot.number()));
+            let record = record.map(|record| record.expect("every key has a record"));
+            if let Some(Record { head, .. }) = record.as_deref() {
+                let mut exists = !head.is_tombstone();
                 exists |= mutant(Mutant::CreationForgotten);
                 if exists {
-                    fields.create = record.head.create;
-                    fields.version = record.head.version + 1;
+                    (fields.create, fields.version) = (head.create, head.version + 1);
                 }
-                let before = record.head.lease;
-                let version = Version::new(key, value, &fields, &mut self.scratch);
-                self.bytes += version.size_bytes();
-                record.push(version);
-                (number, before)
+                lease_before = head.lease;
             }
-            Entry::Vacant(entry) => {
-                let version = Version::new(key, value, &fields, &mut self.scratch);
-                self.bytes += version.size_bytes();
-                let number = self.slab.insert(Record::new(version), Slot::LIMIT);
-                entry.insert(Slot::new(number, false));
-                (number, 0)
-            }
-        }
+            let version = Version::new(key, value, &fields, &mut self.scratch);
+            self.bytes += version.size_bytes();
+            number = match slot.zip(record) {
+                Some((slot, record)) => {
+                    record.push(version);
+                    slot.number()
+                }
+                None => self.slab.insert(Record::new(version), Slot::LIMIT),
+            };
+            Slot::new(number, false)
+        });
+        (number, lease_before)
     }
 
     /// Deletes all existing keys in `bounds`. The first deletion is at `at`, and each further one
@@ -430,7 +429,7 @@ impl KeyIndex {
         mut at: Revision,
         mut deleted: impl FnMut(u32, &Version),
     ) {
-        for (_, slot) in self.order.range_mut::<[u8], _>(bounds) {
+        for slot in self.order.values_mut(bounds) {
             if slot.is_deleted() {
                 continue;
             }
@@ -485,46 +484,43 @@ impl KeyIndex {
 /// Builds an index from versions that arrive ordered by key and then by age.
 #[derive(Debug, Default)]
 pub(super) struct Builder {
-    order: Vec<(Key, Slot)>,
     index: KeyIndex,
+    /// The record of the last key.
+    last: Option<u32>,
 }
 
 impl Builder {
     /// Adds a version, and returns the number of its record. None if the versions are not in order.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8], fields: &Fields) -> Option<u32> {
-        let version = Version::new(key, value, fields, &mut self.index.scratch);
-        let bytes = version.size_bytes();
-        let number = match self.order.last_mut() {
-            Some((last, slot)) if last.as_slice() == key => {
-                let record = self.index.slab.get_mut(slot.number()).expect("just made");
-                if record.head.revision() >= version.revision() {
-                    return None;
-                }
-                *slot = Slot::new(slot.number(), version.is_tombstone());
-                record.push(version);
-                slot.number()
+        let KeyIndex { order, slab, scratch, bytes } = &mut self.index;
+        let version = Version::new(key, value, fields, scratch);
+        let (size_bytes, deleted) = (version.size_bytes(), version.is_tombstone());
+        let last = self.last.and_then(|number| Some((number, slab.get_mut(number)?)));
+        let number = match last {
+            Some((_, Record { head, .. }))
+                if (head.key(), head.revision()) >= (key, version.revision()) =>
+            {
+                return None;
             }
-            Some((last, _)) if last.as_slice() > key => return None,
-            Some(_) | None => {
-                let deleted = version.is_tombstone();
-                let number = self.index.slab.insert(Record::new(version), Slot::LIMIT);
-                self.order.push((Key::new(key), Slot::new(number, deleted)));
+            Some((number, record)) if record.head.key() == key => {
+                record.push(version);
                 number
             }
+            Some(_) | None => slab.insert(Record::new(version), Slot::LIMIT),
         };
-        self.index.bytes += bytes;
+        order.update(key, |_| Slot::new(number, deleted));
+        *bytes += size_bytes;
+        self.last = Some(number);
         Some(number)
     }
 
     /// The versions of the last key.
     pub(super) fn last(&self) -> Option<&Record> {
-        self.order.last().map(|(_, slot)| self.index.record(*slot))
+        self.index.numbered(self.last?)
     }
 
-    /// The index. Its tree nodes are full, unlike those of a tree that has grown key by key.
+    /// The index.
     pub(super) fn finish(self) -> KeyIndex {
-        let mut index = self.index;
-        index.order = self.order.into_iter().collect();
-        index
+        self.index
     }
 }

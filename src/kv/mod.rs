@@ -67,6 +67,7 @@ mod counts;
 mod defrag;
 mod key;
 mod key_index;
+mod key_map;
 mod lease_index;
 mod pins;
 mod revision;

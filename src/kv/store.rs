@@ -15,7 +15,8 @@ use super::corruption::HashCheck;
 use super::counts::{Counts, OperationCounts};
 use super::defrag::Defrag;
 use super::error::Error;
-use super::key_index::{Bounds, KeyIndex, Record, Version};
+use super::key_index::{KeyIndex, Record, Version};
+use super::key_map::Bounds;
 use super::lease_index::LeaseIndex;
 use super::pins::Pins;
 use super::revision::Revision;
@@ -91,6 +92,13 @@ impl Store {
     /// The number of keys that have any history, including deleted keys.
     pub fn keys(&self) -> usize {
         self.index.len()
+    }
+
+    /// Whether no client has written a key or changed a user or role, and there is no lease.
+    pub fn is_unused(&self) -> bool {
+        self.revision == Revision::EMPTY_MAIN
+            && self.auth.revision() == Auth::default().revision()
+            && self.lease_count() == 0
     }
 
     /// Users, roles and permissions.
