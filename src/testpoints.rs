@@ -102,6 +102,7 @@ instruments! {
         UrgentSegment = "a segment was made on the spot, for no spare was ready",
         WriteHeld = "a batch waited for room on the disk",
         ReserveUsed = "the log went on in its reserve, for the disk is full",
+        SpareAllocated = "the zeros of a segment were allocated and not written",
         SpareRecycled = "a released segment was zeroed to be used again",
         GroupMasked = "a group was masked, or one of its sectors would have been blank",
         SnapshotReplaced = "a newer snapshot took the place of the one that the log named",

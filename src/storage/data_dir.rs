@@ -18,6 +18,7 @@ use super::identity::Identity;
 use super::identity_file;
 use super::inspect;
 use super::new_cluster;
+use super::options::Options;
 use super::peer_directories::{self, PeerDirectories, Rejoined};
 use super::record::{LogRecord, RecordReader};
 use super::recovery::{Record, Recovery};
@@ -27,7 +28,7 @@ use super::segment::{self, GroupReader, Next};
 use super::snapshot::{self, SnapshotInfo, SnapshotReader, SnapshotStore};
 use super::spare::SpareJob;
 use super::state::LogState;
-use super::wal::{self, Options, Wal};
+use super::wal::{self, Wal};
 
 const LOCK: &str = "lock";
 
@@ -269,9 +270,7 @@ fn form<D: Disk>(
     };
     let name = segment::spare_name(1);
     let bytes = options.urgent_segment_bytes;
-    let spare =
-        SpareJob { disk: disk.clone(), name, reuse: false, bytes, left_bytes: 0, sealed: None }
-            .run()?;
+    let spare = SpareJob::new(disk, name, bytes).run()?;
     let place = Place { segment: 1, offset_bytes: 0, previous: 0 };
     let active = wal::begin_segment(disk, spare, place, state.start(identity, 0))?;
     active.file.sync_data().context("sync", || disk.path(&segment::name(1)))?;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::descriptors::DescriptorReserve;
 use super::error::{Context, Error};
@@ -67,6 +67,9 @@ pub trait DiskFile: Send + 'static {
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset_bytes`, extending the file if it must.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
+    /// Has the effect of writing so many zeros at the beginning, but the file system only marks the
+    /// blocks as blank. Fails with [`io::ErrorKind::Unsupported`] if it cannot do that.
+    fn allocate_zeros(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything written so far, and the length, durable.
     fn sync_data(&self) -> io::Result<()>;
     /// The length now.
@@ -231,6 +234,10 @@ impl DiskFile for RealFile {
 
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
         self.0.write_all_at(bytes, offset_bytes)
+    }
+
+    fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
+        Ok(fallocate(&self.0, FallocateFlags::ZERO_RANGE, 0, bytes)?)
     }
 
     fn sync_data(&self) -> io::Result<()> {

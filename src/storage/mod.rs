@@ -27,6 +27,7 @@ mod identity;
 mod identity_file;
 pub mod inspect;
 mod new_cluster;
+mod options;
 mod peer_directories;
 mod record;
 mod recovery;
@@ -50,6 +51,7 @@ pub use error::Error;
 pub use identity::Identity;
 pub use identity_file::read as identity;
 pub use new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
+pub use options::Options;
 pub use peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,
 };
@@ -57,4 +59,4 @@ pub use recovery::{Record, Recovery};
 pub use restored::{read as restored_from, write as restore_from};
 pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotReader, SnapshotStore, SnapshotWriter};
 pub use spare::{SpareJob, SpareSegment};
-pub use wal::{Options, Wal};
+pub use wal::Wal;

@@ -20,11 +20,12 @@ use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
 use super::frame::Place;
 use super::identity::Identity;
+use super::options::Options;
 use super::record::{LogRecord, RecordReader, Start};
 use super::segment::{self, GroupReader, Next};
-use super::spare;
+use super::spare::{self, Zeros};
 use super::state::{LogState, Volume};
-use super::wal::{self, Active, Options, Sealed, SpareKind, SpareSegments, Wal};
+use super::wal::{self, Active, Sealed, SpareKind, SpareSegments, Wal};
 
 /// A record of the log. Entries at or below the base are left out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,6 +191,7 @@ impl<D: Disk> Recovery<D> {
             reserve_exists: self.reserve_exists,
             awaited: None,
             preferred: SpareKind::Next,
+            zeros: Zeros::Written,
             recyclable: Vec::new(),
             counter: self
                 .spare_names
@@ -216,6 +218,7 @@ impl<D: Disk> Recovery<D> {
                 durable_bytes: end_bytes,
                 marked_bytes: self.marked_bytes,
                 content_bytes: self.content_bytes,
+                syncs: None,
             },
             disk: self.disk,
             options: self.options,

@@ -3,8 +3,11 @@
 //! With a zeroed file, `fdatasync` writes the data only: no block is allocated, no length changes.
 //! The zeros also have a meaning: a blank sector inside a group proves that a write was torn (see
 //! `frame`). So a recycled file is zeroed completely and synced before it is used again.
+//!
+//! Where each sync has much data, a change of the file's block map costs it less than a second
+//! write of every byte. Then the zeros are only allocated ([`Zeros`]).
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error, is_full};
@@ -23,6 +26,15 @@ pub struct SpareSegment<D: Disk> {
     pub(super) bytes: u64,
 }
 
+/// How a file becomes blank.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Zeros {
+    /// They are written, so that a sync of the log writes nothing but its data.
+    Written,
+    /// The file system marks the blocks as blank, if it can. Each sync of the log removes marks.
+    Allocated,
+}
+
 /// The work of making a blank segment, on any thread: takes as long as writing one.
 #[derive(Debug)]
 pub struct SpareJob<D: Disk> {
@@ -31,6 +43,7 @@ pub struct SpareJob<D: Disk> {
     /// Whether the file exists, to be written over.
     pub(super) reuse: bool,
     pub(super) bytes: u64,
+    pub(super) zeros: Zeros,
     /// Free space that must remain.
     pub(super) left_bytes: u64,
     /// The last full segment. Only a start reads it, so the spare takes its place in the system's
@@ -39,6 +52,12 @@ pub struct SpareJob<D: Disk> {
 }
 
 impl<D: Disk> SpareJob<D> {
+    /// For a new file of written zeros, which may take the last free space.
+    pub(super) fn new(disk: &D, name: String, bytes: u64) -> Self {
+        let (disk, zeros) = (disk.clone(), Zeros::Written);
+        Self { disk, name, reuse: false, bytes, zeros, left_bytes: 0, sealed: None }
+    }
+
     /// Makes the spare. A failure leaves the log as it was.
     ///
     /// # Errors
@@ -54,7 +73,7 @@ impl<D: Disk> SpareJob<D> {
     }
 
     fn make(self) -> Result<SpareSegment<D>, Error> {
-        let Self { disk, name, reuse, bytes, left_bytes, sealed } = self;
+        let Self { disk, name, reuse, bytes, zeros, left_bytes, sealed } = self;
         if let Some(sealed) = sealed {
             disk.forget_cached(&sealed);
         }
@@ -68,17 +87,29 @@ impl<D: Disk> SpareJob<D> {
         }
         let access = if reuse { Access::Write } else { Access::Create };
         let file = disk.open(&name, access).context("open", path)?;
-        let mut from = 0;
         if mutant(Mutant::SpareNotZeroed) && reuse {
-            from = bytes;
+            return Ok(SpareSegment { name, file, bytes });
         }
-        let zeroed = blank(&file, from, bytes).context("zero", path);
-        if let Err(error) = zeroed {
+        let zeroed = match zeros {
+            Zeros::Written => blank(&file, 0, bytes),
+            Zeros::Allocated => allocate(&file, bytes),
+        };
+        if let Err(error) = zeroed.context("zero", path) {
             // Gives the space back; the error that matters is the first.
             disk.remove(&name).ok();
             return Err(error);
         }
         Ok(SpareSegment { name, file, bytes })
+    }
+}
+
+/// Makes the first `bytes` of `file` zero, durably. Writes them only if the file system must.
+fn allocate(file: &impl DiskFile, bytes: u64) -> std::io::Result<()> {
+    mark(Mark::SpareAllocated);
+    match file.allocate_zeros(bytes) {
+        Ok(()) => file.sync_data(),
+        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => blank(file, 0, bytes),
+        Err(error) => Err(error),
     }
 }
 

@@ -25,57 +25,14 @@ use super::disk::{Disk, DiskFile};
 use super::error::{Context, Error};
 use super::frame::{self, HEADER_BYTES, Place, SECTOR_BYTES};
 use super::identity::Identity;
+use super::options::Options;
 use super::record::{self, LogRecord, Start};
 use super::segment;
-use super::spare::{SpareJob, SpareSegment};
+use super::spare::{SpareJob, SpareSegment, Zeros};
 use super::state::{LogState, Volume};
-
-/// The length of the reserve, as a multiple of the shortest segment.
-const RESERVE_URGENT_SEGMENTS: u64 = 4;
 
 /// A group that holds a hard state and nothing else.
 const MARKER_BYTES: u64 = 128;
-
-/// Sizes of the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Options {
-    /// The length of a segment made in advance. A multiple of 512.
-    pub segment_bytes: u64,
-    /// The shortest segment made by an append: the first, and any that is needed before a spare is
-    /// ready. Small, since the append waits for it. A multiple of 512.
-    pub urgent_segment_bytes: u64,
-    /// Released segments that are kept for reuse.
-    pub recycled_max: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { segment_bytes: 64 << 20, urgent_segment_bytes: 4 << 20, recycled_max: 2 }
-    }
-}
-
-impl Options {
-    /// Sizes for a file system of `total_bytes`: a segment takes at most a sixteenth of it, since
-    /// several are there at a time, and only whole ones are given back.
-    pub fn for_disk(total_bytes: u64) -> Self {
-        let sizes = Self::default();
-        let part_bytes = (total_bytes / 16).next_multiple_of(1 << 20);
-        let segment_bytes = part_bytes.clamp(sizes.urgent_segment_bytes, sizes.segment_bytes);
-        Self { segment_bytes, ..sizes }
-    }
-
-    /// The length of the reserve.
-    pub fn reserve_bytes(&self) -> u64 {
-        RESERVE_URGENT_SEGMENTS * self.urgent_segment_bytes
-    }
-
-    pub(super) fn check(&self) {
-        for bytes in [self.segment_bytes, self.urgent_segment_bytes] {
-            let whole_sectors = bytes.is_multiple_of(SECTOR_BYTES as u64);
-            assert!(whole_sectors && bytes >= 2048, "a segment is at least four whole sectors");
-        }
-    }
-}
 
 /// The log, open for appending. Dropping it unlocks the directory.
 pub struct Wal<D: Disk> {
@@ -106,6 +63,8 @@ pub(super) struct Active<D: Disk> {
     pub marked_bytes: u64,
     /// The end of the last group that holds more than such a marker.
     pub content_bytes: u64,
+    /// Syncs of this process. None if the segment was begun before its start.
+    pub syncs: Option<u64>,
 }
 
 /// A segment that is not written to any more.
@@ -128,6 +87,8 @@ pub(super) struct SpareSegments<D: Disk> {
     pub awaited: Option<SpareKind>,
     /// Which is made first, if both are missing.
     pub preferred: SpareKind,
+    /// How the next segment becomes blank.
+    pub zeros: Zeros,
     /// Files of segment length to be zeroed again.
     pub recyclable: Vec<String>,
     /// For names.
@@ -266,14 +227,9 @@ impl<D: Disk> Wal<D> {
         };
         self.spares.awaited = Some(wanted);
         if wanted == SpareKind::Reserve {
-            return Some(SpareJob {
-                disk: self.disk.clone(),
-                name: segment::RESERVE.to_owned(),
-                reuse: self.spares.reserve_exists,
-                bytes: self.options.reserve_bytes(),
-                left_bytes: 0,
-                sealed: None,
-            });
+            let job =
+                SpareJob::new(&self.disk, segment::RESERVE.into(), self.options.reserve_bytes());
+            return Some(SpareJob { reuse: self.spares.reserve_exists, ..job });
         }
         let recycled = self.spares.recyclable.pop();
         let reuse = recycled.is_some();
@@ -286,6 +242,7 @@ impl<D: Disk> Wal<D> {
             name,
             reuse,
             bytes: self.options.segment_bytes,
+            zeros: self.spares.zeros,
             left_bytes: self.options.reserve_bytes(),
             sealed: self.sealed.back().map(|sealed| segment::name(sealed.number)),
         })
@@ -450,6 +407,10 @@ impl<D: Disk> Wal<D> {
         let blank = self.next_segment(room_bytes)?;
         mark(Mark::SegmentRolled);
         self.sync_active()?;
+        let sync_bytes =
+            self.active.syncs.and_then(|syncs| self.active.durable_bytes.checked_div(syncs));
+        let is_large = sync_bytes.is_some_and(|bytes| bytes >= self.options.large_sync_bytes);
+        self.spares.zeros = if is_large { Zeros::Allocated } else { Zeros::Written };
         self.sealed.push_back(Sealed {
             number: self.active.place.segment,
             last: self.state.last.index,
@@ -484,9 +445,7 @@ impl<D: Disk> Wal<D> {
         mark(Mark::UrgentSegment);
         let bytes = room_bytes.next_multiple_of(SECTOR_BYTES as u64);
         let bytes = bytes.max(self.options.urgent_segment_bytes);
-        let name = self.spares.next_name();
-        let disk = self.disk.clone();
-        SpareJob { disk, name, reuse: false, bytes, left_bytes: 0, sealed: None }.run()
+        SpareJob::new(&self.disk, self.spares.next_name(), bytes).run()
     }
 
     fn sync_active(&mut self) -> Result<(), Error> {
@@ -502,6 +461,7 @@ impl<D: Disk> Wal<D> {
             synced = self.active.file.sync_data();
         }
         synced.context("sync", || self.path())?;
+        self.active.syncs = self.active.syncs.map(|syncs| syncs + 1);
         self.active.durable_bytes = self.active.place.offset_bytes;
         Ok(())
     }
@@ -574,6 +534,7 @@ pub(super) fn begin_segment<D: Disk>(
         durable_bytes: 0,
         marked_bytes: 0,
         content_bytes: end_bytes,
+        syncs: Some(0),
     })
 }
 

@@ -30,8 +30,12 @@ use raft_node::storage::{self, DataDir, Error, Identity, Options, Record};
 use raft_node::transport::bare::{self as transport, Call, Decoder, Frame};
 
 const CLUSTER: u64 = 0xc1;
-const OPTIONS: Options =
-    Options { segment_bytes: 4096, urgent_segment_bytes: 4096, recycled_max: 1 };
+const OPTIONS: Options = Options {
+    segment_bytes: 4096,
+    urgent_segment_bytes: 4096,
+    recycled_max: 1,
+    large_sync_bytes: 512,
+};
 
 /// A member's directory, with some history in it.
 pub static DIRECTORY: LazyLock<SimDisk> = LazyLock::new(make_directory);

@@ -366,6 +366,7 @@ fn sizes(rng: &mut Rng) -> Sizes {
             segment_bytes,
             urgent_segment_bytes: rng.pick(&[2048, 4096]),
             recycled_max: rng.below(3) as usize,
+            large_sync_bytes: segment_bytes / 32,
         },
         cache_bytes: rng.pick(&[200, 1000, 5000, 1 << 20]),
         snapshot_log_bytes: rng.pick(&[500, 2000, 10_000, 50_000, 1 << 30]),

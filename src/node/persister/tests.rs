@@ -19,7 +19,12 @@ struct Desk {
 fn open(disk: &SimDisk) -> Recovered<SimDisk> {
     let me = NodeId::new(1).expect("not zero");
     let identity = Identity { cluster_id: 7, node_id: me };
-    let options = Options { segment_bytes: 8192, urgent_segment_bytes: 8192, recycled_max: 0 };
+    let options = Options {
+        segment_bytes: 8192,
+        urgent_segment_bytes: 8192,
+        recycled_max: 0,
+        ..Options::default()
+    };
     recover(&disk.for_process(), options, identity, &Configuration::of_voters([me]), 1 << 20)
         .unwrap_or_else(|error| panic!("the directory opens: {error}"))
 }

@@ -57,7 +57,12 @@ fn message(from: u64, term: u64, body: Body) -> Event<u32> {
 #[test]
 fn an_ignored_snapshot_makes_room_for_that_of_the_next_leader() {
     let (disk, identity) = (SimDisk::new(1), Identity { cluster_id: 7, node_id: id(1) });
-    let options = Options { segment_bytes: 8192, urgent_segment_bytes: 8192, recycled_max: 0 };
+    let options = Options {
+        segment_bytes: 8192,
+        urgent_segment_bytes: 8192,
+        recycled_max: 0,
+        ..Options::default()
+    };
     let members = Configuration::of_voters([1, 2, 3].map(id));
     let found = recover(&disk.for_process(), options, identity, &members, 1 << 20);
     let found = found.expect("an empty disk");

@@ -60,7 +60,12 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
 
 /// Segments so small that everything happens soon.
 pub fn small() -> Options {
-    Options { segment_bytes: 4096, urgent_segment_bytes: 2048, recycled_max: 1 }
+    Options {
+        segment_bytes: 4096,
+        urgent_segment_bytes: 2048,
+        recycled_max: 1,
+        large_sync_bytes: 512,
+    }
 }
 
 /// What a log holds.

@@ -502,6 +502,10 @@ impl DiskFile for SimFile {
         state.survive()
     }
 
+    fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
+        self.write_at(&vec![0; bytes as usize], 0)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         let state = &mut *self.living()?;
         let fault = state.operate()?;

@@ -2,6 +2,7 @@
 
 use super::model::*;
 use crate::raft::types::{Configuration, Entry, Payload};
+use crate::storage::spare::Zeros;
 use crate::storage::testing::SimDisk;
 use crate::storage::{Disk, DiskFile, Error, Options, Record, disk::Access};
 
@@ -146,6 +147,25 @@ fn full_segments_are_used_again_and_their_number_stays_bounded() {
     let used = disk.names().iter().filter_map(|name| name.strip_prefix("wal-")?.parse().ok()).max();
     let used: usize = used.unwrap();
     assert!(used > 80 && created < used * 2 / 3, "{created} files for {used} segments");
+}
+
+#[test]
+fn zeros_are_written_for_small_syncs_and_allocated_for_large_ones() {
+    let (mut dir, _) = recover(&SimDisk::new(1), small()).unwrap();
+    let mut indexes = 1..;
+    for (value_bytes, expected) in [(700, Zeros::Allocated), (1, Zeros::Written)] {
+        let mut latest = None;
+        for index in indexes.by_ref().take(80) {
+            let entries = [command(index, 1, vec![3; value_bytes])];
+            dir.wal.append(hard_state(1, 1, 0), None, &entries).unwrap();
+            dir.wal.sync().unwrap();
+            if let Some(job) = dir.wal.spare_job() {
+                latest = Some(job.zeros);
+                dir.wal.add_spare(job.run().unwrap());
+            }
+        }
+        assert_eq!(latest, Some(expected), "with values of {value_bytes} bytes");
+    }
 }
 
 #[test]

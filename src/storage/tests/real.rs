@@ -5,6 +5,7 @@ use std::io::{ErrorKind, read_to_string};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::raft::types::{DirectoryId, Term};
+use crate::storage::spare::{SpareJob, Zeros};
 use crate::storage::{self, Disk as _, Error, Identity, Options, RealDisk, Rejoined};
 
 use super::model::*;
@@ -13,7 +14,12 @@ use super::model::*;
 fn what_is_written_is_read_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path().join("deep/data")).unwrap();
-    let options = Options { segment_bytes: 1 << 20, urgent_segment_bytes: 4096, recycled_max: 1 };
+    let options = Options {
+        segment_bytes: 1 << 20,
+        urgent_segment_bytes: 4096,
+        recycled_max: 1,
+        ..Options::default()
+    };
     let (mut data, mut model) = recover(&disk, options).unwrap();
     assert_eq!(model, Model::new());
     for round in 0..40_u64 {
@@ -39,6 +45,21 @@ fn what_is_written_is_read_after_a_restart() {
             let recovered;
             (data, recovered) = recover(&disk, options).unwrap();
             assert_eq!(recovered, model);
+        }
+    }
+}
+
+/// The second directory is in memory, where Linux cannot allocate zeros.
+#[test]
+fn a_spare_with_allocated_zeros_is_blank_on_every_file_system() {
+    for parent in [std::env::temp_dir(), "/dev/shm".into()] {
+        let dir = tempfile::tempdir_in(parent).unwrap();
+        let disk = RealDisk::open(dir.path()).unwrap();
+        fs::write(dir.path().join("used"), vec![0xaa; 1 << 16]).unwrap();
+        for (name, reuse) in [("new", false), ("used", true)] {
+            let job = SpareJob::new(&disk, name.to_owned(), 1 << 16);
+            SpareJob { reuse, zeros: Zeros::Allocated, ..job }.run().unwrap();
+            assert!(fs::read(dir.path().join(name)).unwrap() == [0; 1 << 16], "{name} in {dir:?}");
         }
     }
 }

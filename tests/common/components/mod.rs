@@ -103,6 +103,7 @@ pub const MARKS: &[Mark] = &[
     Mark::LogRestarted,
     Mark::SegmentRolled,
     Mark::UrgentSegment,
+    Mark::SpareAllocated,
     Mark::SpareRecycled,
     Mark::GroupMasked,
     Mark::SnapshotReplaced,
