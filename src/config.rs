@@ -131,7 +131,7 @@ pub struct Config {
     pub response_memory_bytes: u64,
     /// The longest that a stop by SIGTERM may take, in milliseconds (`RAFT_SHUTDOWN_GRACE_MS`).
     pub shutdown_grace_ms: u64,
-    /// A filter that `tracing_subscriber::EnvFilter` accepts (`RAFT_LOG`).
+    /// A filter that `tracing_subscriber::filter::Targets` accepts (`RAFT_LOG`).
     pub log_filter: String,
     /// How a log line is written (`RAFT_LOG_FORMAT`).
     pub log_format: LogFormat,

@@ -9,8 +9,10 @@ use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Config, LogFormat};
 use crate::metrics::LOG_LINES_LOST;
@@ -38,16 +40,17 @@ static AUDIT: OnceLock<Buffer> = OnceLock::new();
 pub fn start(config: &Config) -> Result<(), SystemError> {
     let buffer = LOG.get_or_init(Buffer::default);
     start_thread("log", || buffer.write_out(&mut io::stderr()))?;
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(&config.log_filter))
+    let filter: Targets = config.log_filter.parse().expect("the configuration is checked");
+    let log = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(buffer)
         .log_internal_errors(false)
         .with_target(false);
     match config.log_format {
         LogFormat::Text => {
-            log.with_ansi(io::IsTerminal::is_terminal(&io::stderr())).init();
+            log.with(lines.with_ansi(io::IsTerminal::is_terminal(&io::stderr()))).init();
         }
-        LogFormat::Json => log.json().flatten_event(true).init(),
+        LogFormat::Json => log.with(lines.json().flatten_event(true)).init(),
     }
     Ok(())
 }

@@ -242,6 +242,7 @@ fn values_out_of_their_range() {
         ("RAFT_AUTO_COMPACTION_RETENTION", "5124095576030431h"),
         ("RAFT_LOG", "inof"),
         ("RAFT_LOG", "raft_node=loud"),
+        ("RAFT_LOG", "[span]=debug"),
         ("RAFT_REPLACES", "2"),
         ("RAFT_TLS_CRL_FILE", "/etc/crl.pem"),
         ("RAFT_TLS_MIN_VERSION", "1.1"),

@@ -6,8 +6,7 @@ use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use crate::address::{HostPort, is_host};
 use crate::tls::{ClientAuth, MinVersion};
@@ -110,14 +109,16 @@ pub(super) fn log_format(raw: &str) -> Result<LogFormat, String> {
 pub(super) fn log_filter(raw: &str) -> Result<String, String> {
     let expected = "a level (error, warn, info, debug, trace, off) or directives such as \
                     warn,raft_node::raft=debug";
-    let bare_words = raw.split(',').map(str::trim).filter(|one| !one.contains(['=', '[', '{']));
-    for word in bare_words {
+    let directives: Vec<_> = raw.split(',').map(str::trim).filter(|one| !one.is_empty()).collect();
+    if directives.is_empty() || raw.contains('[') {
+        return Err(expected.to_owned());
+    }
+    for word in directives.iter().filter(|one| !one.contains('=')) {
         word.parse::<LevelFilter>().map_err(|_| format!("{expected}; {word:?} is no level"))?;
     }
-    match EnvFilter::try_new(raw) {
-        Ok(_) => Ok(raw.to_owned()),
-        Err(error) => Err(format!("{expected} ({error})")),
-    }
+    let filter = directives.join(",");
+    filter.parse::<Targets>().map_err(|error| format!("{expected} ({error})"))?;
+    Ok(filter)
 }
 
 /// Decimal digits and nothing else: no sign, no blanks.

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use crate::common::http::get;
-use crate::common::{Cluster, Options};
+use crate::common::{Cluster, Options, eventually};
 
 /// What every write to it answers: no space left on the device.
 fn full_disk() -> File {
@@ -62,13 +62,21 @@ async fn members_that_log_to_a_full_disk_live_on() {
 async fn members_that_log_to_a_pipe_that_is_not_drained_live_on() {
     let (pipe, _reader) = full_pipe();
     let shared = || Stdio::from(pipe.try_clone().expect("share the pipe"));
-    // More than any buffer holds.
-    let chatty = Options::default().env("RAFT_LOG", "trace");
+    let chatty = Options::default().env("RAFT_LOG", "debug");
     let mut cluster = Cluster::prepare(chatty).await;
     for id in cluster.ids() {
         cluster.member(id).start_logging_to(shared());
     }
     let mut cluster = live_through_it(cluster, shared).await;
+    for id in cluster.ids() {
+        eventually("the buffer of the log to be full", async || {
+            for _ in 0..100 {
+                cluster.client(id).surely_put("more", "1").await;
+            }
+            (lost_lines(&mut cluster, id).await > 0).then_some(()).ok_or("none lost".into())
+        })
+        .await;
+    }
     for id in cluster.ids() {
         cluster.stop(id).await;
     }
