@@ -93,6 +93,7 @@ impl ClientService {
         &self,
         headers: &HeaderMap,
         connection: &ClientConnection,
+        protocol: Protocol,
         kind: RequestKind,
         keeps_message: bool,
     ) -> Result<(Admitted, Memory), Exhausted> {
@@ -101,6 +102,7 @@ impl ClientService {
         let memory = self.memory.begin(connection.memory(), kind, header_bytes)?;
         let message = keeps_message.then(UntilAnswered::default);
         let admitted = Admitted {
+            protocol,
             _count: connection.begin_request(),
             _memory: memory,
             _message: message.clone(),
@@ -141,7 +143,7 @@ impl ClientService {
         // A compressed message may cost the client next to nothing, and a long call may keep its
         // message for days.
         let keeps_message = encoding == Encoding::Gzip || kind != arrival;
-        let admit = |known| self.admit(request.headers(), known, kind, keeps_message);
+        let admit = |known| self.admit(request.headers(), known, protocol, kind, keeps_message);
         let (admitted, memory) = match connection.map(admit).transpose() {
             Ok(room) => room.unzip(),
             Err(exhausted) => return refused(Box::new(admission::exhausted(protocol, exhausted))),
@@ -172,6 +174,7 @@ impl Service<Request<Body>> for ClientService {
 
 /// Keeps the count and the memory of a request in progress.
 pub struct Admitted {
+    protocol: Protocol,
     _count: RequestGuard,
     _memory: Held,
     _message: Option<UntilAnswered>,
@@ -212,7 +215,7 @@ impl Future for ClientServiceFuture {
 fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<Body> {
     match admitted {
         Some(admitted) if !response.body().is_end_stream() => {
-            response.map(|body| Body::new(Sending { body, _admitted: admitted }))
+            response.map(|body| Body::new(Sending { body, admitted }))
         }
         Some(_) | None => response,
     }
@@ -221,7 +224,7 @@ fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<
 /// The body of a response, with what is kept until it is sent.
 struct Sending {
     body: Body,
-    _admitted: Admitted,
+    admitted: Admitted,
 }
 
 impl HttpBody for Sending {
@@ -239,8 +242,12 @@ impl HttpBody for Sending {
         self.body.is_end_stream()
     }
 
+    /// Of a known size the HTTP library makes a header, which gRPC does not need.
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        match self.admitted.protocol {
+            Protocol::Grpc => SizeHint::default(),
+            Protocol::Http => self.body.size_hint(),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ mod routes;
 mod tests;
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use axum::Router;
 use axum::body::Body;
@@ -65,10 +65,12 @@ const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
 /// The beginning of all paths in etcd 3.4.
 const BETA: &str = "/v3beta/";
 
+/// Made at the first request. Most members never get one, and save the memory of the descriptors.
+static ROUTES: LazyLock<Routes> = LazyLock::new(Routes::from_descriptors);
+
 #[derive(Clone)]
 struct Gateway<S> {
     calls: S,
-    routes: Arc<Routes>,
     json_bytes_max: usize,
 }
 
@@ -76,7 +78,7 @@ struct Gateway<S> {
 /// `message_bytes_max` bytes.
 pub fn router<S: Calls>(calls: S, message_bytes_max: usize) -> Router {
     let json_bytes_max = message_bytes_max.saturating_mul(JSON_BYTES_PER_MESSAGE_BYTE);
-    let gateway = Gateway { calls, routes: Arc::new(Routes::from_descriptors()), json_bytes_max };
+    let gateway = Gateway { calls, json_bytes_max };
     let serve = move |request: Request| gateway.clone().serve(request);
     Router::new()
         .route("/v3/", any(serve.clone()))
@@ -102,8 +104,8 @@ impl<S: Calls> Gateway<S> {
     async fn answer(self, request: Request) -> Result<Response, Status> {
         let path = request.uri().path();
         let found = match path.strip_prefix(BETA) {
-            Some(rest) => self.routes.find(&format!("/v3/{rest}")),
-            None => self.routes.find(path),
+            Some(rest) => ROUTES.find(&format!("/v3/{rest}")),
+            None => ROUTES.find(path),
         };
         let call = found.ok_or_else(|| Status::not_found("Not Found"))?;
         if request.method() != Method::POST {

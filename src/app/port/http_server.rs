@@ -78,6 +78,8 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
+        // As in etcd, the responses of gRPC have no date.
+        .auto_date_header(false)
         .max_concurrent_streams(requests_max)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
