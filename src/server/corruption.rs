@@ -10,6 +10,8 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::kv::{AlarmKind, HashCheckRequest, HashCheckScan, HashReportRequest, Store};
+use crate::node::RequestError;
+use crate::raft::Index;
 
 use super::read::STEP_KEYS;
 use super::{Caller, Error, Server};
@@ -26,25 +28,30 @@ impl Server {
     /// of the majority.
     pub async fn compare_data(self, interval: Option<Duration>) {
         let mut began = Instant::now();
-        loop {
+        while !self.differs() {
+            let committed = self.handle().status().commit;
             tokio::time::sleep(LOOK_INTERVAL).await;
-            if self.differs() {
-                return;
-            }
             if let Some(scan) = self.handle().take_hash_check() {
                 self.report(scan).await;
             }
             let due = interval.is_some_and(|interval| began.elapsed() >= interval);
             if due && self.handle().status().leader_confirmed {
                 began = Instant::now();
-                let members = self.handle().members();
-                let members = members.iter().map(|member| member.id.get()).collect();
-                let request = HashCheckRequest { members };
+                let request = HashCheckRequest { members: self.compared_members(committed) };
                 if let Err(error) = self.write(&Caller::member(), request).await {
                     warn!(?error, "the members' data cannot be compared now");
                 }
             }
         }
+    }
+
+    /// All voters, and the learners that have the log up to `committed`. A learner that is down
+    /// would raise the majority, and so hide a difference among the voters.
+    fn compared_members(&self, committed: Index) -> Vec<u64> {
+        let (members, status) = (self.handle().members(), self.handle().status());
+        let keeps_up = |id| status.match_indexes.get(id).is_some_and(|index| *index >= committed);
+        let compared = members.iter().filter(|member| !member.learner || keeps_up(&member.id));
+        compared.map(|member| member.id.get()).collect()
     }
 
     async fn report(&self, check: HashCheckScan) {
@@ -61,6 +68,7 @@ impl Server {
         let request = HashReportRequest { check, member, hash };
         match self.write(&Caller::member(), request).await {
             Ok(_) => debug!(check, hash, "reported for the comparison of data"),
+            Err(_) if self.differs() => {}
             Err(error) => warn!(check, ?error, "a report for the comparison of data was lost"),
         }
     }
@@ -79,12 +87,17 @@ impl Server {
         }
     }
 
+    /// Rejects a request between the alarm that names this member and its exit.
+    pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
+        if self.differs() { Err(RequestError::Stopped.into()) } else { Ok(()) }
+    }
+
     /// Whether the data of this member differs from that of the majority.
     fn differs(&self) -> bool {
-        let member = self.handle().status().node_id.get();
+        let is_own = |member| member == self.handle().status().node_id.get();
         self.handle().with_store(|store| {
             store.alarms().any(|(alarm, automatic)| {
-                automatic && alarm.member == member && alarm.kind == AlarmKind::Corrupt
+                automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)
             })
         })
     }

@@ -141,6 +141,7 @@ impl Server {
                 command = copy;
                 continue;
             }
+            self.refuse_when_corrupt()?;
             let (response, reservation) = reader.answer(answer?, reservation).await?;
             return Ok(Outcome { response: R::from_response(response), term, reservation });
         }

@@ -180,9 +180,11 @@ impl Server {
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Error> {
         self.refuse_when_halted()?;
         match consistency {
-            Consistency::Serializable => Ok(()),
-            Consistency::Linearizable => Ok(self.handle.read_index().await?),
+            Consistency::Serializable => {}
+            Consistency::Linearizable => self.handle.read_index().await?,
         }
+        // After a restart, the alarm may be among the entries that were waited for.
+        self.refuse_when_corrupt()
     }
 
     /// Rejects serializable reads and watches while the state machine is halted, since their data

@@ -36,7 +36,18 @@ async fn a_member_that_differs_from_the_majority_ends_and_the_others_go_on() {
     assert_eq!(common::http::get(&addr, "/readyz").await.status, 200, "it is to be used");
     // It ends again at each start, and serves nothing.
     cluster.restart(2);
-    let end = cluster.member(2).exit(PATIENCE).await;
+    let reader = cluster.new_client(2);
+    let reads = async {
+        loop {
+            let read = reader.value("before").await;
+            assert!(read.is_err(), "{read:?}");
+            tokio::task::yield_now().await;
+        }
+    };
+    let end = tokio::select! {
+        end = cluster.member(2).exit(PATIENCE) => end,
+        never = reads => never,
+    };
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
     cluster.remove(2, lead.id).await;
     eventually("the alarm of a removed member to be over", async || {
@@ -46,4 +57,28 @@ async fn a_member_that_differs_from_the_majority_ends_and_the_others_go_on() {
         if alarms.is_empty() { Ok(()) } else { Err(format!("{alarms:?}")) }
     })
     .await;
+}
+
+/// With it, the two that agree would be no majority.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_that_is_down_hides_no_difference() {
+    let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
+    let data_dir = cluster.member(2).data_dir.clone();
+    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
+    Directory::open(&data_dir, cluster_id, 2).save_altered(Command::Put(put));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    let lead = cluster.settled().await;
+    let client = cluster.client(lead.id).clone();
+    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", common::free_port())];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    client.timely(client.members().member_add(add)).await.expect("added");
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
+        cluster.restart(id);
+    }
+    let end = cluster.member(2).exit(PATIENCE).await;
+    assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
