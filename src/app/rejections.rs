@@ -9,9 +9,9 @@
 //! quorum. While a cluster has a leader, the members of a quorum accept each other, so none of them
 //! ends.
 //!
-//! A node without data ends as soon as one peer rejects it. Otherwise two removed members with
-//! empty directories could form a cluster of their own, although a member that knows of their
-//! removal rejects them.
+//! A node without data ends as soon as one peer rejects it. Otherwise two members with empty
+//! directories could serve as a cluster of their own, although a member that knows of their
+//! removal, or has their data, rejects them. That holds until a client writes to such a cluster.
 
 use std::collections::BTreeMap;
 use std::future;
@@ -47,15 +47,21 @@ impl Node {
     }
 
     async fn rejected_by_peers(&self) -> Rejected {
-        let mut rejections = self.rejected.clone();
+        let (mut rejections, mut status) = (self.rejected.clone(), self.handle().watch_status());
         loop {
             let (membership, was_blank) = (self.handle().membership(), self.is_blank());
             let why = reason_to_end(&rejections.borrow_and_update(), &membership, was_blank);
             if let Some(why) = why {
                 return Rejected { why, was_blank };
             }
-            if rejections.changed().await.is_err() {
-                // The transport has ended, so no peer is called any more.
+            let is_rejected = !rejections.borrow().is_empty();
+            let changed = tokio::select! {
+                changed = rejections.changed() => changed,
+                // It may turn out to be blank when its log is applied.
+                changed = status.changed(), if is_rejected => changed,
+            };
+            if changed.is_err() {
+                // The node has ended, so no peer is called any more.
                 return future::pending().await;
             }
         }

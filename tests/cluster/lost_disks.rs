@@ -242,7 +242,7 @@ async fn a_majority_of_lost_disks_is_not_rebuilt() {
 
 /// Members 1 and 2 lose their disks while member 3 is down. They form an empty cluster, since
 /// neither has met a lost directory.
-async fn created_again_without_the_third() -> Cluster {
+async fn emptied_without_the_third() -> Cluster {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(3).surely_put("only", "here").await;
     for id in [3, 2, 1] {
@@ -253,8 +253,30 @@ async fn created_again_without_the_third() -> Cluster {
         cluster.restart(id);
     }
     cluster.settled_among(&[1, 2]).await;
+    cluster
+}
+
+/// The same, and a client has written there.
+async fn created_again_without_the_third() -> Cluster {
+    let cluster = emptied_without_the_third().await;
     cluster.client(1).surely_put("new", "data").await;
     cluster
+}
+
+/// As pods do whose DNS finds the third one last.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_cluster_stops_serving_when_it_meets_the_member_with_the_data() {
+    let mut cluster = emptied_without_the_third().await;
+    cluster.client(1).get("only").await.expect("they serve");
+    cluster.restart(3);
+    eventually("one of the two to wait", async || {
+        let waits = [1, 2].map(|id| cluster.member(id).log().contains("not accepted yet"));
+        if waits.contains(&true) { Ok(()) } else { Err("both serve".to_owned()) }
+    })
+    .await;
+    for id in [1, 2] {
+        cluster.client(id).put("new", "data").await.expect_err("there is no quorum");
+    }
 }
 
 /// The id of the cluster is the same, and the others are a quorum.
