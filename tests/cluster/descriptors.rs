@@ -1,6 +1,6 @@
 //! Members with few file descriptors, and clients that hold silent connections.
 
-use crate::common::http::{gauge, get};
+use crate::common::http::{Exchange, gauge, get};
 use crate::common::latency::{Asks, LatencyProbe};
 use crate::common::silent::{connections, take_descriptors};
 use crate::common::{Client, Cluster, Options};
@@ -64,6 +64,26 @@ async fn a_port_has_no_more_connections_than_the_operator_allows() {
     cluster.client(1).surely_put("k", "v").await;
     drop(held);
     cluster.stop(1).await;
+}
+
+/// No connection is idle, so none gives way.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
+    let options = Options::single().env("RAFT_CLIENT_CONNECTIONS_MAX", "20");
+    let mut cluster = Cluster::start(options).await;
+    let addr = cluster.member(1).client_addr.clone();
+    let mut watches = Vec::new();
+    for _ in 0..40 {
+        let mut watch = Exchange::begin(&addr, "/v3/watch", "", None).await;
+        watch.send(r#"{"create_request":{"key":"YQ=="}}"#).await;
+        watch.until("created").await;
+        watches.push(watch);
+    }
+    cluster.new_client(1).put("k", "v").await.expect_err("the port is full");
+    assert_eq!(get(&addr, "/livez").await.status, 200);
+    assert!(gauge(&addr, "raft_node_client_connections_refused_total").await > 12);
+    drop(watches);
+    cluster.new_client(1).surely_put("k", "v").await;
 }
 
 /// So few that even the reserve does not last: connections cannot be accepted.

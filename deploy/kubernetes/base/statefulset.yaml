@@ -80,8 +80,9 @@ spec:
             grpc: {port: 2379, service: ready}
             periodSeconds: 2
             failureThreshold: 2
+          # By HTTP, which is served also while clients fill the port.
           livenessProbe:
-            grpc: {port: 2379}
+            httpGet: {port: 2379, path: /livez}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

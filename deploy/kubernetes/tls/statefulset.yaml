@@ -22,7 +22,7 @@ spec:
             grpc: null
             exec: {command: [/raft-node, health, ready]}
           livenessProbe:
-            grpc: null
+            httpGet: null
             exec: {command: [/raft-node, health, ""]}
           volumeMounts:
             - {name: tls, mountPath: /tls, readOnly: true}

@@ -155,12 +155,15 @@ impl<I> Connection<I> {
         let Some(protocol) = opening.protocol(bytes) else { return };
         self.opening = None;
         self.slot.set_protocol_known();
-        if protocol == Protocol::Http1 {
-            self.writes_vectored = true;
-            self.flood_control.stop();
-            if let Some(repair) = &mut self.repair {
-                repair.stop();
+        match protocol {
+            Protocol::Http1 => {
+                self.writes_vectored = true;
+                self.flood_control.stop();
+                if let Some(repair) = &mut self.repair {
+                    repair.stop();
+                }
             }
+            Protocol::Http2 => self.slot.set_http2(),
         }
     }
 

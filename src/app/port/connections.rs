@@ -5,10 +5,14 @@
 //! then those without a request in progress. If every connection has a request in progress, the new
 //! one is closed. At the peer port only the streams of members count as requests.
 //!
+//! A full client port has a few spare slots for HTTP/1, so that probes and Prometheus are served.
+//! The oldest of these connections gives way to a new one, whatever it does. One that begins HTTP/2
+//! is closed before it gets an answer, so a gRPC client turns to another member.
+//!
 //! At the client port each address has a limit too, so that one host alone cannot take all slots
 //! and keep them by a request on each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -35,6 +39,9 @@ const COMPARED_MAX: usize = 512;
 /// connections of one sender.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
+/// The spare slots of the client port. Their descriptors are of those that are not for clients.
+const SPARE_SLOTS: usize = 8;
+
 /// Most connections that wait for the rest of headers. What has arrived of them may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
 
@@ -48,7 +55,9 @@ pub struct Connections {
     port: &'static str,
     /// How many slots there are.
     max: usize,
-    /// How many of them the connections from one address may have.
+    /// How many more there are for HTTP/1.
+    spare_max: usize,
+    /// How many slots the connections from one address may have.
     per_address_max: usize,
     /// How many requests may be in progress on one connection.
     requests_max: u32,
@@ -69,7 +78,10 @@ pub struct Connections {
 struct Table {
     slots: Vec<Option<Arc<ConnectionState>>>,
     free: Vec<usize>,
+    /// How many slots are taken, without the spare ones.
     taken: usize,
+    /// The places in `slots` of the connections in spare slots, oldest first.
+    spare: VecDeque<usize>,
     /// How many slots each address has.
     addresses: BTreeMap<IpAddr, usize>,
     /// Where the next search for an idle connection begins.
@@ -87,6 +99,8 @@ struct Table {
 struct ConnectionState {
     /// The address for which it counts.
     address: Option<IpAddr>,
+    /// Whether it has a spare slot.
+    is_spare: bool,
     client: ClientConnection,
     member_streams: MemberStreams,
     protocol_known: AtomicBool,
@@ -104,6 +118,7 @@ impl Connections {
         Self {
             port,
             max,
+            spare_max: 0,
             per_address_max: usize::MAX,
             requests_max: u32::MAX,
             counts,
@@ -121,6 +136,7 @@ impl Connections {
     pub fn of_clients(limits: &ClientLimits, counts: PortMetrics) -> Self {
         let slots = ConnectionLimits::of_process().with_clients_max(limits.connections);
         Self {
+            spare_max: SPARE_SLOTS,
             per_address_max: limits.connections_per_address as usize,
             requests_max: limits.requests_per_connection,
             ..Self::new("clients", slots.clients, counts)
@@ -146,8 +162,8 @@ impl Connections {
     }
 
     /// A slot for a new connection from `sender`. In a full port the idlest connection has to
-    /// close, and its slot is ready after that. `None` if there is no idle connection, or if the
-    /// address of the sender has all the slots that it may have.
+    /// close, and its slot is ready after that. `None` if there is neither an idle connection nor a
+    /// spare slot, or if the address of the sender has all the slots that it may have.
     pub(super) fn poll_slot(
         self: &Arc<Self>,
         sender: Option<IpAddr>,
@@ -163,8 +179,9 @@ impl Connections {
             return Poll::Ready(None);
         }
         let max = self.max_now(&mut table);
-        if table.taken >= max {
-            let waits = self.evict(&mut table);
+        let is_spare = table.taken >= max;
+        if is_spare {
+            let waits = self.evict(&mut table) || self.evict_spare(&table);
             if table.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
                 table.logged = Some(Instant::now());
                 warn!(
@@ -172,15 +189,18 @@ impl Connections {
                     max, "the port is full: new connections take the place of idle ones"
                 );
             }
-            if !waits {
+            if waits {
+                table.waiting = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
+            if self.spare_max == 0 {
                 self.counts.refused.inc();
                 return Poll::Ready(None);
             }
-            table.waiting = Some(cx.waker().clone());
-            return Poll::Pending;
         }
         let state = Arc::new(ConnectionState {
             address,
+            is_spare,
             client: ClientConnection::new(self.requests_max),
             member_streams: MemberStreams::default(),
             protocol_known: AtomicBool::new(false),
@@ -188,7 +208,6 @@ impl Connections {
             closing: AtomicBool::new(false),
             task: Mutex::default(),
         });
-        table.taken += 1;
         if let Some(address) = address {
             *table.addresses.entry(address).or_default() += 1;
         }
@@ -198,6 +217,11 @@ impl Connections {
             table.slots.len() - 1
         });
         table.slots[at] = Some(Arc::clone(&state));
+        if is_spare {
+            table.spare.push_back(at);
+        } else {
+            table.taken += 1;
+        }
         Poll::Ready(Some(ConnectionSlot { connections: Arc::clone(self), at, state }))
     }
 
@@ -224,6 +248,22 @@ impl Connections {
         table.window().any(is_closing) || self.close_idlest(table)
     }
 
+    /// Makes the oldest connection in a spare slot close, if all are taken.
+    fn evict_spare(&self, table: &Table) -> bool {
+        let oldest = table.spare.front().filter(|_| table.spare.len() >= self.spare_max);
+        let Some(oldest) = oldest.and_then(|at| table.slots[*at].as_ref()) else { return false };
+        self.refuse(oldest);
+        true
+    }
+
+    /// Makes a connection in a spare slot close.
+    fn refuse(&self, state: &ConnectionState) {
+        if !state.closing.load(Ordering::Relaxed) {
+            self.counts.refused.inc();
+        }
+        state.close();
+    }
+
     /// Makes the idlest of the compared connections close; false if none is idle.
     fn close_idlest(&self, table: &mut Table) -> bool {
         let is_idle = |state: &&Arc<ConnectionState>| {
@@ -247,7 +287,10 @@ impl Connections {
             table.leave(address);
         }
         table.free.push(at);
-        table.taken -= 1;
+        match table.spare.iter().position(|spare| *spare == at) {
+            Some(place) => drop(table.spare.remove(place)),
+            None => table.taken -= 1,
+        }
         self.counts.open.dec();
         if let Some(waiting) = table.waiting.take() {
             waiting.wake();
@@ -295,7 +338,7 @@ impl Table {
     fn window(&self) -> impl Iterator<Item = &Arc<ConnectionState>> {
         let slots = self.slots.len();
         let places = (0..slots.min(COMPARED_MAX)).map(move |step| (self.cursor + step) % slots);
-        places.filter_map(|at| self.slots[at].as_ref())
+        places.filter_map(|at| self.slots[at].as_ref()).filter(|state| !state.is_spare)
     }
 }
 
@@ -348,6 +391,13 @@ impl ConnectionSlot {
         self.state.protocol_known.store(true, Ordering::Relaxed);
     }
 
+    /// Notes that the connection speaks HTTP/2. In a spare slot, it has to close.
+    pub(super) fn set_http2(&self) {
+        if self.state.is_spare {
+            self.connections.refuse(&self.state);
+        }
+    }
+
     /// Pays the `debt` of this connection, which comes from `sender`, from the reserve of the port.
     /// If that is not enough, counts the connection as paused.
     pub(super) fn pay_or_pause(&self, sender: Option<IpAddr>, debt: i64) -> Option<Paused> {
@@ -372,7 +422,7 @@ impl ConnectionSlot {
     /// An error if this connection has to close.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state.closing.load(Ordering::Relaxed) {
-            let why = "closed for want of room: it was the idlest";
+            let why = "closed because the port is full";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
         Ok(())
@@ -476,6 +526,26 @@ mod tests {
         drop(member);
         assert!(slot(&port).is_pending());
         assert!(served.check_and_wait(&Context::from_waker(Waker::noop())).is_err());
+    }
+
+    #[test]
+    fn spare_slots_are_for_http1_and_cannot_be_held() {
+        let all = Connections::new("clients", 1, PortMetrics::default());
+        let port = Arc::new(Connections { spare_max: 2, ..all });
+        let served = free_slot(&port);
+        let _request = served.client_connection().begin_request();
+        let (oldest, newer) = (free_slot(&port), free_slot(&port));
+        let _held = oldest.client_connection().begin_request();
+        assert!(slot(&port).is_pending() && slot(&port).is_pending());
+        assert!(oldest.check().is_err() && newer.check().is_ok());
+        drop(oldest);
+        let grpc = free_slot(&port);
+        served.set_http2();
+        grpc.set_http2();
+        assert!(grpc.check().is_err() && served.check().is_ok());
+        assert_eq!(port.counts().refused.get(), 2);
+        drop(served);
+        assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
     }
 
     #[test]
