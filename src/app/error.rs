@@ -191,10 +191,10 @@ pub enum NewClusterError {
     /// The operator has not confirmed yet which data it would continue with.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
-         at revision {revision}. If a majority of its cluster is lost for good, and no other \
-         member that is left has a later entry (the higher term counts, then the higher index), it \
-         continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}. What only the others had is \
-         lost then",
+         at revision {revision} or later. If a majority of its cluster is lost for good, and no \
+         other member that is left has a later entry (the higher term counts, then the higher \
+         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}. What only the others \
+         had is lost then",
         .last.index, .last.term
     )]
     Unconfirmed {

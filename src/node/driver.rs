@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::metrics::{Metrics, mirror};
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
@@ -397,6 +397,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         };
         if !changed {
             return;
+        }
+        match (self.status.borrow().disk_stalled, next.disk_stalled) {
+            (false, true) => warn!("the disk has stalled: a write takes longer than elections do"),
+            (true, false) => info!("the disk writes again"),
+            (false, false) | (true, true) => {}
         }
         let metrics = &self.metrics;
         metrics.has_leader.set(i64::from(next.leader.is_some()));

@@ -496,6 +496,13 @@ pub fn make_spares<D: Disk>(
     disk_space: &DiskSpace,
 ) {
     loop {
+        if let Ok(free_bytes) = disk.free_bytes() {
+            disk_space.record_free_bytes(free_bytes);
+        }
+        disk_space.log_changes();
+        if disk_space.is_short() && back.send(Job::DiskSpaceShort).is_err() {
+            return;
+        }
         match jobs.recv_timeout(SPACE_CHECK_INTERVAL) {
             Ok(job) => {
                 if back.send(Job::Spare(job.run())).is_err() {
@@ -504,13 +511,6 @@ pub fn make_spares<D: Disk>(
             }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
-        }
-        if let Ok(free_bytes) = disk.free_bytes() {
-            disk_space.record_free_bytes(free_bytes);
-        }
-        disk_space.log_changes();
-        if disk_space.is_short() && back.send(Job::DiskSpaceShort).is_err() {
-            return;
         }
     }
 }

@@ -171,7 +171,10 @@ pub(super) fn now_s() -> i64 {
 fn expired(certificate: &CertificateDer<'_>, now_s: i64) -> Option<String> {
     let (_, until_s) = Facts::of(certificate).validity?;
     let days = now_s.saturating_sub(until_s) / (24 * 60 * 60);
-    (now_s > until_s).then(|| format!("the certificate expired {days} days ago"))
+    (now_s > until_s).then(|| match days {
+        0 | 1 => "the certificate has expired within the last two days".to_owned(),
+        _ => format!("the certificate expired {days} days ago"),
+    })
 }
 
 /// The fault of a certificate that is not valid yet.
