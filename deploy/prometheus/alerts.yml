@@ -38,7 +38,9 @@ groups:
           max by (job) (increase(etcd_server_leader_changes_seen_total{job="raft-node"}[15m])) > 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} changes of leader in 15 minutes: slow disks or a bad network"
+          summary: >-
+            {{ $value | printf "%.0f" }} changes of leader in 15 minutes: slow disks or a bad
+            network
 
       # What is over by now: RaftMemberWithoutLeader fires while there is no leader.
       - alert: RaftWritesInterrupted

@@ -21,12 +21,15 @@ authority ca "raft-node kubernetes"
 authority peer-ca "raft-node kubernetes members"
 
 pods=
+pods_in_namespace=
 for ((member = 1; member <= members_max; member++)); do
     pods+=",DNS:raft-node-$member.raft-node-members"
+    pods_in_namespace+=",DNS:raft-node-$member.raft-node-members.$namespace.svc"
 done
-# By these names clients reach the service and its members.
+# By these names clients and Prometheus reach the service and its members.
+service=DNS:raft-node,DNS:raft-node.$namespace.svc
 issue ca client-port raft-node \
-    "subjectAltName=DNS:raft-node,DNS:raft-node.$namespace.svc,DNS:localhost,IP:127.0.0.1$pods" \
+    "subjectAltName=$service,DNS:localhost,IP:127.0.0.1$pods$pods_in_namespace" \
     "extendedKeyUsage=serverAuth"
 # By these names members dial each other, and know each other.
 issue peer-ca peer-port raft-node "subjectAltName=DNS:*.raft-node.internal$pods" \

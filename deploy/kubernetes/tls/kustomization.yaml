@@ -6,7 +6,7 @@
 # The files are followed while the members run, so a new secret is enough to renew them. With
 # cert-manager, leave the generator out and let it make both secrets, for the names in
 # certificates.sh and from two issuers: clients must get no certificate from that of the peer port.
-# For five members, replace ../base by ../five-members.
+# For five members, replace ../base by ../five-members; for one node, by ../one-node.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
