@@ -6,7 +6,7 @@ use raft_node::app::{self, exit, log};
 use raft_node::config::{self, Config};
 
 /// glibc's own allocator keeps what it once had: a member whose data shrank would stay as large as
-/// it ever was. This one gives whole free pages back within a second. It is built without
+/// it ever was. This one gives whole free pages back within seconds. It is built without
 /// transparent huge pages: the kernel clears 2 MiB at the first touch of each, which took up to a
 /// quarter of the processor time of a put.
 #[global_allocator]
