@@ -18,7 +18,7 @@ const VALUE_BYTES: usize = 1 << 10;
 const OPS_PER_TXN: u64 = 100;
 
 /// What a member takes whatever it stores, the log kept for others and buffers included.
-const CONSTANT_BYTES: u64 = 112 << 20;
+const CONSTANT_BYTES: u64 = 64 << 20;
 
 /// From the answer to a compaction until no member has the memory any more.
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);

@@ -59,7 +59,10 @@ fn a_spare_with_allocated_zeros_is_blank_on_every_file_system() {
         for (name, reuse) in [("new", false), ("used", true)] {
             let job = SpareJob::new(&disk, name.to_owned(), 1 << 16);
             SpareJob { reuse, zeros: Zeros::Allocated, ..job }.run().unwrap();
-            assert!(fs::read(dir.path().join(name)).unwrap() == [0; 1 << 16], "{name} in {dir:?}");
+            assert!(
+                fs::read(dir.path().join(name)).unwrap() == vec![0; 1 << 16],
+                "{name} in {dir:?}"
+            );
         }
     }
 }
