@@ -16,8 +16,8 @@ ENV RUSTFLAGS="-C target-feature=+crt-static \
 
 # The same source on the same base image is to make the same binaries, which `.ci/reproducible`
 # checks. They name the source files of dependencies, whose folder is not the same in each image
-# with Rust: hence the paths above. And mimalloc records when it was compiled, which gcc takes from
-# this variable.
+# with Rust: hence the paths above. And C code may record when it was compiled, which gcc takes
+# from this variable.
 ENV SOURCE_DATE_EPOCH=0
 
 # How Cargo.toml has a release linked. `--build-arg LTO=off --build-arg CODEGEN_UNITS=16` builds in
