@@ -181,7 +181,7 @@ impl Connections {
         let max = self.max_now(&mut table);
         let is_spare = table.taken >= max;
         if is_spare {
-            let waits = self.evict(&mut table) || self.evict_spare(&table);
+            let waits = self.evict(&mut table);
             if table.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
                 table.logged = Some(Instant::now());
                 warn!(
@@ -193,7 +193,7 @@ impl Connections {
                 table.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            if self.spare_max == 0 {
+            if !self.make_spare_slot(&table) {
                 self.counts.refused.inc();
                 return Poll::Ready(None);
             }
@@ -248,11 +248,16 @@ impl Connections {
         table.window().any(is_closing) || self.close_idlest(table)
     }
 
-    /// Makes the oldest connection in a spare slot close, if all are taken.
-    fn evict_spare(&self, table: &Table) -> bool {
-        let oldest = table.spare.front().filter(|_| table.spare.len() >= self.spare_max);
-        let Some(oldest) = oldest.and_then(|at| table.slots[*at].as_ref()) else { return false };
-        self.refuse(oldest);
+    /// Whether a new connection gets a spare slot. If all are taken, the oldest has to close. The
+    /// listener does not wait for that: a connection may notice it only when its request ends.
+    fn make_spare_slot(&self, table: &Table) -> bool {
+        if table.spare.len() >= 2 * self.spare_max {
+            return false;
+        }
+        let oldest = table.spare.iter().rev().nth(self.spare_max - 1);
+        if let Some(oldest) = oldest.and_then(|at| table.slots[*at].as_ref()) {
+            self.refuse(oldest);
+        }
         true
     }
 
@@ -536,14 +541,14 @@ mod tests {
         let _request = served.client_connection().begin_request();
         let (oldest, newer) = (free_slot(&port), free_slot(&port));
         let _held = oldest.client_connection().begin_request();
-        assert!(slot(&port).is_pending() && slot(&port).is_pending());
-        assert!(oldest.check().is_err() && newer.check().is_ok());
-        drop(oldest);
         let grpc = free_slot(&port);
+        assert!(oldest.check().is_err() && newer.check().is_ok());
         served.set_http2();
         grpc.set_http2();
         assert!(grpc.check().is_err() && served.check().is_ok());
         assert_eq!(port.counts().refused.get(), 2);
+        let _last = free_slot(&port);
+        assert!(matches!(slot(&port), Poll::Ready(None)), "those that do not close are bounded");
         drop(served);
         assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
     }
