@@ -128,6 +128,7 @@ impl Node {
             disk_space,
             timeline: handle.timeline().clone(),
             entry_times: handle.entry_times().clone(),
+            large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
         let calls = Arc::new(OnceLock::new());

@@ -3,16 +3,19 @@
 //! Beyond [`ADMITTED_BYTES_MAX`], writes wait in order of arrival, instead of failing with "too
 //! many requests". So clients with large writes are slowed down to the speed of the cluster. The
 //! waiting writes are limited too, since their requests are in memory.
+//!
+//! A large write may have to wait for its turn before that ([`LargeWrites`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::stages::{self, Stage};
 
 use super::error::RequestError;
+use super::large_writes::{LargeWrites, Turn};
 
 /// Bytes of commands on their way through the log: less than the bounds of the log writer, the
 /// replica and the queue to a leader.
@@ -26,6 +29,7 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 pub struct Admission {
     room: Arc<Semaphore>,
     waiting_room: Arc<Semaphore>,
+    large_writes: LargeWrites,
     /// The longest time from arrival to reply of a request that had to wait.
     patience: Duration,
 }
@@ -34,6 +38,7 @@ pub struct Admission {
 #[derive(Debug)]
 pub struct Admitted {
     _permit: OwnedSemaphorePermit,
+    _turn: Option<Turn>,
     /// When the request expires, if it had to wait.
     pub deadline: Option<Instant>,
 }
@@ -45,8 +50,14 @@ impl Admission {
         Self {
             room: Arc::new(Semaphore::new(ADMITTED_BYTES_MAX)),
             waiting_room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+            large_writes: LargeWrites::default(),
             patience,
         }
+    }
+
+    /// The turns of large writes.
+    pub fn large_writes(&self) -> &LargeWrites {
+        &self.large_writes
     }
 
     /// Admits a command of so many bytes, now or when there is room.
@@ -56,19 +67,23 @@ impl Admission {
     /// [`RequestError::TooManyRequests`] when too much waits already, or there was no room in time.
     pub async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
         let permits = u32::try_from(bytes.min(ADMITTED_BYTES_MAX)).unwrap_or(u32::MAX);
-        match Arc::clone(&self.room).try_acquire_many_owned(permits) {
-            Ok(permit) => return Ok(Admitted { _permit: permit, deadline: None }),
-            Err(TryAcquireError::Closed) => return Err(RequestError::Stopped),
-            Err(TryAcquireError::NoPermits) => {}
+        // If no more may wait, it goes on without a turn.
+        let needs_turn = self.large_writes.needs_turn(bytes)
+            && self.waiting_room.available_permits() >= permits as usize;
+        if !needs_turn && let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(permits) {
+            return Ok(Admitted { _permit: permit, _turn: None, deadline: None });
         }
         let deadline = Instant::now() + self.patience;
         let Ok(_place) = self.waiting_room.try_acquire_many(permits) else {
             return Err(RequestError::TooManyRequests);
         };
         stages::enter(Stage::Admission);
+        let turn = if needs_turn { Box::pin(self.large_writes.turn(bytes)).await } else { None };
         let room = Arc::clone(&self.room).acquire_many_owned(permits);
         match tokio::time::timeout_at(deadline, room).await {
-            Ok(Ok(permit)) => Ok(Admitted { _permit: permit, deadline: Some(deadline) }),
+            Ok(Ok(permit)) => {
+                Ok(Admitted { _permit: permit, _turn: turn, deadline: Some(deadline) })
+            }
             Ok(Err(_)) => Err(RequestError::Stopped),
             Err(_) => Err(RequestError::TooManyRequests),
         }
@@ -77,6 +92,11 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+    use tokio::task::JoinSet;
+
     use super::*;
 
     const LARGE: usize = ADMITTED_BYTES_MAX / 2;
@@ -111,6 +131,33 @@ mod tests {
         let why = gate.admit(1).await.expect_err("there is no room");
         assert_eq!(why, RequestError::TooManyRequests);
         assert!(why.is_definite());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_write_overtakes_large_ones_that_wait_for_their_turn() {
+        let gate = gate();
+        gate.large_writes().note_small_request();
+        let first = gate.admit(1 << 20).await.expect("it has the turn");
+        let mut second = pin!(gate.admit(1 << 20));
+        assert!(second.as_mut().now_or_never().is_none(), "the first one has the turn");
+        gate.admit(1).now_or_never().expect("it does not wait").expect("there is room");
+        drop(first);
+        second.await.expect("it is next");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn turns_make_no_write_fail() {
+        let gate = gate();
+        gate.large_writes().note_small_request();
+        let mut writers = JoinSet::new();
+        for _ in 0..(WAITING_BYTES_MAX + ADMITTED_BYTES_MAX) / LARGE {
+            let gate = gate.clone();
+            writers.spawn(async move {
+                let _admitted = gate.admit(LARGE).await.expect("it would be without turns");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            });
+        }
+        writers.join_all().await;
     }
 
     #[tokio::test]

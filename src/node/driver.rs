@@ -29,6 +29,7 @@ use super::clock::{Ticker, Watchdog};
 use super::disk_space::DiskSpace;
 use super::entry_times::EntryTimes;
 use super::event::{Effect, Event, PeerTable};
+use super::large_writes::LargeWrites;
 use super::persister;
 use super::replica::Replica;
 use super::reply::{ProposalReply, Reply, ReplyChannels};
@@ -115,6 +116,8 @@ pub struct DriverParts<D: Disk> {
     pub timeline: Timeline,
     /// Where it is noted when entries are written and applied.
     pub entry_times: EntryTimes,
+    /// Where small writes are noted.
+    pub large_writes: LargeWrites,
     /// A leader whose quorum contact is older than this many ticks is not confirmed.
     pub confirm_ticks: u32,
 }
@@ -134,6 +137,7 @@ pub struct Driver<S, D: Disk> {
     reporter: Reporter,
     timeouts: TimeoutReport,
     entry_times: EntryTimes,
+    large_writes: LargeWrites,
     confirm_ticks: u32,
     disk_space: DiskSpace,
     /// As last reported to the replica.
@@ -146,7 +150,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     pub fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
         let DriverParts { identity, replica, inboxes, persister, applier, ticker, .. } = parts;
         let DriverParts { watchdog, status, metrics, disk_space, timeline, .. } = parts;
-        let DriverParts { entry_times, confirm_ticks, .. } = parts;
+        let DriverParts { entry_times, large_writes, confirm_ticks, .. } = parts;
         let tick = ticker.length();
         Self {
             identity,
@@ -162,6 +166,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             reporter: Reporter::new(tick, Instant::now(), timeline),
             timeouts: TimeoutReport::new(tick),
             entry_times,
+            large_writes,
             confirm_ticks,
             disk_space,
             disk_space_short: false,
@@ -307,6 +312,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             }
             Effect::Apply(entries) => {
                 self.entry_times.applying(&entries);
+                self.large_writes.note_committed(entries.iter().map(|(entry, _)| entry));
                 self.submit(applier::Job::Apply(entries));
             }
             Effect::Restore(meta) => self.submit(applier::Job::Restore(Box::new(meta))),

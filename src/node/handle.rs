@@ -16,6 +16,7 @@ use super::disk_space::DiskSpace;
 use super::entry_times::EntryTimes;
 use super::error::RequestError;
 use super::event::{Event, LeaseRequest};
+use super::large_writes::LargeWrites;
 use super::lessor::LeaseTime;
 use super::load::LoadHistory;
 use super::members::{Member, Members};
@@ -191,6 +192,7 @@ impl Handle {
     /// [`RequestError`]; a read never has an effect.
     pub async fn read_index(&self) -> Result<(), RequestError> {
         stages::enter(Stage::ReadIndex);
+        self.large_writes().note_small_request();
         let (reply, outcome) = oneshot::channel();
         match &self.read_batcher {
             Some(reads) => reads.try_send(reply).map_err(|refused| unsent(&refused))?,
@@ -284,6 +286,11 @@ impl Handle {
     /// When the latest entries were written and applied here.
     pub fn entry_times(&self) -> &EntryTimes {
         &self.entry_times
+    }
+
+    /// The turns of large writes.
+    pub fn large_writes(&self) -> &LargeWrites {
+        self.admission.large_writes()
     }
 
     /// The members now.

@@ -15,6 +15,7 @@
 //! | [`handle`], [`reply`], [`error`] | requests from the rest of the process, and their replies |
 //! | [`status`], [`members`] | what probes, operators and clients see of this member and the others |
 //! | [`admission`], [`read_batcher`], [`reply_batcher`] | on the clients' threads: a limit for writes under way; one read index for many reads; replies to many writes |
+//! | [`large_writes`] | large writes give way to small requests |
 //! | `report`, `timeouts` | log lines about elections |
 //! | [`timeline`], [`load`] | what the status page shows of the past |
 //! | [`entry_times`] | when the latest entries were written and applied, for traces |
@@ -35,6 +36,7 @@ pub mod event;
 mod for_tests;
 pub mod handle;
 pub mod intake;
+pub mod large_writes;
 pub mod lessor;
 pub mod load;
 pub mod members;

@@ -31,7 +31,8 @@ impl Throttle {
     }
 }
 
-fn rest_after(worked: Duration) -> Duration {
+/// The pause after a step that took so long.
+pub(super) fn rest_after(worked: Duration) -> Duration {
     worked.min(REST_MAX)
 }
 

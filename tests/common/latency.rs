@@ -32,6 +32,8 @@ pub enum Asks {
     Get,
     /// Serializable reads of a small value.
     GetLocal,
+    /// Writes of a value of so many bytes.
+    PutOf(usize),
 }
 
 /// Between two requests.
@@ -283,6 +285,7 @@ async fn ask(client: Client, asks: Asks, served: mpsc::Sender<()>) -> Seen {
 async fn request(client: &Client, asks: Asks) -> Result<(), String> {
     let answer = match asks {
         Asks::Put => client.put("beside", "value").await.map(drop),
+        Asks::PutOf(bytes) => client.put("beside, large", vec![b'v'; bytes]).await.map(drop),
         Asks::Get => client.get("beside").await.map(drop),
         Asks::GetLocal => client.get_local("beside").await.map(drop),
     };

@@ -1,6 +1,7 @@
 //! Heavy loads on a member, each beside an ordinary client. These tests use only loopback. They are
 //! here because they compare latencies, and no other test runs at the same time.
 
+use std::slice;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -28,13 +29,49 @@ const SILENT_FOR: Duration = Duration::from_secs(2);
 pub async fn large_values() {
     let mut cluster = cluster_that_ships(Options::default()).await;
     despite_stalls(async || calls_no_election(&mut cluster).await.map(drop)).await;
+    // One member has to take all of them, and to forward them.
+    despite_stalls(async || {
+        let lead = cluster.settled().await;
+        let follower = cluster.others(lead.id)[0];
+        calls_no_election_at(&[follower], &mut cluster).await.map(drop)
+    })
+    .await;
+}
+
+/// The log has one order, so a small write or a linearizable read waits for the large writes before
+/// it. Those are one of each member, and not all 64. A serializable read waits for none.
+pub async fn small_requests_beside_large_values() {
+    let mut cluster = cluster_that_ships(Options::default()).await;
+    despite_stalls(async || {
+        let lead = cluster.settled().await;
+        let client = cluster.client(cluster.others(lead.id)[0]).clone();
+        let probes = LatencyProbe::start_all(slice::from_ref(&client)).await;
+        let local = LatencyProbe::start(&client, Asks::GetLocal).await;
+        // Not in turns with the load: the members write snapshots after it.
+        let mut rounds = Rounds::default();
+        for _ in 0..ROUNDS {
+            rounds.calm().await;
+        }
+        let one = LatencyProbe::watch(&client, Asks::PutOf(VALUE_BYTES), latency::CALM).await.p99();
+        for _ in 0..ROUNDS {
+            rounds.trouble(calls_no_election(&mut cluster)).await?;
+        }
+        for probe in probes {
+            let seen = probe.stop().await;
+            // Only printed.
+            rounds.judge("large values", &seen).ok();
+            let beside = ("large values", rounds.p99(&seen)?);
+            latency::at_most_doubles(&seen.who, beside, ("three large values alone", 3 * one))?;
+        }
+        rounds.judge("large values", &local.stop().await)
+    })
+    .await;
 }
 
 /// In the same time, in turns, with the timing that each has by default.
 ///
-/// The load takes all of a host that runs three members, so a client that reads beside it waits for
-/// a processor most of the time, and there is no saying how long it would wait on hosts of their
-/// own. It is served at least as fast as by etcd.
+/// The writes do not give way to serializable reads, so they take all of a host that runs three
+/// members. A client that reads beside them is still served at least as fast as by etcd.
 pub async fn large_values_beside_etcd() {
     let Some(etcd) = Etcd::cluster(3).await else { return };
     let theirs: Vec<String> = etcd.iter().map(|member| member.client_addr.clone()).collect();
@@ -85,8 +122,12 @@ pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
 
 /// [`large_puts`] at all members. Their load calls no election.
 async fn calls_no_election(cluster: &mut Cluster) -> Result<usize, String> {
-    let addrs: Vec<String> =
-        cluster.ids().into_iter().map(|id| cluster.member(id).client_addr.clone()).collect();
+    calls_no_election_at(&cluster.ids(), cluster).await
+}
+
+/// The same at these members.
+async fn calls_no_election_at(ids: &[u64], cluster: &mut Cluster) -> Result<usize, String> {
+    let addrs = ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
     let before = cluster.settled().await;
     let done = latency::run_load(move || large_puts(addrs)).await?;
     let after = cluster.settled().await;

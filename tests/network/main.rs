@@ -37,7 +37,7 @@ use libtest_mimic::{Arguments, Trial};
 /// A test.
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
-const TESTS: [(&str, Test); 15] = [
+const TESTS: [(&str, Test); 16] = [
     ("the_network_does_what_it_is_told", || Box::pin(self_checks::as_told())),
     ("lost_packets_cost_time_and_no_answers", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
@@ -46,6 +46,9 @@ const TESTS: [(&str, Test); 15] = [
     ("everything_works_at_a_round_trip_of_200_ms", || Box::pin(delays::of_an_ocean())),
     ("a_member_on_slow_links_slows_no_client_of_the_others", || Box::pin(delays::of_one_member())),
     ("large_values_are_all_taken_and_call_no_election", || Box::pin(loads::large_values())),
+    ("large_values_give_way_to_small_requests", || {
+        Box::pin(loads::small_requests_beside_large_values())
+    }),
     ("as_many_large_values_are_written_as_by_etcd", || Box::pin(loads::large_values_beside_etcd())),
     ("large_responses_slow_no_read_down", || Box::pin(loads::large_responses())),
     ("silent_connections_slow_no_write_down", || Box::pin(loads::silent_connections())),
