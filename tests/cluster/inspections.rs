@@ -82,3 +82,11 @@ fn what_is_not_there_is_told_and_not_made() {
     assert!(!path.exists());
     assert_eq!(inspect(&["--yaml"]).0, Some(78));
 }
+
+#[test]
+fn an_empty_directory_is_not_called_sound() {
+    let empty = tempfile::tempdir().expect("a directory");
+    let (code, text) = inspect(&[&empty.path().display().to_string()]);
+    assert_eq!(code, Some(DISK));
+    assert!(text.contains("no data of a member"), "{text}");
+}
