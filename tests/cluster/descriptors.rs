@@ -1,9 +1,13 @@
 //! Members with few file descriptors, and clients that hold silent connections.
 
+use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
 use crate::common::http::{Exchange, gauge, get};
 use crate::common::latency::{Asks, LatencyProbe};
 use crate::common::silent::{connections, take_descriptors};
-use crate::common::{Client, Cluster, Options};
+use crate::common::{Client, Cluster, Options, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_shut_nobody_out_and_end_nothing() {
@@ -79,11 +83,24 @@ async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
         watch.until("created").await;
         watches.push(watch);
     }
-    cluster.new_client(1).put("k", "v").await.expect_err("the port is full");
+    assert!(!is_served_elsewhere(&addr).await, "the port is full");
+    let health = cluster.member(1).command().arg("health").output().expect("it runs");
+    assert!(health.status.success(), "{health:?}");
     assert_eq!(get(&addr, "/livez").await.status, 200);
     assert!(gauge(&addr, "raft_node_client_connections_refused_total").await > 12);
     drop(watches);
-    cluster.new_client(1).surely_put("k", "v").await;
+    eventually("room for a client of another host", async || {
+        if is_served_elsewhere(&addr).await { Ok(()) } else { Err("it is refused".to_owned()) }
+    })
+    .await;
+}
+
+/// Whether a client with another address than that of the member gets an answer by gRPC.
+async fn is_served_elsewhere(addr: &str) -> bool {
+    let elsewhere = "127.0.0.2".parse().expect("an address of every Linux");
+    let port = Endpoint::from_shared(format!("http://{addr}")).expect("an address");
+    let Ok(channel) = port.local_address(Some(elsewhere)).connect().await else { return false };
+    HealthClient::new(channel).check(HealthCheckRequest::default()).await.is_ok()
 }
 
 /// So few that even the reserve does not last: connections cannot be accepted.

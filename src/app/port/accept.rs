@@ -197,6 +197,8 @@ impl<I> Incoming<I> {
         slot: ConnectionSlot,
     ) -> Connection<I> {
         set_options(&stream);
+        // A host that dials one of its own addresses sends from that address.
+        let is_local = stream.local_addr().is_ok_and(|own| Some(own.ip()) == sender);
         let IntakeLimits { request_price, timeouts, .. } = self.limits;
         let flood_control = FloodControl::new(request_price);
         let (info, stream) = match &self.tls {
@@ -207,7 +209,8 @@ impl<I> Incoming<I> {
                 (info, ByteStream::tls(stream, tls, certificate))
             }
         };
-        let connection = Connection::new(stream, sender, slot, info, flood_control, timeouts);
+        let connection = Connection::new(stream, sender, slot, info, flood_control, timeouts)
+            .with_local(is_local);
         if self.repairs_authority { connection.with_authority_repair() } else { connection }
     }
 

@@ -81,6 +81,8 @@ pub struct Connection<I> {
     /// Whether a write may take several slices: see `is_write_vectored`.
     writes_vectored: bool,
     sender: Option<IpAddr>,
+    /// Whether it comes from this host.
+    is_local: bool,
     info: I,
     slot: ConnectionSlot,
 }
@@ -139,9 +141,15 @@ impl<I> Connection<I> {
             is_given_up: false,
             writes_vectored: false,
             sender,
+            is_local: false,
             info,
             slot,
         }
+    }
+
+    /// Says whether it comes from this host.
+    pub(super) fn with_local(self, is_local: bool) -> Self {
+        Self { is_local, ..self }
     }
 
     /// Repairs the authority in the requests of clients that write it wrong.
@@ -163,7 +171,7 @@ impl<I> Connection<I> {
                     repair.stop();
                 }
             }
-            Protocol::Http2 => self.slot.set_http2(),
+            Protocol::Http2 => self.slot.set_http2(self.is_local),
         }
     }
 

@@ -5,9 +5,9 @@
 //! then those without a request in progress. If every connection has a request in progress, the new
 //! one is closed. At the peer port only the streams of members count as requests.
 //!
-//! A full client port has a few spare slots for HTTP/1, so that probes and Prometheus are served.
-//! The oldest of these connections gives way to a new one, whatever it does. One that begins HTTP/2
-//! is closed before it gets an answer, so a gRPC client turns to another member.
+//! A full client port has a few spare slots, so that probes and Prometheus are served. The oldest
+//! of these connections gives way to a new one, whatever it does. One from another host that begins
+//! HTTP/2 is closed before it gets an answer, so a gRPC client turns to another member.
 //!
 //! At the client port each address has a limit too, so that one host alone cannot take all slots
 //! and keep them by a request on each.
@@ -55,7 +55,7 @@ pub struct Connections {
     port: &'static str,
     /// How many slots there are.
     max: usize,
-    /// How many more there are for HTTP/1.
+    /// How many spare slots there are.
     spare_max: usize,
     /// How many slots the connections from one address may have.
     per_address_max: usize,
@@ -396,9 +396,10 @@ impl ConnectionSlot {
         self.state.protocol_known.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the connection speaks HTTP/2. In a spare slot, it has to close.
-    pub(super) fn set_http2(&self) {
-        if self.state.is_spare {
+    /// Notes that the connection speaks HTTP/2. In a spare slot, it has to close unless it comes
+    /// from this host, as those of `raft-node health` do.
+    pub(super) fn set_http2(&self, is_local: bool) {
+        if self.state.is_spare && !is_local {
             self.connections.refuse(&self.state);
         }
     }
@@ -534,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn spare_slots_are_for_http1_and_cannot_be_held() {
+    fn spare_slots_are_for_probes_and_cannot_be_held() {
         let all = Connections::new("clients", 1, PortMetrics::default());
         let port = Arc::new(Connections { spare_max: 2, ..all });
         let served = free_slot(&port);
@@ -543,8 +544,10 @@ mod tests {
         let _held = oldest.client_connection().begin_request();
         let grpc = free_slot(&port);
         assert!(oldest.check().is_err() && newer.check().is_ok());
-        served.set_http2();
-        grpc.set_http2();
+        newer.set_http2(true);
+        assert!(newer.check().is_ok(), "it comes from this host");
+        served.set_http2(false);
+        grpc.set_http2(false);
         assert!(grpc.check().is_err() && served.check().is_ok());
         assert_eq!(port.counts().refused.get(), 2);
         let _last = free_slot(&port);
