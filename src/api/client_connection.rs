@@ -84,6 +84,11 @@ impl ClientConnection {
         self.requests.load(Ordering::Relaxed)
     }
 
+    /// Whether a request was refused for lack of memory since the last call.
+    pub fn take_refusal(&self) -> bool {
+        self.memory().take_refusal()
+    }
+
     /// Whether its newest request may be a stream of watches. Such streams last long. Without this
     /// limit they could use up all requests of the connection, and the client's other calls would
     /// wait.

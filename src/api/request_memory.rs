@@ -13,7 +13,7 @@
 //! client with many watches can still write.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use crate::metrics::RequestMetrics;
 
@@ -56,9 +56,23 @@ pub(super) struct ConnectionMemory {
     streams: Arc<Share>,
 }
 
-/// The memory of the requests of one kind on one connection, in bytes.
+/// The memory of the requests of one kind on one connection.
 #[derive(Debug, Default)]
-struct Share(AtomicI64);
+struct Share {
+    bytes: AtomicI64,
+    was_refused: AtomicBool,
+}
+
+impl ConnectionMemory {
+    /// Whether a request was refused for lack of memory since the last call.
+    pub(super) fn take_refusal(&self) -> bool {
+        let take = |share: &Share| {
+            share.was_refused.load(Ordering::Relaxed)
+                && share.was_refused.swap(false, Ordering::Relaxed)
+        };
+        take(&self.calls) | take(&self.streams)
+    }
+}
 
 /// There is no memory for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -135,6 +149,7 @@ impl Held {
         if more > 0 && all > common && own > equal_share {
             self.add(-self.bytes);
             self.pool.metrics.refused.inc();
+            self.share.was_refused.store(true, Ordering::Relaxed);
             return Err(Exhausted);
         }
         Ok(())
@@ -143,7 +158,7 @@ impl Held {
     /// Takes `more` bytes; gives what the connection takes then, and what all connections take.
     fn add(&mut self, more: i64) -> (i64, i64) {
         self.bytes += more;
-        let before = self.share.0.fetch_add(more, Ordering::Relaxed);
+        let before = self.share.bytes.fetch_add(more, Ordering::Relaxed);
         let own = before + more;
         // Exactly one request of a connection finds the share empty before, and one leaves it
         // empty.

@@ -77,6 +77,11 @@ fn continuations(_: u32) -> Vec<u8> {
     frame(frames::CONTINUATION, 0, 1, &[0, 0, 0]).repeat(1000)
 }
 
+/// A frame for which the server has to end the connection, so the attacker opens the next one.
+fn misplaced() -> Vec<u8> {
+    frame(frames::DATA, 0, 0, &[])
+}
+
 /// Requests of a megabyte each, whose rest never comes. All of them together fit into the window
 /// that a connection begins with.
 fn requests_without_end(path: &str) -> Vec<u8> {
@@ -112,7 +117,7 @@ const QUIET: Attack = Attack {
     reads: true,
 };
 
-const AT_CLIENT_PORT: [Attack; 9] = [
+const AT_CLIENT_PORT: [Attack; 10] = [
     Attack { name: "pings", connections: 16, burst: pings, ..QUIET },
     Attack {
         name: "pings whose answers are not read",
@@ -150,6 +155,7 @@ const AT_CLIENT_PORT: [Attack; 9] = [
     },
     Attack { name: "unread responses", connections: 50, opening: unread_responses, ..QUIET },
     Attack { name: "connections", connections: 1000, ..QUIET },
+    Attack { name: "connections that fail at once", connections: 8, opening: misplaced, ..QUIET },
 ];
 
 const AT_PEER_PORT: [Attack; 5] = [
@@ -243,11 +249,13 @@ fn scale(variable: &str) -> usize {
     std::env::var(variable).map_or(1, |number| number.parse().expect("a number"))
 }
 
-/// Makes each attack on this port of the leader.
+/// Makes each attack on this port of the leader. With `FLOOD_ONLY=pings` it makes those with that
+/// word in their names.
 async fn suffer(attacks: &[Attack], port: Port, cluster: &mut Cluster) {
     let lead = cluster.settled().await;
     cluster.client(lead.id).surely_put(LARGE, vec![b'x'; LARGE_BYTES]).await;
-    for attack in attacks {
+    let only = std::env::var("FLOOD_ONLY").unwrap_or_default();
+    for attack in attacks.iter().filter(|attack| attack.name.contains(&only)) {
         let attack = Attack { connections: attack.connections * scale("FLOOD_FACTOR"), ..*attack };
         despite_stalls(async || withstands(attack, port, cluster).await).await;
     }
@@ -360,6 +368,9 @@ async fn given_back(name: &str, before: Resources, member: &Member) -> Result<()
 
 /// Each of these metrics has counted at some member.
 async fn took_effect(metrics: &[&str], cluster: &mut Cluster) {
+    if std::env::var_os("FLOOD_ONLY").is_some() {
+        return;
+    }
     for metric in metrics {
         let mut times = 0;
         for id in cluster.ids() {

@@ -244,6 +244,7 @@ impl<I> Connection<I> {
         if work_ns > LITTLE_NS {
             ready!(self.slot.rounds().poll_time(&mut self.place, cx));
             self.slot.rounds().add(work_ns);
+            self.slot.rounds().offer_processor();
         }
         Poll::Ready(())
     }
@@ -253,12 +254,18 @@ impl<I> Connection<I> {
     fn charge_round(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let charged = self.charge(bytes, ROUND_NS)?;
         self.slot.rounds().add(charged.work_ns);
+        if charged.grows {
+            self.slot.rounds().offer_processor();
+        }
         Ok(charged.bytes)
     }
 
     /// Charges the connection for the first of these bytes, whose work is about `work_max_ns`.
     fn charge(&mut self, bytes: &[u8], work_max_ns: u64) -> io::Result<Charged> {
         let requests = self.requests();
+        if self.slot.client_connection().take_refusal() {
+            self.flood_control.refused();
+        }
         let charged = self.flood_control.read(bytes, requests, work_max_ns);
         charged.map_err(|error| self.given_up(error))
     }

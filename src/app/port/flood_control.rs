@@ -2,9 +2,9 @@
 //! closes connections whose headers would take memory without a limit.
 //!
 //! Some frames of HTTP/2 cost a client nothing and a server time: pings, settings, window updates,
-//! requests that are cancelled at once. The HTTP library handles them as fast as they come, so a
-//! few connections could take all the time of a port's thread. Therefore such frames have a price
-//! here, and the bytes that are written to the client pay it:
+//! headers without end, requests that are cancelled at once. The HTTP library handles them as fast
+//! as they come, so a few connections could take all the time of a port's thread. Therefore such
+//! frames have a price here, and the bytes that are written to the client pay it:
 //!
 //! - Each connection has a credit. While it lasts, the connection is read as usual.
 //! - After that the port pays, as long as its reserve lasts (`reserve`).
@@ -25,8 +25,8 @@
 //!   that are not short is closed.
 //! - Headers that do not end wait there too. They may do so on few connections, and not for long.
 //!
-//! HTTP/1 has no such frames. The library itself closes connections that send many continuations of
-//! a header block, or many small pieces of data.
+//! HTTP/1 has no such frames. The library itself closes connections that send many small pieces of
+//! data.
 
 use std::io;
 use std::pin::Pin;
@@ -77,10 +77,13 @@ const GROWTH_NS: u64 = 120_000;
 /// What a frame costs on a connection with so many `requests` in progress: its price, in bytes of
 /// responses, and about how many nanoseconds it takes the server. At the client port an ordinary
 /// call pays for itself: its response has at least 60 bytes.
-fn cost(kind: u8, request_price: i64, requests: u32) -> (i64, u64) {
+fn cost(kind: u8, flags: u8, request_price: i64, requests: u32) -> (i64, u64) {
     match kind {
         DATA => (0, 100),
         HEADERS => (request_price, 6000),
+        // Only headers of more than 32 KiB need three frames. After some dozens the library closes
+        // the connection, and the next one costs far more than these frames.
+        CONTINUATION if flags & END_HEADERS == 0 => (CREDIT / 2, 6000),
         CONTINUATION => (16, 6000),
         // A request was begun for nothing, and its task ends. The price is higher at the peer port,
         // whose thread also runs consensus.
@@ -101,6 +104,8 @@ pub(super) struct Charged {
     price: i64,
     /// About how long they take the server.
     pub(super) work_ns: u64,
+    /// With them, the connection has more requests in progress than ever before.
+    pub(super) grows: bool,
 }
 
 /// Finds the heads of the frames in the bytes of a connection.
@@ -136,15 +141,21 @@ impl Frames {
     }
 
     /// Takes the first of `bytes`, up to the end of the frame with which their work reaches
-    /// `work_max_ns`. An error if the connection has to close.
-    fn take(&mut self, bytes: &[u8], mut requests: u32, work_max_ns: u64) -> io::Result<Charged> {
+    /// `work_max_ns`, or their price exceeds `credit`. An error if the connection has to close.
+    fn take(
+        &mut self,
+        bytes: &[u8],
+        mut requests: u32,
+        work_max_ns: u64,
+        credit: i64,
+    ) -> io::Result<Charged> {
         let mut charged = Charged::default();
         let mut rest = bytes;
         loop {
             let skipped = self.skip_bytes.min(rest.len());
             self.skip_bytes -= skipped;
             rest = &rest[skipped..];
-            if rest.is_empty() || charged.work_ns >= work_max_ns {
+            if rest.is_empty() || charged.work_ns >= work_max_ns || charged.price > credit {
                 charged.bytes = bytes.len() - rest.len();
                 return Ok(charged);
             }
@@ -158,9 +169,11 @@ impl Frames {
             let [high, middle, low, kind, flags, stream @ ..] = self.head;
             self.skip_bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
             self.head_bytes = 0;
-            let (price, work_ns) = cost(kind, self.request_price, requests);
+            let (price, work_ns) = cost(kind, flags, self.request_price, requests);
             charged.price += price;
-            charged.work_ns += work_ns + self.follow_requests(kind, &mut requests);
+            let grows = self.follow_requests(kind, &mut requests);
+            charged.work_ns += work_ns + if grows { GROWTH_NS } else { 0 };
+            charged.grows |= grows;
             if matches!(kind, HEADERS | CONTINUATION) {
                 let stream = u32::from_be_bytes(stream) & STREAM;
                 self.follow_headers(kind, flags & END_HEADERS != 0, stream)?;
@@ -168,16 +181,16 @@ impl Frames {
         }
     }
 
-    /// Counts the request that a frame begins or cancels. Returns the work of growth, if any.
-    fn follow_requests(&mut self, kind: u8, requests: &mut u32) -> u64 {
+    /// Counts the request that a frame begins or cancels. True if there never were so many.
+    fn follow_requests(&mut self, kind: u8, requests: &mut u32) -> bool {
         match kind {
             HEADERS => *requests = requests.saturating_add(1),
             RESET => *requests = requests.saturating_sub(1),
-            _ => return 0,
+            _ => return false,
         }
         let grows = *requests > self.requests_peak;
         self.requests_peak = self.requests_peak.max(*requests);
-        if grows { GROWTH_NS } else { 0 }
+        grows
     }
 
     /// Takes note of a frame with headers, after its head.
@@ -241,8 +254,8 @@ impl FloodControl {
     }
 
     /// Charges the connection, which has so many `requests` in progress, for the first of `bytes`,
-    /// which were read from it. Their work is as much as `work_max_ns`, or little more. An error if
-    /// the connection has to close.
+    /// which were read from it. Their work is as much as `work_max_ns`, or little more, unless the
+    /// credit ends before. An error if the connection has to close.
     pub(super) fn read(
         &mut self,
         bytes: &[u8],
@@ -252,9 +265,17 @@ impl FloodControl {
         let Some(frames) = &mut self.frames else {
             return Ok(Charged { bytes: bytes.len(), ..Charged::default() });
         };
-        let charged = frames.take(bytes, requests, work_max_ns)?;
+        let charged = frames.take(bytes, requests, work_max_ns, self.credit)?;
         self.credit -= charged.price;
         Ok(charged)
+    }
+
+    /// Takes note that a request was refused for lack of memory. It has ended, but that is no
+    /// reason to take more at once: the connection begins again with few requests in a round.
+    pub(super) fn refused(&mut self) {
+        if let Some(frames) = &mut self.frames {
+            frames.requests_peak = 1;
+        }
     }
 
     /// Takes note that all is read that the client has sent.
@@ -376,9 +397,9 @@ mod tests {
         let bytes = [&[PING; PREFACE.len()][..], &frames].concat();
         for piece in 1..=bytes.len() {
             let mut frames = Frames::new(5);
-            let taken = bytes.chunks(piece).map(|piece| frames.take(piece, 0, u64::MAX));
+            let taken = bytes.chunks(piece).map(|piece| frames.take(piece, 0, u64::MAX, CREDIT));
             let sum: i64 = taken.map(|charged| charged.expect("frames").price).sum();
-            let [(settings, _), (ping, _)] = [SETTINGS, PING].map(|kind| cost(kind, 5, 0));
+            let [(settings, _), (ping, _)] = [SETTINGS, PING].map(|kind| cost(kind, 0, 5, 0));
             assert_eq!(sum, settings + 5 + ping, "in pieces of {piece}");
         }
     }
@@ -390,7 +411,7 @@ mod tests {
             let mut frames = Frames::new(0);
             frames.skip_bytes = 0;
             let bytes = frame(SETTINGS, 6).repeat(1000);
-            let charged = frames.take(&bytes, requests, 500_000).expect("settings");
+            let charged = frames.take(&bytes, requests, 500_000, i64::MAX).expect("settings");
             assert_eq!(charged.bytes % SETTINGS_BYTES, 0, "whole frames");
             charged.bytes / SETTINGS_BYTES
         };
@@ -404,13 +425,26 @@ mod tests {
             let mut frames = Frames { skip_bytes: 0, ..Frames::new(0) };
             let (mut in_progress, mut taken) = (0, 0);
             for _ in 0..100 {
-                let charged = frames.take(&request.repeat(200), in_progress, 500_000);
+                let charged = frames.take(&request.repeat(200), in_progress, 500_000, CREDIT);
                 taken = charged.expect("requests").bytes / request.len();
                 in_progress += if requests_end { 0 } else { taken as u32 };
             }
             taken
         };
         assert_eq!([taken_in_the_end(true), taken_in_the_end(false)], [84, 4]);
+    }
+
+    #[test]
+    fn after_a_refusal_few_requests_are_taken_at_once() {
+        let request = frame(HEADERS, 1);
+        let mut control = after(&[request.repeat(200)]).expect("requests");
+        let taken = |control: &mut FloodControl| {
+            let charged = control.read(&request.repeat(200), 0, 500_000);
+            charged.expect("requests").bytes / request.len()
+        };
+        assert_eq!(taken(&mut control), 84);
+        control.refused();
+        assert_eq!(taken(&mut control), 5);
     }
 
     #[test]
@@ -433,7 +467,17 @@ mod tests {
 
     #[test]
     fn a_cancelled_request_costs_more_where_requests_cost_more() {
-        assert_eq!([16, 256].map(|request_price| cost(RESET, request_price, 1).0), [256, 1024]);
+        assert_eq!([16, 256].map(|request_price| cost(RESET, 0, request_price, 1).0), [256, 1024]);
+    }
+
+    #[test]
+    fn headers_without_end_use_up_the_credit_before_the_library_closes_the_connection() {
+        let mut continuation = frame(CONTINUATION, 3);
+        continuation[4] = 0;
+        let mut control = after(&[]).expect("a preface");
+        let charged = control.read(&continuation.repeat(1000), 0, u64::MAX).expect("frames");
+        assert_eq!(charged.bytes, 3 * continuation.len());
+        assert!(control.credit < 0);
     }
 
     #[test]
@@ -492,8 +536,8 @@ mod tests {
         read(&mut control, &[0; PREFACE.len()]).expect("a preface");
         let mut cancelled = 0;
         loop {
-            read(&mut control, &frame(RESET, 4).repeat(1000)).expect("resets");
-            cancelled += 1000;
+            read(&mut control, &frame(RESET, 4)).expect("a reset");
+            cancelled += 1;
             let cx = &mut Context::from_waker(Waker::noop());
             if control.poll_ready(cx, |debt| slot.pay_or_pause(None, debt)).is_pending() {
                 break;

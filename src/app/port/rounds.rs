@@ -6,11 +6,16 @@
 //!
 //! So a connection brings a little work at any time, and more of it only while the round has time
 //! for that. The rest waits for later rounds, in the order in which the connections came.
+//!
+//! A crowd of connections that open or end their streams keeps the thread busy for seconds. The
+//! system would let it finish a time slice of some milliseconds while the consensus thread waits.
+//! So it offers its processor to other threads meanwhile.
 
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
 
@@ -21,6 +26,13 @@ pub(super) const LITTLE_NS: u64 = 50_000;
 /// The work for which a round has time, and the most that a connection brings at once. The requests
 /// of a hundred clients that share a connection are read in one round.
 pub(super) const ROUND_NS: u64 = 500_000;
+
+/// So many connections that wait are a crowd.
+const CROWD: usize = 16;
+
+/// How long the thread works for a crowd between two offers of its processor. On a busy host each
+/// offer may cost it a time slice.
+const OFFER_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The present round of a port, and the connections that wait for the next ones.
 #[derive(Debug, Default)]
@@ -37,6 +49,8 @@ struct Queue {
     /// Whether a task begins the next round. It does while the round has work or a connection
     /// waits.
     is_running: bool,
+    /// When the thread came back from its last offer of the processor.
+    offered: Option<Instant>,
 }
 
 /// The number of a connection that waits, among all that have ever waited.
@@ -81,6 +95,15 @@ impl Rounds {
         }
     }
 
+    /// To be called before streams open for which there is no memory yet, or end in numbers. Other
+    /// requests never make the thread give way, however many they are.
+    pub(super) fn offer_processor(&self) {
+        if self.lock().is_offer_due(Instant::now()) {
+            std::thread::yield_now();
+            self.lock().offered = Some(Instant::now());
+        }
+    }
+
     /// Begins one round after the other, until no connection waits.
     async fn run(self: Arc<Self>) {
         // This comes back behind all tasks that are ready now.
@@ -100,6 +123,10 @@ impl Rounds {
 }
 
 impl Queue {
+    fn is_offer_due(&self, now: Instant) -> bool {
+        self.waiting.len() >= CROWD && self.offered.is_none_or(|last| now >= last + OFFER_INTERVAL)
+    }
+
     /// Wakes the next connection. If that one is closed meanwhile, its round passes without it.
     fn call_next(&mut self) -> bool {
         let Some(task) = self.waiting.pop_front() else { return false };
@@ -198,6 +225,19 @@ mod tests {
         first.read_u8().await.expect_err("its client is gone");
         assert_eq!(read_now(&mut second), None, "the round has no more time");
         second.read_u8().await.expect_err("its client is gone");
+    }
+
+    #[test]
+    fn the_processor_is_offered_only_beside_a_crowd_and_not_too_often() {
+        let now = Instant::now();
+        let waiting = vec![Waker::noop().clone(); CROWD - 1].into();
+        let mut queue = Queue { waiting, ..Queue::default() };
+        assert!(!queue.is_offer_due(now));
+        queue.waiting.push_back(Waker::noop().clone());
+        assert!(queue.is_offer_due(now));
+        queue.offered = Some(now);
+        assert!(!queue.is_offer_due(now + OFFER_INTERVAL / 2));
+        assert!(queue.is_offer_due(now + OFFER_INTERVAL));
     }
 
     #[test]
