@@ -115,9 +115,9 @@ async fn a_newcomer_under_an_id_in_use_is_refused_and_moves_no_member() {
     cluster.join(9, &[lead.id], &[("RAFT_NODE_ID", &taken.to_string())]);
     let status = cluster.member(9).exit(Duration::from_secs(20)).await;
     let log = cluster.member(9).log();
+    assert_eq!(peer_urls(&client, taken).await, before, "the member has moved");
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("is a member already, at"), "it says why:\n{log}");
-    assert_eq!(peer_urls(&client, taken).await, before);
 
     let info = NodeInfo { id: taken.to_string(), addr: NOWHERE.to_owned() };
     let refused = client.timely(client.registration().register_node(info)).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Client, Cluster, Load, Options, PATIENCE, eventually, within};
+use crate::common::{Client, Cluster, Load, Options, PATIENCE, despite_stalls, eventually, within};
 
 /// Without a leader, a request waits a moment for one and is then refused.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
@@ -58,6 +58,30 @@ async fn a_member_that_returns_disturbs_nobody() {
     traffic.acknowledged(100).await;
     assert_eq!(cluster.settled().await, lead, "nobody stood for election");
     traffic.stop().await.judge(&mut cluster).await;
+}
+
+/// A busy host stops all members for longer than an election timeout, and the followers continue
+/// first. They have missed no heartbeat, because they were not running.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_stalls_causes_no_election() {
+    const STALL: Duration = Duration::from_secs(5);
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    despite_stalls(async || {
+        let lead = cluster.settled().await;
+        let followers = cluster.others(lead.id);
+        for id in followers.iter().chain([&lead.id]) {
+            cluster.member(*id).freeze();
+        }
+        tokio::time::sleep(STALL).await;
+        for id in &followers {
+            cluster.member(*id).thaw();
+        }
+        tokio::time::sleep(STALL / 30).await;
+        cluster.member(lead.id).thaw();
+        let after = cluster.settled().await;
+        if after == lead { Ok(()) } else { Err(format!("{after:?} followed {lead:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -62,11 +62,7 @@ async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
     ];
     stream(port, DIRECTORIES[0], frames).await;
     for term in [1, 2, 3, TERM_MAX] {
-        let last = Some(wire::EntryId { term, index: 1 << 40 });
-        let vote = wire::VoteRequest { route, term, last, pre_vote: false, transfer: true };
-        let call = port.request_vote(vote);
-        let _ = tokio::time::timeout(Duration::from_millis(100), call).await;
-        let _ = port.timeout_now(wire::TimeoutNowRequest { route, term }).await;
+        transfer(port, route, term).await;
     }
     // A vote that says which life of a member asks.
     for made_up in 100..140 {
@@ -77,6 +73,14 @@ async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
         call.metadata_mut().insert("raft-instance", "00000000000000ff".parse().expect("ASCII"));
         let _ = tokio::time::timeout(Duration::from_millis(20), port.request_vote(call)).await;
     }
+}
+
+/// What a leader and its successor send in a transfer of leadership.
+async fn transfer(port: &mut RaftClient<Channel>, route: Option<wire::Route>, term: u64) {
+    let last = Some(wire::EntryId { term, index: 1 << 40 });
+    let vote = wire::VoteRequest { route, term, last, pre_vote: false, transfer: true };
+    let _ = tokio::time::timeout(Duration::from_millis(100), port.request_vote(vote)).await;
+    let _ = port.timeout_now(wire::TimeoutNowRequest { route, term }).await;
 }
 
 /// The files in which members keep whom they met.
@@ -122,6 +126,22 @@ async fn a_host_that_is_no_member_changes_nothing_and_leaves_no_trace() {
     for id in cluster.ids() {
         cluster.client(id).surely_put("again", "it").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_is_no_member_transfers_no_leadership() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
+    for to in cluster.ids() {
+        let mut port = RaftClient::new(cluster.client(to).peer_channel());
+        let route = Some(wire::Route { cluster: header.cluster_id, from: STRANGER, to });
+        for term in [lead.term, lead.term + 1] {
+            transfer(&mut port, route, term).await;
+        }
+    }
+    cluster.client(lead.id).surely_put("after", "it").await;
+    assert_eq!(cluster.settled().await, lead, "the same leader, in the same term");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
