@@ -5,8 +5,8 @@
 //! outside of the log while the cluster serves small requests. They take turns. A pause follows
 //! each turn, as it follows a step of background work, so small requests also find the disks free.
 //!
-//! A write that has waited for [`WAIT_MAX`] goes on without a turn, so none fails for this. Without
-//! small requests, or with one large write at a time, nothing waits.
+//! A write that has waited for [`WAIT_MAX`] goes on without a turn. Without small requests, or with
+//! one large write at a time, nothing waits.
 //!
 //! Each member decides alone. It sees the small writes of all members in the log, but only its own
 //! linearizable reads.
