@@ -41,7 +41,7 @@ pub use auth::{AuditLog, Authentication, TokenKind};
 pub use backups::Backups;
 pub use clients::ClientLimits;
 pub use fault::{Fault, Faults};
-pub use recovery::{ForceNewCluster, LastMember};
+pub use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
 pub use traces::Traces;
 pub use usage::{USAGE, help};
 pub use value::{AutoCompaction, LogFormat};
@@ -93,8 +93,12 @@ pub struct Config {
     pub peer_secret_file: Option<PathBuf>,
     /// Log, snapshots, votes and identity (`RAFT_DATA_DIR`).
     pub data_dir: PathBuf,
+    /// When empty initial members form a new cluster (`RAFT_BOOTSTRAP`).
+    pub bootstrap: BootstrapPolicy,
     /// The file with whose data a new cluster begins (`RAFT_RESTORE`).
     pub restore: Option<PathBuf>,
+    /// Added to the revision of that file (`RAFT_RESTORE_BUMP_REVISION`).
+    pub restore_bump_revision: u64,
     /// Whether a member continues without the others (`RAFT_FORCE_NEW_CLUSTER`).
     pub force_new_cluster: Option<ForceNewCluster>,
     /// Where backups go, if they are made (`RAFT_BACKUP_*`).

@@ -17,6 +17,8 @@ const WATCH_PROGRESS_MS_MIN: u64 = 100;
 const WATCH_PROGRESS_MS_MAX: u64 = 24 * 60 * MINUTE_MS;
 const SLOW_REQUEST_MS_MAX: u64 = 60 * MINUTE_MS;
 const CORRUPT_CHECK_MS_MAX: u64 = 30 * 24 * 60 * MINUTE_MS;
+/// Leaves most of the range of revisions for later writes.
+const BUMP_REVISION_MAX: u64 = 1 << 60;
 const QUOTA_BYTES_MIN: u64 = 1 << 20;
 const QUOTA_BYTES_MAX: u64 = 1 << 40;
 const LOG_CACHE_BYTES_MIN: u64 = 1 << 20;
@@ -46,6 +48,10 @@ pub(super) fn read(reader: &mut Reader) -> Option<Config> {
     let allowed_hosts = reader.get("RAFT_ALLOWED_HOSTS", value::hosts);
     let data_dir = reader.raw("RAFT_DATA_DIR").map(PathBuf::from);
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
+    let restore_bump_revision = reader.get("RAFT_RESTORE_BUMP_REVISION", |raw| {
+        value::integer(0..=BUMP_REVISION_MAX, "revisions", raw)
+    });
+    let bootstrap = recovery::bootstrap(reader);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
     let traces = traces::read(reader);
@@ -58,7 +64,9 @@ pub(super) fn read(reader: &mut Reader) -> Option<Config> {
         node_id: identity.id,
         data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),
         node_name: identity.name,
+        bootstrap: bootstrap?,
         restore,
+        restore_bump_revision: restore_bump_revision?,
         force_new_cluster,
         backups,
         peers: members.peers,

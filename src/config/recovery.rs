@@ -16,6 +16,26 @@ const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
 
+/// When empty initial members form a new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapPolicy {
+    /// Once a majority of them is running, and none has reached a member with data.
+    Majority,
+    /// Once every one has answered that it is empty.
+    All,
+    /// Never: an empty member only joins or rejoins.
+    Never,
+}
+
+pub(super) fn bootstrap(reader: &mut Reader) -> Option<BootstrapPolicy> {
+    reader.get("RAFT_BOOTSTRAP", |raw| match raw.to_ascii_lowercase().as_str() {
+        "majority" => Ok(BootstrapPolicy::Majority),
+        "all" => Ok(BootstrapPolicy::All),
+        "never" => Ok(BootstrapPolicy::Never),
+        _ => Err("majority, all or never".to_owned()),
+    })
+}
+
 /// What the operator says of a cluster that has lost its majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceNewCluster {

@@ -22,7 +22,7 @@ const fn derived(name: &'static str, default: &'static str, meaning: &'static st
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 65] = [
+pub static VARIABLES: [Variable; 68] = [
     fixed("RAFT_NODE_ID", "1", "the id of this member: a positive integer, never reused"),
     derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows"),
     derived(
@@ -74,11 +74,23 @@ pub static VARIABLES: [Variable; 65] = [
         "raft",
         "a name that distinguishes clusters; part of the cluster id",
     ),
+    fixed(
+        "RAFT_BOOTSTRAP",
+        "majority",
+        "when empty initial members form a new cluster: once a `majority` or `all` of them have \
+         answered that they are empty, or `never`",
+    ),
     derived(
         "RAFT_RESTORE",
         "unset",
         "a backup with which a new cluster starts, on all first members: a file of `etcdctl \
          snapshot save`",
+    ),
+    fixed(
+        "RAFT_RESTORE_BUMP_REVISION",
+        "0",
+        "with RAFT_RESTORE: added to the backup's revision; all earlier revisions count as \
+         compacted",
     ),
     derived(
         "RAFT_FORCE_NEW_CLUSTER",
@@ -272,6 +284,12 @@ pub static VARIABLES: [Variable; 65] = [
     ),
     derived("RAFT_PEER_TLS_CRL_FILE", "unset", "revoked certificates of members, in PEM or DER"),
     fixed("RAFT_PEER_TLS_MIN_VERSION", "1.2", "the lowest version of TLS between members"),
+    fixed(
+        "RAFT_PEER_TLS_IDENTITY",
+        "id",
+        "what a member's certificate must be valid for: its `id` (`<ID>.raft-node.internal`), or \
+         the `host` of its peer address",
+    ),
     derived(
         "RAFT_PEER_SECRET_FILE",
         "unset",
