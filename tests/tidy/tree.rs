@@ -67,7 +67,7 @@ pub struct Tree {
 }
 
 const LEFT_OUT: [&str; 6] =
-    [".git", "target", "data", "fuzz/target", "fuzz/corpus", "fuzz/artifacts"];
+    [".git", "target", "data", "fuzz/.crate/target", "fuzz/.crate/corpus", "fuzz/.crate/artifacts"];
 
 impl Tree {
     pub fn read() -> Self {
