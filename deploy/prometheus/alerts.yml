@@ -1,4 +1,4 @@
-# What an operator must know. docs/operations.md says for each alert what it means and what to do.
+# What an operator must know. docs/runbooks.md says for each alert what it means and what to do.
 # alerts_test.yml tests them: promtool test rules alerts_test.yml
 #
 # All members of one cluster have one job, `raft-node`; for several clusters, give each its own job
@@ -13,6 +13,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftquorumlost"
           summary: "{{ $value }} members answer, fewer than a majority: no writes"
 
       # The next loss stops writes. A cluster of one or two is always there, and says nothing.
@@ -24,6 +25,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftquorumatrisk"
           summary: "{{ $value }} members answer, just a majority: the next loss stops writes"
 
       - alert: RaftMemberWithoutLeader
@@ -31,6 +33,7 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftmemberwithoutleader"
           summary: "{{ $labels.instance }} knows no leader: it refuses writes"
 
       - alert: RaftLeaderChanges
@@ -38,6 +41,7 @@ groups:
           max by (job) (increase(etcd_server_leader_changes_seen_total{job="raft-node"}[15m])) > 4
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftleaderchanges"
           summary: >-
             {{ $value | printf "%.0f" }} changes of leader in 15 minutes: slow disks or a bad
             network
@@ -48,12 +52,14 @@ groups:
           sum by (job) (increase(raft_node_write_gap_seconds_sum{job="raft-node"}[15m])) > 10
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftwritesinterrupted"
           summary: "nothing could be written for {{ $value | humanizeDuration }} in 15 minutes"
 
       - alert: RaftAlarm
         expr: max by (job, alarm) (raft_node_alarms{job="raft-node"}) > 0
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftalarm"
           summary: "alarm {{ $labels.alarm }} is raised"
 
   - name: raft-node-members
@@ -63,12 +69,14 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftmemberdown"
           summary: "{{ $labels.instance }} does not answer; the cluster stands one loss fewer"
 
       - alert: RaftMemberRestarts
         expr: changes(process_start_time_seconds{job="raft-node"}[15m]) > 2
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftmemberrestarts"
           summary: "{{ $labels.instance }} was started {{ $value }} times in 15 minutes"
 
       # Everything committed anywhere a minute ago is applied everywhere, or a member lags.
@@ -79,6 +87,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftmemberlags"
           summary: "{{ $labels.instance }} is more than a minute behind the cluster"
 
       # Where the peer is down, RaftMemberDown says so.
@@ -89,12 +98,14 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftpeerunreachable"
           summary: "{{ $labels.instance }} does not reach member {{ $labels.Remote }}"
 
       - alert: RaftApplyHalted
         expr: raft_node_apply_halted{job="raft-node"} == 1
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftapplyhalted"
           summary: "{{ $labels.instance }} does not understand a committed entry: upgrade it"
 
       - alert: RaftCertificateExpires
@@ -102,6 +113,7 @@ groups:
           raft_node_certificate_expiry_timestamp_seconds{job="raft-node"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftcertificateexpires"
           summary: >-
             {{ $labels.instance }}: the certificate of the {{ $labels.port }} port expires in
             {{ $value | humanizeDuration }}
@@ -115,6 +127,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftslowdisk"
           summary: >-
             {{ $labels.instance }}: {{ $value | humanizeDuration }} per sync of the log (p99)
 
@@ -122,6 +135,7 @@ groups:
         expr: raft_node_disk_full{job="raft-node"} == 1
         labels: {severity: critical}
         annotations:
+          runbook: "docs/runbooks.md#raftdiskfull"
           summary: "{{ $labels.instance }} refuses writes: make room, or delete and compact"
 
       # The next snapshot takes as much as the data, beside the one that it replaces.
@@ -132,6 +146,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftdiskfills"
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on its disk"
 
       # A new snapshot covers most damage within minutes.
@@ -140,12 +155,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftdiskdamaged"
           summary: "{{ $labels.instance }}: {{ $value }} damaged places on the disk"
 
       - alert: RaftBackupsFail
         expr: increase(raft_node_backup_failures_total{job="raft-node"}[1h]) > 0
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftbackupsfail"
           summary: "{{ $labels.instance }} cannot write its backups"
 
       - alert: RaftDataNearQuota
@@ -154,6 +171,7 @@ groups:
           > 0.8 * etcd_server_quota_backend_bytes{job="raft-node"}
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftdatanearquota"
           summary: "{{ $labels.instance }} will refuse writes when the quota is full: compact"
 
   - name: raft-node-clients
@@ -167,6 +185,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftrequestsslow"
           summary: >-
             {{ $labels.instance }}: {{ $labels.grpc_method }} takes
             {{ $value | humanizeDuration }} (p99)
@@ -180,6 +199,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftrequestsfail"
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the calls fail"
 
       - alert: RaftConnectionsRefused
@@ -187,4 +207,5 @@ groups:
           increase(raft_node_client_connections_refused_total{job="raft-node"}[5m]) > 0
         labels: {severity: warning}
         annotations:
+          runbook: "docs/runbooks.md#raftconnectionsrefused"
           summary: "{{ $labels.instance }} has no room for more connections of clients"

@@ -116,24 +116,28 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, instance: b, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftmemberdown"
               summary: b does not answer; the cluster stands one loss fewer
       - eval_time: 8m
         alertname: RaftQuorumAtRisk
         exp_alerts:
           - exp_labels: {job: raft-node, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftquorumatrisk"
               summary: "2 members answer, just a majority: the next loss stops writes"
       - eval_time: 12m
         alertname: RaftQuorumLost
         exp_alerts:
           - exp_labels: {job: raft-node, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftquorumlost"
               summary: "1 members answer, fewer than a majority: no writes"
       - eval_time: 12m
         alertname: RaftMemberWithoutLeader
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftmemberwithoutleader"
               summary: "a knows no leader: it refuses writes"
 
   - name: elections again and again, and a member that restarts
@@ -151,18 +155,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftleaderchanges"
               summary: "60 changes of leader in 15 minutes: slow disks or a bad network"
       - eval_time: 18m
         alertname: RaftWritesInterrupted
         exp_alerts:
           - exp_labels: {job: raft-node, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftwritesinterrupted"
               summary: nothing could be written for 30s in 15 minutes
       - eval_time: 16m
         alertname: RaftMemberRestarts
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftmemberrestarts"
               summary: a was started 3 times in 15 minutes
 
   - name: alarms, a halted apply, and a certificate in its last days
@@ -184,18 +191,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, alarm: CORRUPT, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftalarm"
               summary: alarm CORRUPT is raised
       - eval_time: 10m
         alertname: RaftApplyHalted
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftapplyhalted"
               summary: "a does not understand a committed entry: upgrade it"
       - eval_time: 10m
         alertname: RaftCertificateExpires
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, port: peer, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftcertificateexpires"
               summary: "a: the certificate of the peer port expires in 2d 0h 0m 0s"
 
   - name: a member behind, and one that is cut off from another
@@ -218,12 +228,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, instance: b, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftmemberlags"
               summary: b is more than a minute behind the cluster
       - eval_time: 10m
         alertname: RaftPeerUnreachable
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, Remote: "2", severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftpeerunreachable"
               summary: a does not reach member 2
 
   - name: a disk that is slow and full, and data near the quota
@@ -256,36 +268,42 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftslowdisk"
               summary: "a: 199ms per sync of the log (p99)"
       - eval_time: 15m
         alertname: RaftDiskFull
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: critical}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftdiskfull"
               summary: "a refuses writes: make room, or delete and compact"
       - eval_time: 15m
         alertname: RaftDiskFills
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftdiskfills"
               summary: a has 4MiB left on its disk
       - eval_time: 15m
         alertname: RaftDiskDamaged
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftdiskdamaged"
               summary: "a: 2 damaged places on the disk"
       - eval_time: 15m
         alertname: RaftBackupsFail
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftbackupsfail"
               summary: a cannot write its backups
       - eval_time: 15m
         alertname: RaftDataNearQuota
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftdatanearquota"
               summary: "a will refuse writes when the quota is full: compact"
 
   - name: what clients notice
@@ -328,16 +346,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, grpc_method: Put, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftrequestsslow"
               summary: "a: Put takes 995ms (p99)"
       - eval_time: 15m
         alertname: RaftRequestsFail
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftrequestsfail"
               summary: "a: 25% of the calls fail"
       - eval_time: 15m
         alertname: RaftConnectionsRefused
         exp_alerts:
           - exp_labels: {job: raft-node, instance: a, severity: warning}
             exp_annotations:
+              runbook: "docs/runbooks.md#raftconnectionsrefused"
               summary: a has no room for more connections of clients

@@ -17,7 +17,7 @@ const CONFIG: &str = include_str!("../../deploy/prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const ALERT_TESTS: &str = include_str!("../../deploy/prometheus/alerts_test.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/raft-node.json");
-const RUNBOOKS: &str = include_str!("../../docs/operations.md");
+const RUNBOOKS: &str = include_str!("../../docs/runbooks.md");
 
 /// How metrics of this process are called. A word that begins so in a query must exist.
 const PREFIXES: [&str; 5] = ["etcd_", "raft_node_", "grpc_server_", "process_", "os_fd_"];
@@ -44,6 +44,8 @@ fn alerts() -> Vec<&'static str> {
 fn each_alert_has_a_runbook_and_a_test_that_it_fires() {
     for alert in alerts() {
         assert!(RUNBOOKS.contains(&format!("\n### {alert}\n")), "{alert} is not in the runbooks");
+        let link = format!("runbook: \"docs/runbooks.md#{}\"\n", alert.to_lowercase());
+        assert!(ALERTS.contains(&link), "{alert} does not link to its runbook");
         let fires = format!("alertname: {alert}\n        exp_alerts:\n");
         assert!(ALERT_TESTS.contains(&fires), "no test makes {alert} fire");
         let silent = format!("alertname: {alert}}}\n");
