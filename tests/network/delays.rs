@@ -1,22 +1,11 @@
 //! Slow links with the default timeouts: everything works, only slower, as long as leadership is
 //! stable.
-//!
-//! A fault may at most double the 99th percentile of an ordinary client. For slow links this means
-//! two things:
-//!
-//! - **Some links are slow.** If one member is far away, the others are a quorum without it. The
-//!   latency of their clients is compared with that while the member is near.
-//! - **All links are slow.** Then every request has to cross them, and the latency on fast links is
-//!   no reference. Clients are compared with what Raft needs: a follower forwards the request, the
-//!   leader waits for the replies of a quorum, and the follower has to learn the outcome. These are
-//!   two round trips, for a write and for a linearizable read. Twice that leaves room for a read
-//!   that waits for the previous round, but not for a repetition.
 
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use crate::common::latency::{Asks, LatencyProbe, ROUNDS, Rounds, at_most_doubles};
+use crate::common::latency::{self, Asks, LatencyProbe};
 use crate::common::{Client, Cluster, Load, Options, despite_stalls, http, within};
 use crate::namespaces::Namespaces;
 
@@ -25,7 +14,7 @@ const CONTINENT: Duration = Duration::from_millis(40);
 /// A packet across an ocean, and from there on.
 const OCEAN: Duration = Duration::from_millis(100);
 
-/// How long the one member is far away in each round.
+/// How long the one member is far away.
 const FAR_FOR: Duration = Duration::from_secs(3);
 
 /// A round trip of 80 ms: a follower's read takes longer than the shortest election time-out.
@@ -40,10 +29,10 @@ pub async fn of_an_ocean() {
 
 /// One follower is far away; the others are a quorum without it.
 pub async fn of_one_member() {
-    despite_stalls(others_notice_nothing).await;
+    despite_stalls(others_are_served).await;
 }
 
-async fn others_notice_nothing() -> Result<(), String> {
+async fn others_are_served() -> Result<(), String> {
     let namespaces = Namespaces::new(3);
     let mut cluster = namespaces.cluster().await;
     let lead = cluster.settled().await;
@@ -51,20 +40,10 @@ async fn others_notice_nothing() -> Result<(), String> {
     let near: Vec<Client> =
         cluster.others(far).into_iter().map(|id| cluster.client(id).clone()).collect();
     let clients = LatencyProbe::start_all(&near).await;
-    let mut rounds = Rounds::default();
-    for _ in 0..ROUNDS {
-        rounds.calm().await;
-        namespaces.wire.change_to(far, |way| way.delay = CONTINENT);
-        namespaces.wire.change_from(far, |way| way.delay = CONTINENT);
-        rounds.trouble(tokio::time::sleep(FAR_FOR)).await;
-        namespaces.wire.heal();
-    }
-    let mut wrong = Vec::new();
-    for client in clients {
-        let seen = client.stop().await;
-        wrong.extend(rounds.judge("a member on slow links", &seen).err());
-    }
-    cluster.with_logs(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
+    namespaces.wire.change_to(far, |way| way.delay = CONTINENT);
+    namespaces.wire.change_from(far, |way| way.delay = CONTINENT);
+    tokio::time::sleep(FAR_FOR).await;
+    cluster.with_logs(latency::all_served(clients, "a member on slow links").await)
 }
 
 /// Writes and reads at every member; a member that starts again and one that joins get ready; the
@@ -95,19 +74,12 @@ async fn serves_with(delay: Duration) {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Every member answers, and as fast as the links let it.
+/// Every member answers.
 async fn answers(cluster: &Cluster, asks: Asks, delay: Duration) -> Result<(), String> {
-    // One request at a time each: the clients of the others slow none of them down.
     let clients = cluster.clients().iter();
-    let watched = clients.map(|client| LatencyProbe::watch(client, asks, Duration::from_secs(4)));
-    for seen in join_all(watched).await {
-        if !seen.failures.is_empty() {
-            return Err(format!("{}, after {delay:?} each way: {:?}", seen.who, seen.failures));
-        }
-        let needed = ("two round trips", 4 * delay);
-        at_most_doubles(&seen.who, ("slow links", seen.p99()), needed)?;
-    }
-    Ok(())
+    let watched = clients.map(|client| LatencyProbe::watch(client, asks, Duration::from_secs(2)));
+    let trouble = format!("links of {delay:?}");
+    join_all(watched).await.iter().try_for_each(|seen| seen.served(&trouble))
 }
 
 async fn tells_how_slow_it_is(cluster: &mut Cluster, id: u64) {

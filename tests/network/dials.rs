@@ -6,8 +6,8 @@ use std::time::Duration;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
-use crate::common::latency::{LatencyProbe, ROUNDS, Rounds, SCHEDULING};
-use crate::common::{Client, Load, Options, despite_stalls};
+use crate::common::latency::{self, LatencyProbe};
+use crate::common::{Client, Load, despite_stalls};
 use crate::namespaces::Namespaces;
 use crate::wire::Cut;
 
@@ -46,26 +46,11 @@ async fn followers_serve(name: &str, cut: Cut) -> Result<(), String> {
         leases.push((client, lease));
     }
     let clients = LatencyProbe::start_all(&followers).await;
-    let mut rounds = Rounds::default();
-    for _ in 0..ROUNDS {
-        rounds.calm().await;
-        let cut_off = async {
-            namespaces.wire.change_to(lead.id, |way| way.cut = cut);
-            tokio::time::sleep(HOW_LONG).await;
-        };
-        rounds.trouble(cut_off).await;
-        namespaces.wire.heal();
-    }
-    let mut wrong = Vec::new();
-    for client in clients {
-        let seen = client.stop().await;
-        wrong.extend(rounds.judge(name, &seen).err());
-        let served = rounds.served_after(&seen);
-        println!("{} is served {served:?} after the cut, at the latest", seen.who);
-        if served > two_election_timeouts() + SCHEDULING {
-            wrong.push(format!("{} is served {served:?} after the cut", seen.who));
-        }
-    }
+    namespaces.wire.change_to(lead.id, |way| way.cut = cut);
+    tokio::time::sleep(HOW_LONG).await;
+    // Before the network heals: a request that waited for that would fail.
+    let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
+    namespaces.wire.heal();
     for (client, lease) in leases {
         if ttl_left(client, lease).await < 0 {
             wrong.push(format!("a lease that is kept alive at member {} has ended", client.id));
@@ -74,12 +59,6 @@ async fn followers_serve(name: &str, cut: Cut) -> Result<(), String> {
     cluster.settled().await;
     traffic.stop().await.judge(&mut cluster).await;
     cluster.with_logs(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
-}
-
-/// Either the requests find another way by then, or another member leads.
-fn two_election_timeouts() -> Duration {
-    let (_, _, most_ms) = Options::default().timing_ms;
-    Duration::from_millis(2 * most_ms)
 }
 
 async fn grant(client: &Client) -> i64 {

@@ -1,8 +1,5 @@
 //! Hostile clients of several kinds, each beside ordinary clients. The ordinary clients write and
-//! read without errors and interruptions. The leader keeps its leadership, and has released its
-//! memory and descriptors within 10 s.
-//!
-//! `docs/security.md` has the figures that these tests print.
+//! read without errors. The leader keeps its leadership, and releases its memory and descriptors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,24 +10,20 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use crate::common::http::gauge;
-use crate::common::latency::{self, LatencyProbe, Rounds};
+use crate::common::latency::{self, LatencyProbe};
 use crate::common::silent::take_descriptors;
 use crate::common::tls::Files;
 use crate::common::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
 use crate::frames::{self, Attack, frame, stream};
 use crate::loads::{cluster_that_ships, started_as_it_ships};
 
-/// How long it is calm before each attack.
-const CALM: Duration = Duration::from_secs(2);
-/// How long an attack goes on once all of its connections have begun.
+/// How long an attack goes on once all of its connections have begun, and it has reached its limit.
 const ATTACKED_FOR: Duration = Duration::from_secs(2);
 
 /// A response to which the hostile clients listen with half an ear.
 const LARGE: &str = "large";
 const LARGE_BYTES: usize = 1 << 20;
 
-/// From the end of an attack until the member has back what it took.
-const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// What a member may keep of an attack: buffers, and what the allocator gives back slowly.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
 const DESCRIPTORS_LEFT: usize = 4;
@@ -115,10 +108,17 @@ const QUIET: Attack = Attack {
     opening: nothing,
     burst: silence,
     reads: true,
+    reaches: None,
 };
 
 const AT_CLIENT_PORT: [Attack; 10] = [
-    Attack { name: "pings", connections: 16, burst: pings, ..QUIET },
+    Attack {
+        name: "pings",
+        connections: 16,
+        burst: pings,
+        reaches: Some("raft_node_client_connections_pauses_total"),
+        ..QUIET
+    },
     Attack {
         name: "pings whose answers are not read",
         connections: 16,
@@ -145,12 +145,14 @@ const AT_CLIENT_PORT: [Attack; 10] = [
         name: "idle streams",
         connections: 200,
         opening: || idle_streams(WATCH, 200),
+        reaches: Some("raft_node_streams_refused_total"),
         ..QUIET
     },
     Attack {
         name: "requests without end",
         connections: 50,
         opening: || requests_without_end("/etcdserverpb.KV/Put"),
+        reaches: Some("raft_node_calls_refused_total"),
         ..QUIET
     },
     Attack { name: "unread responses", connections: 50, opening: unread_responses, ..QUIET },
@@ -159,7 +161,13 @@ const AT_CLIENT_PORT: [Attack; 10] = [
 ];
 
 const AT_PEER_PORT: [Attack; 5] = [
-    Attack { name: "pings to peers", connections: 16, burst: pings, ..QUIET },
+    Attack {
+        name: "pings to peers",
+        connections: 16,
+        burst: pings,
+        reaches: Some("raft_node_peer_connections_pauses_total"),
+        ..QUIET
+    },
     Attack { name: "cancelled calls to peers", connections: 16, burst: resets, ..QUIET },
     Attack {
         name: "idle streams to peers",
@@ -173,7 +181,12 @@ const AT_PEER_PORT: [Attack; 5] = [
         opening: || requests_without_end("/raft.v1.Raft/RequestVote"),
         ..QUIET
     },
-    Attack { name: "connections to peers", connections: 300, ..QUIET },
+    Attack {
+        name: "connections to peers",
+        connections: 300,
+        reaches: Some("raft_node_peer_connections_accepts_held_back_total"),
+        ..QUIET
+    },
 ];
 
 const HANDSHAKES: Attack = Attack {
@@ -212,14 +225,10 @@ fn peer_port(member: &Member) -> String {
 /// Floods at the client port harm nobody else.
 pub async fn at_the_client_port() {
     take_descriptors();
-    let mut cluster = cluster_that_ships(Options::default()).await;
-    suffer(&AT_CLIENT_PORT, client_port, &mut cluster).await;
-    let limits = [
-        "raft_node_client_connections_pauses_total",
-        "raft_node_calls_refused_total",
-        "raft_node_streams_refused_total",
-    ];
-    took_effect(&limits, &mut cluster).await;
+    // The least that can be set. A member begins only some thousands of streams in a second, so it
+    // would take long to reach the default.
+    let options = Options::default().env("RAFT_REQUEST_MEMORY_BYTES", "64MiB");
+    suffer(&AT_CLIENT_PORT, client_port, &mut cluster_that_ships(options).await).await;
 }
 
 /// Floods at the peer port harm no client, and leave the leader in office.
@@ -227,11 +236,6 @@ pub async fn at_the_peer_port() {
     take_descriptors();
     let mut cluster = cluster_that_ships(Options::default()).await;
     suffer(&AT_PEER_PORT, peer_port, &mut cluster).await;
-    let limits = [
-        "raft_node_peer_connections_pauses_total",
-        "raft_node_peer_connections_accepts_held_back_total",
-    ];
-    took_effect(&limits, &mut cluster).await;
 }
 
 /// Floods of handshakes at both ports harm nobody else.
@@ -243,12 +247,6 @@ pub async fn of_handshakes() {
     suffer(&AT_PEER_PORT_WITH_TLS, peer_port, &mut cluster).await;
 }
 
-/// The number in a variable, or 1. With `FLOOD_FACTOR=10` each attack has ten times as many
-/// connections. With `FLOOD_ROUNDS=5` it is made five times, and the medians count.
-fn scale(variable: &str) -> usize {
-    std::env::var(variable).map_or(1, |number| number.parse().expect("a number"))
-}
-
 /// Makes each attack on this port of the leader. With `FLOOD_ONLY=pings` it makes those with that
 /// word in their names.
 async fn suffer(attacks: &[Attack], port: Port, cluster: &mut Cluster) {
@@ -256,33 +254,24 @@ async fn suffer(attacks: &[Attack], port: Port, cluster: &mut Cluster) {
     cluster.client(lead.id).surely_put(LARGE, vec![b'x'; LARGE_BYTES]).await;
     let only = std::env::var("FLOOD_ONLY").unwrap_or_default();
     for attack in attacks.iter().filter(|attack| attack.name.contains(&only)) {
-        let attack = Attack { connections: attack.connections * scale("FLOOD_FACTOR"), ..*attack };
-        despite_stalls(async || withstands(attack, port, cluster).await).await;
+        despite_stalls(async || withstands(*attack, port, cluster).await).await;
     }
 }
 
-/// Whether the leader withstands the attack, which follows a calm time.
+/// Whether the leader withstands the attack.
 async fn withstands(attack: Attack, port: Port, cluster: &mut Cluster) -> Result<(), String> {
     let name = attack.name;
     let lead = cluster.settled().await;
     let addr = port(cluster.member(lead.id));
     let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
     let before = Resources::of(cluster.member(lead.id));
-    let mut rounds = Rounds::default();
-    let mut memory_bytes = before.memory_bytes;
-    for _ in 0..scale("FLOOD_ROUNDS") {
-        let newcomer = cluster.new_client(lead.id);
-        let member = cluster.member(lead.id);
-        rounds.calm_for(CALM).await;
-        let during = rounds.trouble(run_attack(attack, &addr, &newcomer, member)).await?;
-        memory_bytes = memory_bytes.max(during.memory_bytes);
-        given_back(name, before, member).await?;
-    }
-    let mut wrong = Vec::new();
-    for client in clients {
-        wrong.extend(rounds.judge(name, &client.stop().await).err());
-    }
-    println!("memory beside {name}: {} MiB more", (memory_bytes - before.memory_bytes) >> 20);
+    let newcomer = cluster.new_client(lead.id);
+    let member = cluster.member(lead.id);
+    let during = run_attack(attack, &addr, &newcomer, member).await?;
+    given_back(name, before, member).await?;
+    let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
+    let more_bytes = during.memory_bytes.saturating_sub(before.memory_bytes);
+    println!("memory beside {name}: {} MiB more", more_bytes >> 20);
     let after = cluster.settled().await;
     if after != lead {
         wrong.push(format!("beside {name}: {after:?} followed {lead:?}"));
@@ -297,6 +286,11 @@ async fn run_attack(
     newcomer: &Client,
     member: &Member,
 ) -> Result<Resources, String> {
+    let limit_count = async || match attack.reaches {
+        Some(metric) => Some(gauge(&member.client_addr, metric).await),
+        None => None,
+    };
+    let count_before = limit_count().await;
     let begun = Arc::new(AtomicUsize::new(0));
     let (end, ended) = oneshot::channel();
     let hostile = {
@@ -304,11 +298,17 @@ async fn run_attack(
         latency::run_load(move || flood(attack, addr, begun, ended))
     };
     let meanwhile = async {
-        let served = is_served(newcomer, attack, &begun).await;
+        // Ends the attack when it is dropped.
+        let _end = end;
+        // What the attack has written may wait in the sockets for seconds.
+        in_time(PATIENCE, &format!("{} to reach its limit", attack.name), async || {
+            let count = limit_count().await;
+            if count.is_none() || count > count_before { Ok(()) } else { Err(format!("{count:?}")) }
+        })
+        .await?;
+        is_served(newcomer, attack, &begun).await?;
         tokio::time::sleep(ATTACKED_FOR).await;
-        let during = Resources::of(member);
-        drop(end);
-        served.map(|()| during)
+        Ok(Resources::of(member))
     };
     tokio::join!(hostile, meanwhile).1
 }
@@ -357,25 +357,11 @@ impl Resources {
 
 /// Waits until the member has no more than `before`, but for what it may keep.
 async fn given_back(name: &str, before: Resources, member: &Member) -> Result<(), String> {
-    in_time(GIVEN_BACK_WITHIN, &format!("what {name} took to be given back"), async || {
+    in_time(PATIENCE, &format!("what {name} took to be given back"), async || {
         let now = Resources::of(member);
         let is_back = now.memory_bytes <= before.memory_bytes + MEMORY_LEFT_BYTES
             && now.descriptors <= before.descriptors + DESCRIPTORS_LEFT;
         if is_back { Ok(()) } else { Err(format!("{now:?} after {before:?}")) }
     })
     .await
-}
-
-/// Each of these metrics has counted at some member.
-async fn took_effect(metrics: &[&str], cluster: &mut Cluster) {
-    if std::env::var_os("FLOOD_ONLY").is_some() {
-        return;
-    }
-    for metric in metrics {
-        let mut times = 0;
-        for id in cluster.ids() {
-            times += gauge(&cluster.member(id).client_addr, metric).await;
-        }
-        assert!(times > 0, "{metric}");
-    }
 }

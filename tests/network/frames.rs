@@ -111,6 +111,8 @@ pub struct Attack {
     pub burst: fn(u32) -> Vec<u8>,
     /// Whether it reads what the server writes.
     pub reads: bool,
+    /// The metric of the limit that it must reach, if any.
+    pub reaches: Option<&'static str>,
 }
 
 impl Attack {

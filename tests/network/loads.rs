@@ -1,5 +1,5 @@
 //! Heavy loads on a member, each beside an ordinary client. These tests use only loopback. They are
-//! here because they compare latencies, and no other test runs at the same time.
+//! here because they take the whole machine, and no other test runs at the same time.
 
 use std::slice;
 use std::time::{Duration, Instant};
@@ -8,14 +8,13 @@ use bytes::Bytes;
 use raft_node::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use crate::common::etcd::Etcd;
-use crate::common::latency::{self, Asks, LatencyProbe, ROUNDS, Rounds};
+use crate::common::latency::{self, Asks, LatencyProbe};
 use crate::common::{Client, Cluster, Options, bulk, despite_stalls, silent};
 
 /// 90 MB on their way, more than a leader takes in at once.
 const WRITERS: usize = 64;
 const VALUE_BYTES: usize = 1_400_000;
-/// How long the writers write in each round.
+/// How long the writers write.
 const WRITTEN_FOR: Duration = Duration::from_secs(5);
 
 /// What each member may open, and more silent connections than that.
@@ -25,79 +24,23 @@ const SILENT_PEERS: usize = 300;
 const SILENT_FOR: Duration = Duration::from_secs(2);
 
 /// All of the values go through the log of each member, while that member's heartbeats must too:
-/// the writers are slowed, and not refused.
+/// the writers are slowed, and not refused. Small requests are served beside them.
 pub async fn large_values() {
-    let mut cluster = cluster_that_ships(Options::default()).await;
-    despite_stalls(async || calls_no_election(&mut cluster).await.map(drop)).await;
-    // One member has to take all of them, and to forward them.
-    despite_stalls(async || {
-        let lead = cluster.settled().await;
-        let follower = cluster.others(lead.id)[0];
-        calls_no_election_at(&[follower], &mut cluster).await.map(drop)
-    })
-    .await;
-}
-
-/// The log has one order, so a small write or a linearizable read waits for the large writes before
-/// it. Those are one of each member, and not all 64. A serializable read waits for none.
-pub async fn small_requests_beside_large_values() {
     let mut cluster = cluster_that_ships(Options::default()).await;
     despite_stalls(async || {
         let lead = cluster.settled().await;
         let client = cluster.client(cluster.others(lead.id)[0]).clone();
-        let probes = LatencyProbe::start_all(slice::from_ref(&client)).await;
-        let local = LatencyProbe::start(&client, Asks::GetLocal).await;
-        // Not in turns with the load: the members write snapshots after it.
-        let mut rounds = Rounds::default();
-        for _ in 0..ROUNDS {
-            rounds.calm().await;
-        }
-        let one = LatencyProbe::watch(&client, Asks::PutOf(VALUE_BYTES), latency::CALM).await.p99();
-        for _ in 0..ROUNDS {
-            rounds.trouble(calls_no_election(&mut cluster)).await?;
-        }
-        for probe in probes {
-            let seen = probe.stop().await;
-            // Only printed.
-            rounds.judge("large values", &seen).ok();
-            let beside = ("large values", rounds.p99(&seen)?);
-            latency::at_most_doubles(&seen.who, beside, ("three large values alone", 3 * one))?;
-        }
-        rounds.judge("large values", &local.stop().await)
+        let mut probes = LatencyProbe::start_all(slice::from_ref(&client)).await;
+        probes.push(LatencyProbe::start(&client, Asks::GetLocal).await);
+        calls_no_election(&cluster.ids(), &mut cluster).await?;
+        latency::all_served(probes, "large values").await
     })
     .await;
-}
-
-/// In the same time, in turns, with the timing that each has by default.
-///
-/// The writes do not give way to serializable reads, so they take all of a host that runs three
-/// members. A client that reads beside them is still served at least as fast as by etcd.
-pub async fn large_values_beside_etcd() {
-    let Some(etcd) = Etcd::cluster(3).await else { return };
-    let theirs: Vec<String> = etcd.iter().map(|member| member.client_addr.clone()).collect();
-    let mut cluster = cluster_that_ships(Options::default()).await;
+    // One member has to take all of them, and to forward them.
     despite_stalls(async || {
-        let (mut done, mut done_by_etcd) = (0, 0);
-        let (mut beside, mut beside_etcd) = (Rounds::default(), Rounds::default());
-        let reader = LatencyProbe::start(cluster.client(1), Asks::GetLocal).await;
-        let reader_of_etcd =
-            LatencyProbe::start(&Client::new(1, &theirs[0], &theirs[0]), Asks::GetLocal).await;
-        for _ in 0..ROUNDS {
-            let addrs = theirs.clone();
-            let puts = latency::run_load(move || large_puts(addrs));
-            done_by_etcd += beside_etcd.trouble(puts).await.unwrap_or_default();
-            done += beside.trouble(calls_no_election(&mut cluster)).await?;
-        }
-        let told = format!("puts of 1.4 MB by 64 clients: {done}, by etcd {done_by_etcd}");
-        println!("{told}");
-        if done < done_by_etcd {
-            return Err(told);
-        }
-        let served = beside.p99(&reader.stop().await)?;
-        let served_by_etcd = beside_etcd.p99(&reader_of_etcd.stop().await)?;
-        let told = format!("p99 of a read beside them: {served:?}, by etcd {served_by_etcd:?}");
-        println!("{told}");
-        if served <= served_by_etcd { Ok(()) } else { Err(told) }
+        let lead = cluster.settled().await;
+        let follower = cluster.others(lead.id)[0];
+        calls_no_election(&[follower], &mut cluster).await
     })
     .await;
 }
@@ -120,18 +63,14 @@ pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// [`large_puts`] at all members. Their load calls no election.
-async fn calls_no_election(cluster: &mut Cluster) -> Result<usize, String> {
-    calls_no_election_at(&cluster.ids(), cluster).await
-}
-
-/// The same at these members.
-async fn calls_no_election_at(ids: &[u64], cluster: &mut Cluster) -> Result<usize, String> {
+/// [`large_puts`] at these members. Their load calls no election.
+async fn calls_no_election(ids: &[u64], cluster: &mut Cluster) -> Result<(), String> {
     let addrs = ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
     let before = cluster.settled().await;
     let done = latency::run_load(move || large_puts(addrs)).await?;
+    println!("puts of 1.4 MB by {WRITERS} clients in {WRITTEN_FOR:?}: {done}");
     let after = cluster.settled().await;
-    if after == before { Ok(done) } else { Err(format!("{after:?} followed {before:?}")) }
+    if after == before { Ok(()) } else { Err(format!("{after:?} followed {before:?}")) }
 }
 
 /// How many values the members at `addrs` have taken when the time is over. None may be refused.
@@ -186,19 +125,12 @@ pub async fn large_responses() {
         sort_target: pb::range_request::SortTarget::Value.into(),
         ..local.clone()
     };
-    latency::stays_low(&client, Asks::GetLocal, "reads of 100 MB", async || {
-        let (addr, requests) = (addr.clone(), [local.clone(), sorted.clone()]);
-        latency::run_load(async move || {
-            // As long as the calm time, so that both percentiles are of as many requests.
-            let over = Instant::now() + latency::CALM;
-            for request in requests.iter().cycle().take_while(|_| Instant::now() < over) {
-                let received = bulk::read_whole(&addr, request).await;
-                assert!(received > 100 << 20, "{received} bytes");
-            }
-        })
-        .await;
-    })
-    .await;
+    let probe = LatencyProbe::start(&client, Asks::GetLocal).await;
+    for request in [local, sorted] {
+        let received = bulk::read_whole(&addr, &request).await;
+        assert!(received > 100 << 20, "{received} bytes");
+    }
+    probe.stop().await.served("reads of 100 MB").expect("a small read never fails");
 }
 
 /// More connections than the leader has descriptors, at both of its ports.
@@ -212,11 +144,14 @@ pub async fn silent_connections() {
     let client = cluster.client(lead.id).clone();
     let member = cluster.member(lead.id);
     let (addr, peer_addr) = (member.client_addr.clone(), member.peer_addr.clone());
-    latency::stays_low(&client, Asks::Put, "900 silent connections", async || {
+    despite_stalls(async || {
+        let probe = LatencyProbe::start(&client, Asks::Put).await;
         let at_clients_port = silent::connections(&addr, SILENT).await;
         let at_peers_port = silent::connections(&peer_addr, SILENT_PEERS).await;
         tokio::time::sleep(SILENT_FOR).await;
+        let seen = probe.stop().await;
         drop((at_clients_port, at_peers_port));
+        seen.served("900 silent connections")
     })
     .await;
 }

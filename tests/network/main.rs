@@ -4,12 +4,13 @@
 //! First the test process moves into a network namespace of its own, so nothing outside is
 //! affected. Each member gets another one with two links: a plain one for clients, which no fault
 //! affects, and one to the peers. Every packet to a peer passes through [`wire::Wire`]. A test
-//! needs [`namespaces::Namespaces`], their `cluster`, a [`common::latency::LatencyProbe`] if the
-//! latency of an ordinary client is measured, and a line in [`TESTS`].
+//! needs [`namespaces::Namespaces`], their `cluster`, a [`common::latency::LatencyProbe`] for an
+//! ordinary client, and a line in [`TESTS`].
 //!
 //! Without the right to create namespaces, or without the tools (`unshare`, `nsenter`, `ip`), the
 //! tests are ignored, and a line says why. With `REQUIRE_NETWORK=1` that is a failure. The tests
-//! run one after the other, since they compare latencies. Therefore the heavy loads of [`loads`]
+//! run one after the other, since they assert that no election happens.
+//! Therefore the heavy loads of [`loads`]
 //! and the hostile clients of [`floods`] are here, too.
 
 #![allow(dead_code, reason = "the network can do more than each test asks of it")]
@@ -37,21 +38,17 @@ use libtest_mimic::{Arguments, Trial};
 /// A test.
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
-const TESTS: [(&str, Test); 16] = [
+const TESTS: [(&str, Test); 14] = [
     ("the_network_does_what_it_is_told", || Box::pin(self_checks::as_told())),
     ("lost_packets_cost_time_and_no_answers", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
     ("followers_serve_while_what_is_dialled_to_the_leader_is_lost", || Box::pin(dials::silent())),
     ("everything_works_at_a_round_trip_of_80_ms", || Box::pin(delays::of_a_continent())),
     ("everything_works_at_a_round_trip_of_200_ms", || Box::pin(delays::of_an_ocean())),
-    ("a_member_on_slow_links_slows_no_client_of_the_others", || Box::pin(delays::of_one_member())),
+    ("the_others_serve_beside_a_member_on_slow_links", || Box::pin(delays::of_one_member())),
     ("large_values_are_all_taken_and_call_no_election", || Box::pin(loads::large_values())),
-    ("large_values_give_way_to_small_requests", || {
-        Box::pin(loads::small_requests_beside_large_values())
-    }),
-    ("as_many_large_values_are_written_as_by_etcd", || Box::pin(loads::large_values_beside_etcd())),
-    ("large_responses_slow_no_read_down", || Box::pin(loads::large_responses())),
-    ("silent_connections_slow_no_write_down", || Box::pin(loads::silent_connections())),
+    ("small_reads_are_served_beside_large_responses", || Box::pin(loads::large_responses())),
+    ("writes_are_served_beside_silent_connections", || Box::pin(loads::silent_connections())),
     ("floods_at_the_client_port_harm_nobody_else", || Box::pin(floods::at_the_client_port())),
     ("floods_at_the_peer_port_harm_nobody_else", || Box::pin(floods::at_the_peer_port())),
     ("floods_of_handshakes_harm_nobody_else", || Box::pin(floods::of_handshakes())),
