@@ -8,13 +8,14 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener as StdListener};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::time::Sleep;
 use tracing::warn;
@@ -46,13 +47,30 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Pauses of the listener are logged this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Binds a listener to `addr`.
+/// Binds a listener to `addr`. As in Go, `0.0.0.0` and `[::]` both stand for all addresses of IPv4
+/// and, if the host has it, of IPv6.
 pub fn listen(addr: SocketAddr) -> io::Result<StdListener> {
-    let listener = StdListener::bind(addr)?;
+    let dual_stack = addr.ip().is_unspecified().then(|| bind_dual_stack(addr.port()));
+    let listener = dual_stack.and_then(Result::ok).map_or_else(|| StdListener::bind(addr), Ok)?;
     // Listening again changes only the length of the queue.
     rustix::net::listen(&listener, BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
+}
+
+fn bind_dual_stack(port: u16) -> io::Result<StdListener> {
+    let socket = TcpSocket::new_v6()?;
+    rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    Ok(socket.as_fd().try_clone_to_owned()?.into())
+}
+
+/// The address of the other side. A dual-stack socket reports one of IPv4 as `::ffff:a.b.c.d`.
+pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
+    let mut addr = stream.peer_addr().ok()?;
+    addr.set_ip(addr.ip().to_canonical());
+    Some(addr)
 }
 
 /// How many new connections and requests a port takes, and how long it waits for their clients.
@@ -124,7 +142,6 @@ pub struct Incoming<I> {
     listener: TcpListener,
     connections: Arc<Connections>,
     describe: DescribeConnection<I>,
-    repairs_authority: bool,
     tls: Option<Arc<TlsAcceptor>>,
     /// Accepted, and without a slot yet.
     unadmitted: Option<TcpStream>,
@@ -158,7 +175,6 @@ impl<I> Incoming<I> {
             listener,
             connections: Arc::new(connections),
             describe,
-            repairs_authority: false,
             tls: None,
             unadmitted: None,
             pause: None,
@@ -167,12 +183,6 @@ impl<I> Incoming<I> {
             paced: Instant::now(),
             logged: None,
         })
-    }
-
-    /// Repairs the authority in the requests of clients that write it wrong.
-    #[must_use]
-    pub fn with_authority_repair(self) -> Self {
-        Self { repairs_authority: true, ..self }
     }
 
     /// Uses TLS if `tls` is given. `port` is the name of this port in the log.
@@ -198,7 +208,7 @@ impl<I> Incoming<I> {
     ) -> Connection<I> {
         set_options(&stream);
         // A host that dials one of its own addresses sends from that address.
-        let is_local = stream.local_addr().is_ok_and(|own| Some(own.ip()) == sender);
+        let is_local = stream.local_addr().is_ok_and(|own| Some(own.ip().to_canonical()) == sender);
         let IntakeLimits { request_price, timeouts, .. } = self.limits;
         let flood_control = FloodControl::new(request_price);
         let (info, stream) = match &self.tls {
@@ -209,9 +219,7 @@ impl<I> Incoming<I> {
                 (info, ByteStream::tls(stream, tls, certificate))
             }
         };
-        let connection = Connection::new(stream, sender, slot, info, flood_control, timeouts)
-            .with_local(is_local);
-        if self.repairs_authority { connection.with_authority_repair() } else { connection }
+        Connection::new(stream, sender, slot, info, flood_control, timeouts).with_local(is_local)
     }
 
     /// Begins a pause if connections come too fast.
@@ -280,7 +288,7 @@ impl<I: Unpin> tokio_stream::Stream for Incoming<I> {
                 Some(stream) => stream,
                 None => ready!(self.poll_accept(cx)),
             };
-            let sender = stream.peer_addr().ok().map(|sender| sender.ip());
+            let sender = remote_addr(&stream).map(|sender| sender.ip());
             match self.connections.poll_slot(sender, cx) {
                 Poll::Ready(Some(slot)) => {
                     return Poll::Ready(Some(Ok(self.admitted(stream, sender, slot))));
@@ -325,6 +333,28 @@ mod tests {
             if accepted.is_empty() { Poll::Pending } else { Poll::Ready(accepted.len()) }
         }));
         assert_eq!(accepted, 2);
+    }
+
+    #[tokio::test]
+    async fn unspecified_address_accepts_both_families() {
+        let has_ipv6 = StdListener::bind("[::1]:0").is_ok();
+        let (bound, dialled): (&[&str], &[&str]) = if has_ipv6 {
+            (&["0.0.0.0:0", "[::]:0"], &["127.0.0.1", "::1"])
+        } else {
+            (&["0.0.0.0:0"], &["127.0.0.1"])
+        };
+        for addr in bound {
+            let listener = listen(addr.parse().expect("an address")).expect("a port");
+            let listener = TcpListener::from_std(listener).expect("a runtime");
+            let port = listener.local_addr().expect("its address").port();
+            for host in dialled {
+                let client = Client::connect((*host, port)).expect("it listens there");
+                let (stream, _) = listener.accept().await.expect("a connection");
+                assert_eq!(remote_addr(&stream), client.local_addr().ok());
+            }
+            let taken = listen(SocketAddr::from(([0, 0, 0, 0], port))).expect_err("it is taken");
+            assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
+        }
     }
 
     #[test]

@@ -19,9 +19,9 @@ use tokio::task::coop;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
-use super::authority_repair::AuthorityRepair;
 use super::connections::ConnectionSlot;
 use super::flood_control::{Charged, FloodControl, PREFACE};
+use super::frame_filter::FrameFilter;
 use super::rounds::{LITTLE_NS, Place, ROUND_NS};
 use super::tls_stream::ByteStream;
 
@@ -52,9 +52,6 @@ const TURN_OPERATIONS: usize = 128;
 /// What it takes to end a request whose client is gone, in nanoseconds.
 const END_OF_REQUEST_NS: u64 = 4000;
 
-/// How much is read at once for the repair.
-const REPAIR_BYTES: usize = 4096;
-
 /// The kernel probes a silent connection after the first time, repeats that after the second, and
 /// closes the connection after so many probes without a reply.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
@@ -66,8 +63,10 @@ pub struct Connection<I> {
     stream: ByteStream,
     /// Until the protocol is known.
     opening: Option<ProtocolDetection>,
-    /// Until it is known that nothing needs repair.
-    repair: Option<AuthorityRepair>,
+    /// None for HTTP/1.
+    filter: Option<FrameFilter>,
+    /// Output of the filter that the library has not read yet.
+    filtered: Bytes,
     flood_control: FloodControl,
     /// Read from the socket, and left for later rounds.
     held: Bytes,
@@ -132,7 +131,8 @@ impl<I> Connection<I> {
         Self {
             stream,
             opening: Some(ProtocolDetection::new(timeouts.opening)),
-            repair: None,
+            filter: Some(FrameFilter::new()),
+            filtered: Bytes::new(),
             flood_control,
             held: Bytes::new(),
             place: None,
@@ -152,11 +152,6 @@ impl<I> Connection<I> {
         Self { is_local, ..self }
     }
 
-    /// Repairs the authority in the requests of clients that write it wrong.
-    pub(super) fn with_authority_repair(self) -> Self {
-        Self { repair: Some(AuthorityRepair::new()), ..self }
-    }
-
     /// Looks for the protocol in `bytes`, if it is not known yet.
     fn detect_protocol(&mut self, bytes: &[u8]) {
         let Some(opening) = &mut self.opening else { return };
@@ -167,16 +162,14 @@ impl<I> Connection<I> {
             Protocol::Http1 => {
                 self.writes_vectored = true;
                 self.flood_control.stop();
-                if let Some(repair) = &mut self.repair {
-                    repair.stop();
-                }
+                self.filter = None;
             }
             Protocol::Http2 => self.slot.set_http2(self.is_local),
         }
     }
 
     /// Reads what the client sent, as soon as the flood control allows it.
-    fn poll_unrepaired(
+    fn poll_unfiltered(
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
@@ -275,34 +268,29 @@ impl<I> Connection<I> {
         u32::try_from(self.slot.client_connection().requests()).unwrap_or(u32::MAX)
     }
 
-    /// Reads through the repair, until that has nothing more to do.
-    fn poll_repaired(
+    /// Reads through the filter.
+    fn poll_filtered(
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        loop {
-            let Some(repair) = &mut self.repair else { return self.poll_unrepaired(cx, buffer) };
-            let output = repair.output(buffer.remaining());
-            if !output.is_empty() {
-                let bytes = output.len();
-                buffer.put_slice(output);
-                repair.consume(bytes);
+        while self.filtered.is_empty() {
+            let before = buffer.filled().len();
+            ready!(self.poll_unfiltered(cx, buffer))?;
+            let read = &buffer.filled()[before..];
+            let Some(filter) = &mut self.filter else { return Poll::Ready(Ok(())) };
+            if read.is_empty() || filter.skip(read.len()) {
                 return Poll::Ready(Ok(()));
             }
-            if repair.is_done() {
-                self.repair = None;
-                continue;
-            }
-            let mut space = [0; REPAIR_BYTES];
-            let mut input = ReadBuf::new(&mut space);
-            ready!(self.poll_unrepaired(cx, &mut input))?;
-            let Some(repair) = &mut self.repair else { continue };
-            repair.input(input.filled());
-            if input.filled().is_empty() {
-                repair.stop();
-            }
+            self.filtered = filter.filter(read).map_err(|error| self.given_up(error))?.into();
+            buffer.set_filled(before);
         }
+        if self.filtered.len() <= buffer.remaining() {
+            buffer.put_slice(&mem::take(&mut self.filtered));
+        } else {
+            buffer.put_slice(&self.filtered.split_to(buffer.remaining()));
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Counts that the connection ends with `error` for what its client did, and gives the error.
@@ -404,7 +392,7 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.slot.check()?;
-        self.poll_repaired(cx, buffer)
+        self.poll_filtered(cx, buffer)
     }
 }
 
@@ -513,7 +501,7 @@ mod tests {
         const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
         let (mut connection, mut client) = connected().await;
         client.write_all(&[PREFACE, &HEADERS].concat()).await.expect("written");
-        connection.read_exact(&mut [0; PREFACE.len() + HEADERS.len()]).await.expect("read");
+        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
         let start = Instant::now();
         let error = connection.read_u8().await.expect_err("no more comes");
         assert_timed_out(&connection, &error, start, HEADERS_TIMEOUT);

@@ -25,8 +25,7 @@
 //!   that are not short is closed.
 //! - Headers that do not end wait there too. They may do so on few connections, and not for long.
 //!
-//! HTTP/1 has no such frames. The library itself closes connections that send many small pieces of
-//! data.
+//! HTTP/1 has no such frames.
 
 use std::io;
 use std::pin::Pin;
@@ -42,15 +41,15 @@ use super::reserve::earned_in;
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub(super) const FRAME_HEAD_BYTES: usize = 9;
 
-const DATA: u8 = 0;
+pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
-const CONTINUATION: u8 = 9;
+pub(super) const CONTINUATION: u8 = 9;
 
 /// The flag of the last frame with headers of a request.
-const END_HEADERS: u8 = 4;
+pub(super) const END_HEADERS: u8 = 4;
 
 /// A stream's number has 31 bits.
 const STREAM: u32 = u32::MAX >> 1;
@@ -74,6 +73,9 @@ const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 /// few requests in a round, and one whose requests never end stays at that.
 const GROWTH_NS: u64 = 120_000;
 
+/// The price of a frame that makes little work and brings no data.
+const FRAME_PRICE: i64 = 16;
+
 /// What a frame costs on a connection with so many `requests` in progress: its price, in bytes of
 /// responses, and about how many nanoseconds it takes the server. At the client port an ordinary
 /// call pays for itself: its response has at least 60 bytes.
@@ -93,7 +95,7 @@ fn cost(kind: u8, flags: u8, request_price: i64, requests: u32) -> (i64, u64) {
         SETTINGS => (1024 + 16 * i64::from(requests), 200 + 1000 * u64::from(requests)),
         // Its reply pays 17 of them.
         PING => (33, 2000),
-        _ => (16, 500),
+        _ => (FRAME_PRICE, 500),
     }
 }
 
@@ -170,7 +172,8 @@ impl Frames {
             self.skip_bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
             self.head_bytes = 0;
             let (price, work_ns) = cost(kind, flags, self.request_price, requests);
-            charged.price += price;
+            let carries_nothing = (kind, flags, self.skip_bytes) == (DATA, 0, 0);
+            charged.price += if carries_nothing { FRAME_PRICE } else { price };
             let grows = self.follow_requests(kind, &mut requests);
             charged.work_ns += work_ns + if grows { GROWTH_NS } else { 0 };
             charged.grows |= grows;

@@ -30,8 +30,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The largest headers that are read. This is more than `api` permits, so that a request with
-/// somewhat larger headers gets an error of gRPC. With headers four times as large, the connection
-/// is closed.
+/// somewhat larger headers gets an error of gRPC. Much larger ones close the connection.
 const HEADER_BYTES_MAX: u32 = 512 << 10;
 
 /// After so many streams that this side had to reset for errors of the client, the connection is
@@ -43,6 +42,15 @@ const ERROR_RESETS_MAX: usize = 4096;
 /// that cancels real requests as fast as it can write stays below this limit, since a connection
 /// reads about 64 KiB in a turn.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
+
+/// How much a client may send on one stream before its handler reads it.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+
+/// The same for all streams of a connection, so that one that waits holds up no other. The library
+/// also closes a connection whose unread frames, at 256 bytes each, exceed half of this. The window
+/// of a stream ends before that, even if each frame is an empty message of 5 bytes.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
 /// Serves the requests on all `incoming` connections until `stopped` is ready. Then the listener
 /// closes at once, and this waits until the requests in progress are answered and all connections
@@ -80,6 +88,8 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         // As in etcd, the responses of gRPC have no date.
         .auto_date_header(false)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(requests_max)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)

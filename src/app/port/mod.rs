@@ -7,28 +7,29 @@
 //!    port each address has a limit too.
 //! 3. **TLS** (`tls_stream`), if the port has it: the handshake begins with the first byte, on a
 //!    thread that does nothing else.
-//! 4. **Repaired** (`authority_repair`), on the client port: old clients of etcd write an authority
-//!    that the HTTP library would reject, so it is changed as it arrives.
-//! 5. **Counted** (`connection`, `flood_control`): the HTTP library reads and writes it. Frames
+//! 4. **Counted** (`connection`, `flood_control`): the HTTP library reads and writes it. Frames
 //!    that cost the server more than the client are paid by the connection, then by the `reserve`
 //!    of the port; beyond that, the connection is read more slowly. One whose headers would take
 //!    too much memory is closed. Connections that bring much work at once take turns (`rounds`).
+//! 5. **Filtered** (`frame_filter`, `authority`): frames that gRPC clients send and the library
+//!    would reject are rewritten.
 //! 6. **Served**: on the client port by `http_server`, on the peer port by the server of tonic.
 //! 7. **Closed**: by either side; after a time limit, by `connection`; or to make room for another
 //!    one, by `connections`.
 
 mod accept;
-mod authority_repair;
+mod authority;
 mod connection;
 mod connections;
 mod descriptors;
 mod flood_control;
+mod frame_filter;
 mod http_server;
 mod reserve;
 mod rounds;
 mod tls_stream;
 
-pub(super) use accept::{Incoming, IntakeLimits, listen};
+pub(super) use accept::{Incoming, IntakeLimits, listen, remote_addr};
 pub(super) use connections::{ConnectionSlot, Connections};
 pub(super) use descriptors::{ConnectionLimits, raise_descriptor_limit};
 pub(super) use http_server::serve_http;
