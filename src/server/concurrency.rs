@@ -5,6 +5,12 @@
 //! A waiter watches the key that was created just before its own, so only one waiter wakes when the
 //! owner is gone. It also watches its own key, so it notices at once if its lease ends. The
 //! creation revision of its key is a fencing token.
+//!
+//! A call that ends while it waits has its key deleted, at any later time. By then its client may
+//! have repeated the call at another member, with the same lease and so the same key, and may own
+//! the lock. Two rules keep that key. A repeated call writes the key again, and a deletion applies
+//! only if no call has written it since. And since the repeated call may be the one that has ended,
+//! it never has the key of an owner deleted.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,6 +50,44 @@ pub(super) struct Place {
     pub(super) key: Bytes,
     /// The creation revision of the key.
     pub(super) created: i64,
+}
+
+/// A place, as one call has written it.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    pub(super) place: Place,
+    /// The revision of that write.
+    pub(super) written: i64,
+}
+
+impl Claim {
+    /// The transaction that deletes the key if no other call can rely on it as an owner.
+    fn withdrawal(&self) -> TxnRequest {
+        let Self { place: Place { prefix, key, created }, written } = self;
+        let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+        let mut success = vec![RequestOp::DeleteRange(delete)];
+        if written != created {
+            let is_first = Compare {
+                range_end: prefix_end(prefix),
+                result: CompareResult::Greater,
+                ..created_at(prefix, created - 1)
+            };
+            let unless_first =
+                TxnRequest { compare: vec![is_first], success: Vec::new(), failure: success };
+            success = vec![RequestOp::Txn(unless_first)];
+        }
+        let unchanged = Compare { target: CompareTarget::Mod(*written), ..created_at(key, 0) };
+        TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }
+    }
+}
+
+/// The result of [`Server::take_place`].
+pub(super) struct Taken {
+    pub(super) place: Place,
+    /// The revision of the store when the place was created or found.
+    pub(super) revision: i64,
+    /// None if the client is the owner.
+    pub(super) waiting: Option<Waiting>,
 }
 
 /// The end of the range of all keys that begin with `prefix`.
@@ -92,7 +136,7 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
 }
 
 /// The key in the response to operation `at` of a transaction, which reads a single key.
-pub(super) fn found_in(response: &TxnResponse<Found>, at: usize) -> Option<KeyValue> {
+fn found_in(response: &TxnResponse<Found>, at: usize) -> Option<KeyValue> {
     match response.responses.get(at) {
         Some(ResponseOp::Range(range)) => range.kvs.to_list().into_iter().next(),
         Some(ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_)) | None => None,
@@ -105,42 +149,42 @@ pub(super) struct Abandoned(Arc<Abandonments>);
 
 #[derive(Debug, Default)]
 struct Abandonments {
-    places: Mutex<VecDeque<Place>>,
+    places: Mutex<VecDeque<Claim>>,
     added: Notify,
 }
 
 impl Abandoned {
     /// If there are too many, the place ends with its lease.
-    fn add(&self, place: Place) {
+    fn add(&self, claim: Claim) {
         let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
         if places.len() < ABANDONED_MAX {
-            places.push_back(place);
+            places.push_back(claim);
             self.0.added.notify_one();
         }
     }
 
-    pub(super) fn take(&self) -> Option<Place> {
+    pub(super) fn take(&self) -> Option<Claim> {
         self.0.places.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 }
 
 /// A place while its client waits. Unless [`Self::keep`] is called, dropping it abandons the place.
 pub(super) struct Waiting {
-    place: Option<Place>,
+    claim: Option<Claim>,
     abandoned: Abandoned,
 }
 
 impl Waiting {
     /// To be called when the client has become the owner, or when the key is gone.
     pub(super) fn keep(mut self) {
-        self.place = None;
+        self.claim = None;
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if let Some(place) = self.place.take() {
-            self.abandoned.add(place);
+        if let Some(claim) = self.claim.take() {
+            self.abandoned.add(claim);
         }
     }
 }
@@ -152,26 +196,28 @@ impl Server {
         let mut leaving = FuturesUnordered::new();
         loop {
             while leaving.len() < LEAVING_MAX
-                && let Some(place) = self.abandoned.take()
+                && let Some(claim) = self.abandoned.take()
             {
-                leaving.push(self.give_up(place));
+                leaving.push(self.give_up(claim));
             }
             tokio::select! {
+                // The simulator runs this, and needs the same order each time.
+                biased;
                 () = self.abandoned.0.added.notified(), if leaving.len() < LEAVING_MAX => {}
                 Some(()) = leaving.next() => {}
             }
         }
     }
 
-    async fn give_up(&self, place: Place) {
-        if let Err(error) = self.leave_place(&Caller::member(), &place).await {
+    async fn give_up(&self, claim: Claim) {
+        if let Err(error) = self.write(&Caller::member(), claim.withdrawal()).await {
             debug!(?error, "a place in a queue of owners is left to the end of its lease");
         }
     }
 
-    /// Guards `place` while its client waits.
-    pub(super) fn waiting(&self, place: &Place) -> Waiting {
-        Waiting { place: Some(place.clone()), abandoned: self.abandoned.clone() }
+    /// Guards the place of `claim` while its client waits.
+    pub(super) fn waiting(&self, claim: Claim) -> Waiting {
+        Waiting { claim: Some(claim), abandoned: self.abandoned.clone() }
     }
 
     /// Deletes the key of `place`, unless another client has created it again.
@@ -198,28 +244,60 @@ impl Server {
         Ok(granted.response.id.0)
     }
 
-    /// Creates a place under `prefix`, or finds the existing place of the lease. In the response,
-    /// operation 0 has the place if it existed before, and operation 1 the current owner.
+    /// Creates a place under `prefix`, or takes over the existing place of the lease. Its key gets
+    /// `value`, if that is given.
     pub(super) async fn take_place(
         &self,
         caller: &Caller,
         prefix: Bytes,
         lease: i64,
-        value: Bytes,
-    ) -> Result<(Place, Outcome<TxnResponse<Found>>), Error> {
+        value: Option<Bytes>,
+    ) -> Result<Taken, Error> {
         let key = place_key(&prefix, lease);
-        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let owner = || RequestOp::Range(first_created(&prefix));
-        let txn = TxnRequest {
-            compare: vec![created_at(&key, 0)],
-            success: vec![RequestOp::Put(put), owner()],
-            failure: vec![RequestOp::Range(own), owner()],
+        let put = |ignore_value| {
+            let (key, value) = (key.clone(), value.clone().unwrap_or_default());
+            RequestOp::Put(PutRequest { key, value, lease, ignore_value, ..PutRequest::default() })
         };
-        let outcome = self.txn(caller, txn, Consistency::Linearizable).await?;
-        let before = found_in(&outcome.response, 0);
-        let created = before.map_or(outcome.response.revision, |kv| kv.create_revision);
-        Ok((Place { prefix, key, created }, outcome))
+        let owner = || RequestOp::Range(first_created(&prefix));
+        let is_owner = |response: &TxnResponse<Found>| {
+            found_in(response, 1).is_none_or(|owner| owner.key == key)
+        };
+        loop {
+            let create = TxnRequest {
+                compare: vec![created_at(&key, 0)],
+                success: vec![put(false), owner()],
+                failure: vec![RequestOp::Range(only(&key)), owner()],
+            };
+            let mut response = self.write(caller, create).await?.response;
+            let (revision, before) = (response.revision, found_in(&response, 0));
+            let created = before.as_ref().map_or(revision, |before| before.create_revision);
+            let place = Place { prefix: prefix.clone(), key: key.clone(), created };
+            if let Some(before) = before {
+                let keeps_value = value.as_ref().is_none_or(|value| *value == before.value);
+                if keeps_value && is_owner(&response) && self.never_waited(caller, &place).await {
+                    return Ok(Taken { place, revision, waiting: None });
+                }
+                let take_over = TxnRequest {
+                    compare: vec![created_at(&key, created)],
+                    success: vec![put(value.is_none()), owner()],
+                    failure: Vec::new(),
+                };
+                response = self.write(caller, take_over).await?.response;
+                if !response.succeeded {
+                    continue;
+                }
+            }
+            let claim = Claim { place: place.clone(), written: response.revision };
+            let waiting = (!is_owner(&response)).then(|| self.waiting(claim));
+            return Ok(Taken { place, revision, waiting });
+        }
+    }
+
+    /// Whether `place` is known to have been the first since its creation. No call abandons such a
+    /// place, so a repeated one need not write, and the revisions stay those of etcd.
+    async fn never_waited(&self, caller: &Caller, place: &Place) -> bool {
+        let at_creation = RangeRequest { revision: place.created, ..first_created(&place.prefix) };
+        matches!(self.one(caller, at_creation).await, Ok(Some(first)) if first.key == place.key)
     }
 
     /// Waits until `place` is the first. Returns the revision of the read that has found this. None

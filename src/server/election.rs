@@ -12,7 +12,7 @@ use crate::kv::{
 };
 use crate::node::RequestError;
 
-use super::concurrency::{self, Place};
+use super::concurrency::{self, Place, Taken};
 use super::watch::{SharedEvent, WatchRequest, WatchResponse, WatchStream};
 use super::{Caller, Consistency, Error, Outcome, Server};
 
@@ -54,17 +54,9 @@ impl Server {
     ) -> Result<Won, Error> {
         let lease = self.session(caller, lease).await?;
         let prefix = concurrency::prefix(&name);
-        let (place, taken) = self.take_place(caller, prefix, lease, value.clone()).await?;
-        let key = place.key.clone();
-        let leader = LeaderKey { name, key, rev: place.created, lease };
-        let before = concurrency::found_in(&taken.response, 0);
-        let owner = concurrency::found_in(&taken.response, 1);
-        let waits = owner.is_some_and(|owner| owner.create_revision != place.created);
-        // A client that leads already loses nothing if it disconnects.
-        let waiting = waits.then(|| self.waiting(&place));
-        if before.is_some_and(|before| before.value != value) {
-            self.proclaim(caller, leader.clone(), value).await?;
-        }
+        let Taken { place, revision, waiting } =
+            self.take_place(caller, prefix, lease, Some(value)).await?;
+        let leader = LeaderKey { name, key: place.key.clone(), rev: place.created, lease };
         if let Some(waiting) = waiting {
             let held_at = self.wait_for_place(caller, &place).await?;
             waiting.keep();
@@ -72,7 +64,7 @@ impl Server {
                 return Err(Error::NotElected);
             }
         }
-        Ok(Won { revision: taken.response.revision, leader })
+        Ok(Won { revision, leader })
     }
 
     /// Changes the value of the leader. If `leader` names no lease, its key keeps the one that it
@@ -281,10 +273,13 @@ mod tests {
             Self { machine, requests: ends.requests, server }
         }
 
-        /// Applies the next proposal.
+        /// Applies the next proposal, or confirms the next read.
         async fn apply(&mut self) {
-            let request = self.requests.recv().await;
-            let Some(Event::Propose { data, reply }) = request else { panic!("no proposal") };
+            let (data, reply) = match self.requests.recv().await {
+                Some(Event::Propose { data, reply }) => (data, reply),
+                Some(Event::Read { reply }) => return reply.send(Ok(())).expect("it waits"),
+                other => panic!("{other:?}"),
+            };
             let command = Envelope::decode(&data).expect("encoded by the handle");
             let mut machine = self.machine.write().expect("no test panics with it");
             let index = machine.applied() + 1;
@@ -317,13 +312,55 @@ mod tests {
         assert!(server.abandoned.take().is_none(), "its place is not given up");
     }
 
+    /// Runs `call` until it ends or waits for a watch, and returns whether it has ended.
+    async fn run(member: &mut Member, call: &mut (impl Future + Unpin)) -> bool {
+        loop {
+            tokio::select! {
+                _ = &mut *call => return true,
+                () = member.apply() => {}
+                () = tokio::time::sleep(Duration::from_secs(1)) => return false,
+            }
+        }
+    }
+
+    /// Lease 1 leads. Lease 2 campaigns twice, and gives up the calls `given_up`. Their clean-up
+    /// runs after lease 1 has resigned if `is_late`. Returns whether the key of lease 2 is left.
+    async fn key_survives(given_up: &[usize], is_late: bool) -> bool {
+        let mut member = Member::new();
+        let (server, caller) = (member.server.clone(), Caller::default());
+        let campaign = |lease| Box::pin(server.campaign(&caller, "e".into(), lease, "v".into()));
+        assert!(run(&mut member, &mut Box::pin(server.lease_grant(&caller, LeaseId(2), 60))).await);
+        assert!(run(&mut member, &mut campaign(1)).await);
+        let mut calls = [Some(campaign(2)), Some(campaign(2))];
+        for call in calls.iter_mut().flatten() {
+            assert!(!run(&mut member, call).await, "it waits");
+        }
+        for at in given_up {
+            calls[*at] = None;
+        }
+        if is_late {
+            assert!(run(&mut member, &mut Box::pin(server.unlock(&caller, "e/1".into()))).await);
+        }
+        assert!(!run(&mut member, &mut Box::pin(server.clone().give_up_places())).await);
+        server.handle().with_store(|store| store.lease_keys_above(LeaseId(2), b"").count() == 1)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_was_given_up_leaves_the_key_to_its_repetition() {
+        assert!(key_survives(&[0], false).await, "the second call waits");
+        assert!(key_survives(&[0], true).await, "the second call has won");
+        assert!(key_survives(&[1], true).await, "the calls arrived in the other order");
+        assert!(!key_survives(&[0, 1], false).await, "no call waits any more");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn places_are_given_up_at_the_same_time() {
         const PATIENCE: Duration = Duration::from_mins(1);
         let Member { mut requests, server, .. } = Member::new();
         for created in 1..=3 {
             let key = format!("e/{created}").into();
-            drop(server.waiting(&Place { prefix: "e/".into(), key, created }));
+            let place = Place { prefix: "e/".into(), key, created };
+            drop(server.waiting(concurrency::Claim { place, written: created }));
         }
         let mut giving_up = Box::pin(server.give_up_places());
         let mut unanswered = Vec::new();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::kv::{DeleteRangeRequest, DeleteRangeResponse, Found};
 
-use super::concurrency::{self, Place};
+use super::concurrency::{self, Place, Taken};
 use super::{Caller, Error, Outcome, Server};
 
 impl Server {
@@ -23,11 +23,9 @@ impl Server {
     ) -> Result<Outcome<(i64, Bytes)>, Error> {
         let lease = self.session(caller, lease).await?;
         let prefix = concurrency::prefix(name);
-        let (place, taken) = self.take_place(caller, prefix, lease, Bytes::new()).await?;
-        let owner = concurrency::found_in(&taken.response, 1);
-        let mut revision = taken.response.revision;
-        if owner.is_some_and(|owner| owner.create_revision != place.created) {
-            let waiting = self.waiting(&place);
+        let Taken { place, mut revision, waiting } =
+            self.take_place(caller, prefix, lease, None).await?;
+        if let Some(waiting) = waiting {
             let held_at = self.wait_for_place(caller, &place).await?;
             waiting.keep();
             revision = held_at.ok_or(Error::SessionExpired)?;

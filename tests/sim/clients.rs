@@ -71,6 +71,8 @@ pub enum What {
     Rejoin { at: usize, directory: DirectoryId },
     /// A keeper's about its lease.
     Lease(LeaseRequest),
+    /// A request of a task that runs outside the simulator: see [`Simulator::relay_requests`].
+    Relayed,
     /// A check by the simulator itself; whether it went well.
     Audit { written: Option<OperationId>, done: Option<bool> },
 }
@@ -144,7 +146,7 @@ impl Simulator {
             return;
         }
         let event = match self.requests[call_id.0].what {
-            What::Transfer | What::Change { .. } | What::Rejoin { .. } => return,
+            What::Transfer | What::Change { .. } | What::Rejoin { .. } | What::Relayed => return,
             What::Lease(request) => Self::lease_event(request, call_id),
             What::Audit { written: None, .. } => Event::Read { reply: call_id },
             What::Audit { written: Some(operation), .. } => {
@@ -178,10 +180,10 @@ impl Simulator {
         if !self.lives(at, life) {
             return;
         }
-        if let What::Operation { .. } = self.requests[call_id.0].what {
-            self.call_may_read(at, call_id);
-        } else {
-            self.settle(at, call_id);
+        match self.requests[call_id.0].what {
+            What::Operation { .. } => self.call_may_read(at, call_id),
+            What::Relayed => self.relay_reply(at, call_id, Ok(None)),
+            _ => self.settle(at, call_id),
         }
     }
 
@@ -194,6 +196,7 @@ impl Simulator {
                 self.call_applied(at, call_id, applied);
                 return;
             }
+            What::Relayed => return self.relay_reply(at, call_id, Ok(Some(applied))),
             What::Lease(request) => self.lease_granted(request, &applied),
             What::Audit { written: Some(operation), .. } => {
                 let process = self.members[at].process.as_ref().expect("it has just applied");
@@ -227,10 +230,10 @@ impl Simulator {
 
     /// A request to the replica failed, and with it what it was for.
     pub fn failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
-        if let What::Operation { .. } = self.requests[call_id.0].what {
-            self.call_failed(at, call_id, why);
-        } else {
-            self.unanswered(at, call_id, why);
+        match self.requests[call_id.0].what {
+            What::Operation { .. } => self.call_failed(at, call_id, why),
+            What::Relayed => self.relay_reply(at, call_id, Err(why)),
+            _ => self.unanswered(at, call_id, why),
         }
     }
 
@@ -263,7 +266,7 @@ impl Simulator {
                 let request = *request;
                 self.lease_unanswered(request);
             }
-            What::Operation { .. } | What::Transfer | What::Rejoin { .. } => {}
+            What::Operation { .. } | What::Transfer | What::Rejoin { .. } | What::Relayed => {}
         }
         self.settle_failed(at, call_id);
     }
@@ -300,7 +303,7 @@ impl Simulator {
                 let request = *request;
                 self.lease_unanswered(request);
             }
-            What::Operation { .. } | What::Transfer | What::Rejoin { .. } => {}
+            What::Operation { .. } | What::Transfer | What::Rejoin { .. } | What::Relayed => {}
         }
     }
 

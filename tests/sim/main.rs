@@ -22,6 +22,7 @@ mod faults;
 mod hostile;
 mod hosts;
 mod leases;
+mod locks;
 mod log;
 mod nemesis;
 mod network;

@@ -31,6 +31,8 @@ pub struct Service {
     /// What an operation requests of the replica while it is polled.
     requests: mpsc::Receiver<Event<ReplyChannels>>,
     calls: BTreeMap<CallId, Call>,
+    /// Who waits for the requests of tasks outside the simulator.
+    relayed: BTreeMap<CallId, Reply>,
 }
 
 struct Call {
@@ -55,7 +57,7 @@ impl Service {
     pub fn new(handle: Handle, requests: mpsc::Receiver<Event<ReplyChannels>>) -> Self {
         let work = std::sync::mpsc::sync_channel(1).0;
         let server = Server::new(handle, ResponseMemory::new(RESPONSE_MEMORY_BYTES, work));
-        Self { server, requests, calls: BTreeMap::new() }
+        Self { server, requests, calls: BTreeMap::new(), relayed: BTreeMap::new() }
     }
 
     /// Makes a watch in `stream`, or refuses to. Before it refuses, the server waits for a read
@@ -82,15 +84,20 @@ impl Service {
             return Polled::Done(outcome, revision);
         }
         let request = self.requests.try_recv().expect("it waits for the replica alone");
-        let (event, reply) = match request {
-            Event::Propose { data, reply } => {
-                (Event::Propose { data, reply: call_id }, Reply::Proposal(reply))
-            }
-            Event::Read { reply } => (Event::Read { reply: call_id }, Reply::Done(reply)),
-            other => unreachable!("no client of a simulation asks for {other:?}"),
-        };
+        let (event, reply) = for_replica(request, call_id);
         call.reply = Some(reply);
         Polled::Waits(event)
+    }
+}
+
+/// `request` as the replica takes it, and who waits for its answer.
+fn for_replica(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>, Reply) {
+    match request {
+        Event::Propose { data, reply } => {
+            (Event::Propose { data, reply: call_id }, Reply::Proposal(reply))
+        }
+        Event::Read { reply } => (Event::Read { reply: call_id }, Reply::Done(reply)),
+        other => unreachable!("no client of a simulation asks for {other:?}"),
     }
 }
 
@@ -201,6 +208,32 @@ impl Simulator {
             Reply::Done(reply) => drop(reply.send(Err(why))),
         }
         self.go_on_with_call(at, call_id);
+    }
+
+    /// Passes on to the replica what a task of its server has requested, which the caller polls.
+    pub fn relay_requests(&mut self, at: usize) {
+        while let Ok(request) = self.process(at).service.requests.try_recv() {
+            let call_id = self.open(at, What::Relayed);
+            let (event, reply) = for_replica(request, call_id);
+            self.process(at).service.relayed.insert(call_id, reply);
+            let life = self.members[at].life;
+            self.queue.push(self.now_us, SimEvent::Give { at, life, event });
+        }
+    }
+
+    /// Passes back the outcome of such a request. A read has no [`Applied`].
+    pub fn relay_reply(
+        &mut self,
+        at: usize,
+        call_id: CallId,
+        outcome: Result<Option<Applied>, RequestError>,
+    ) {
+        // The task may have ended.
+        match self.process(at).service.relayed.remove(&call_id).expect("it was relayed") {
+            Reply::Proposal(reply) => drop(reply.send(outcome.map(|one| one.expect("a write")))),
+            Reply::Done(reply) => drop(reply.send(outcome.map(drop))),
+        }
+        self.settle(at, call_id);
     }
 
     fn reply_of(&mut self, at: usize, call_id: CallId) -> Reply {

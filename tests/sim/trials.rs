@@ -6,6 +6,7 @@ use raft_node::testpoints::{self, Mutant};
 
 use crate::hostile;
 use crate::hosts;
+use crate::locks;
 use crate::own_trials;
 use crate::plan::Length;
 use crate::run::Run;
@@ -36,6 +37,10 @@ pub fn all() -> Vec<Trial> {
         Trial::test(
             "a_host_under_their_ids_keeps_no_members_apart",
             hostile::a_host_under_their_ids_keeps_no_members_apart,
+        ),
+        Trial::test(
+            "repeated_calls_never_give_a_lock_two_owners",
+            locks::repeated_calls_never_give_a_lock_two_owners,
         ),
         Trial::test("no_snapshot_uses_up_the_indexes", hostile::no_snapshot_uses_up_the_indexes),
         Trial::test(

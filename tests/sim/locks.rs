@@ -1,0 +1,239 @@
+//! Clients that compete for one lock, or in one election, with the production `Lock` and
+//! `Campaign`. They give calls up and repeat them at other members with the same lease, while the
+//! members' tasks stall. So a call that was given up may begin, end and be cleaned up late.
+//!
+//! No two clients may own the lock at the same time. Leases do not end in these runs.
+
+use std::collections::BTreeMap;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use libtest_mimic::Failed;
+use raft_node::kv::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, Error as Refusal, LeaseId,
+    RequestOp, TxnRequest,
+};
+use raft_node::server::{Caller, Consistency, Error, Server};
+
+use crate::faults::{Decision, Fault, Whom};
+use crate::hosts;
+use crate::plan::Plan;
+use crate::rng::Rng;
+use crate::simulator::Simulator;
+
+const SEEDS: u64 = 12;
+const CLIENTS: usize = 4;
+const RUN_US: u64 = 60_000_000;
+
+/// How often the tasks of a member run.
+const STEP_US: u64 = 5000;
+
+/// Means: how long a client waits for a call, holds the lock, and a member's tasks stall.
+const PATIENCE_US: u64 = 300_000;
+const HOLD_US: u64 = 100_000;
+const STALL_US: u64 = 300_000;
+
+/// The random numbers of these clients, apart from those of the plan.
+const STREAM: u64 = 50;
+
+const NAME: &str = "job";
+
+/// What a client does next. It repeats that until a call succeeds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Step {
+    #[default]
+    Grant,
+    Acquire,
+    /// It owns the lock until it begins this. Its key was created at `revision` or before.
+    Release {
+        revision: i64,
+    },
+}
+
+#[derive(Default)]
+struct Client {
+    step: Step,
+    /// The number of its latest call.
+    call: u64,
+    /// When it makes another one.
+    due_us: u64,
+}
+
+struct Call {
+    client: usize,
+    number: u64,
+    /// When the member notices that the client has given it up.
+    cancelled_us: u64,
+    work: LocalBoxFuture<'static, Result<Step, Error>>,
+}
+
+/// The tasks of one process.
+struct Tasks {
+    life: u32,
+    server: Server,
+    calls: Vec<Call>,
+    clean_up: LocalBoxFuture<'static, ()>,
+    stalled_until_us: u64,
+}
+
+struct Contest {
+    simulator: Simulator,
+    rng: Rng,
+    is_election: bool,
+    clients: [Client; CLIENTS],
+    tasks: BTreeMap<usize, Tasks>,
+    owner: Option<usize>,
+    acquisitions: u64,
+}
+
+/// Does `step` for the client with this lease, and returns the next one.
+async fn call(server: Server, lease: i64, step: Step, is_election: bool) -> Result<Step, Error> {
+    let caller = &Caller::default();
+    Ok(match step {
+        Step::Grant => match server.lease_grant(caller, LeaseId(lease), 1_000_000).await {
+            Ok(_) | Err(Error::Kv(Refusal::LeaseExists)) => Step::Acquire,
+            Err(error) => return Err(error),
+        },
+        Step::Acquire if is_election => {
+            let won = server.campaign(caller, NAME.into(), lease, "value".into()).await?;
+            Step::Release { revision: won.leader.rev }
+        }
+        Step::Acquire => {
+            let locked = server.lock(caller, NAME.as_bytes(), lease).await?;
+            Step::Release { revision: locked.response.0 }
+        }
+        Step::Release { revision } => {
+            // A late `Unlock` would delete the key of the client's next turn.
+            let key = bytes::Bytes::from(format!("{NAME}/{lease:x}"));
+            let (result, target) = (CompareResult::Less, CompareTarget::Create(revision + 1));
+            let compare = Compare { key: key.clone(), range_end: "".into(), result, target };
+            let delete = RequestOp::DeleteRange(DeleteRangeRequest { key, ..Default::default() });
+            let txn = TxnRequest { compare: vec![compare], success: vec![delete], failure: vec![] };
+            server.txn(caller, txn, Consistency::Linearizable).await?;
+            Step::Acquire
+        }
+    })
+}
+
+impl Contest {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, STREAM);
+        let fault = |number: u64| {
+            let (whom, for_us) = (Whom::Leader(rng.below(3) as usize), rng.around(1_000_000));
+            let fault = rng.pick(&[
+                Fault::Kill { whom, down_us: for_us },
+                Fault::Isolate { whom, for_us },
+                Fault::Pause { whom, for_us },
+            ]);
+            Decision { at_us: number * RUN_US / 6, fault }
+        };
+        let mut plan = Plan { decisions: (1..6).map(fault).collect(), ..hosts::plan(seed) };
+        (plan.workload.requests_max, plan.keeping.keepers, plan.watching.watchers) = (0, 0, 0);
+        Self {
+            simulator: Simulator::new(plan, false),
+            rng,
+            is_election: seed % 2 == 1,
+            clients: Default::default(),
+            tasks: BTreeMap::new(),
+            owner: None,
+            acquisitions: 0,
+        }
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        let runtime = self.simulator.runtime.handle().clone();
+        let _context = runtime.enter();
+        while self.simulator.now_us < RUN_US {
+            self.simulator.run_until(self.simulator.now_us + STEP_US);
+            self.follow_processes();
+            (0..CLIENTS).for_each(|client| self.begin_call(client));
+            for at in self.tasks.keys().copied().collect::<Vec<_>>() {
+                for (client, next) in self.run_tasks(at) {
+                    self.answer(client, next)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Tasks begin and end with their process.
+    fn follow_processes(&mut self) {
+        self.tasks.retain(|at, tasks| self.simulator.lives(*at, tasks.life));
+        for (at, process) in self.simulator.up() {
+            let server = &process.service.server;
+            self.tasks.entry(at).or_insert_with(|| Tasks {
+                life: self.simulator.members[at].life,
+                server: server.clone(),
+                calls: Vec::new(),
+                clean_up: Box::pin(server.clone().give_up_places()),
+                stalled_until_us: 0,
+            });
+        }
+    }
+
+    fn begin_call(&mut self, client: usize) {
+        let (state, now_us) = (&mut self.clients[client], self.simulator.now_us);
+        if now_us < state.due_us {
+            return;
+        }
+        let Some(tasks) = self.tasks.get_mut(&(self.rng.below(3) as usize)) else { return };
+        self.owner.take_if(|owner| *owner == client);
+        state.call += 1;
+        state.due_us = now_us + self.rng.around(PATIENCE_US);
+        let cancelled_us = state.due_us + self.rng.around(STALL_US) * self.rng.below(2);
+        let lease = i64::try_from(client + 1).expect("there are few");
+        let work = Box::pin(call(tasks.server.clone(), lease, state.step, self.is_election));
+        tasks.calls.push(Call { client, number: state.call, cancelled_us, work });
+    }
+
+    /// Runs the tasks of a member. Returns the clients whose latest call has succeeded.
+    fn run_tasks(&mut self, at: usize) -> Vec<(usize, Step)> {
+        let (tasks, now_us) = (self.tasks.get_mut(&at).expect("it runs"), self.simulator.now_us);
+        let mut answers = Vec::new();
+        if now_us < tasks.stalled_until_us {
+            return answers;
+        }
+        if self.rng.one_in(150) {
+            tasks.stalled_until_us = now_us + self.rng.around(STALL_US);
+        }
+        while tasks.server.watches().step() {}
+        assert!((&mut tasks.clean_up).now_or_never().is_none(), "it never ends");
+        self.simulator.relay_requests(at);
+        tasks.calls.retain_mut(|call| {
+            let outcome = (&mut call.work).now_or_never();
+            self.simulator.relay_requests(at);
+            if let Some(Ok(next)) = outcome
+                && self.clients[call.client].call == call.number
+            {
+                answers.push((call.client, next));
+            }
+            outcome.is_none() && now_us < call.cancelled_us
+        });
+        answers
+    }
+
+    fn answer(&mut self, client: usize, next: Step) -> Result<(), String> {
+        let (state, now_us) = (&mut self.clients[client], self.simulator.now_us);
+        (state.step, state.due_us) = (next, now_us);
+        if let Step::Release { .. } = next {
+            state.due_us += self.rng.around(HOLD_US);
+            self.acquisitions += 1;
+            if let Some(other) = self.owner.replace(client) {
+                return Err(format!("clients {other} and {client} own the lock at {now_us} us"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The trial.
+pub fn repeated_calls_never_give_a_lock_two_owners() -> Result<(), Failed> {
+    for seed in 0..SEEDS {
+        let mut contest = Contest::new(seed);
+        contest.run().map_err(|violation| format!("seed {seed}: {violation}"))?;
+        if contest.acquisitions < 50 {
+            return Err(format!("seed {seed}: only {} acquisitions", contest.acquisitions).into());
+        }
+    }
+    Ok(())
+}
