@@ -6,6 +6,7 @@
 //! them are described as *as of the scrape*.
 
 mod backups;
+mod clients;
 mod conditions;
 mod durations;
 mod leases;
@@ -33,6 +34,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 pub use backups::BackupMetrics;
+pub(crate) use clients::{ClientTraffic, HealthChecks};
 pub use conditions::ConditionMetrics;
 pub use durations::{DurationCounts, Durations};
 pub use leases::LeaseMetrics;
@@ -80,8 +82,8 @@ impl Collector for Constants {
     }
 }
 
-/// A number whose name in etcd promises a counter, though it also falls: of no stated type, since
-/// tools take a gauge of such a name for a mistake.
+/// A number whose name in etcd does not fit its type: a gauge called `_total`, or a counter that is
+/// not. It has no stated type, since tools would take it for a mistake.
 #[derive(Debug)]
 struct Untyped {
     name: &'static str,
@@ -169,6 +171,8 @@ pub struct Metrics {
     registry: Registry,
     /// The calls of clients.
     pub rpcs: Arc<Rpcs>,
+    pub(crate) client_traffic: Arc<ClientTraffic>,
+    pub(crate) health_checks: HealthChecks,
     /// The other members; as of the scrape.
     pub peer_traffic: Arc<Peers>,
     /// Watches; as of the scrape.
@@ -223,7 +227,7 @@ pub struct Metrics {
     pub revision: Gauge,
     /// The compacted revision; as of the scrape.
     pub compact_revision: Gauge,
-    /// Keys that have history, deleted ones included; as of the scrape.
+    /// Keys that exist; as of the scrape.
     pub keys: Gauge,
     /// Room left on the disk of the data directory, in bytes.
     pub disk_free_bytes: Gauge<u64, AtomicU64>,
@@ -280,6 +284,8 @@ impl Metrics {
             registry: Registry::default(),
             rpcs: Arc::new(Rpcs::new(rpcs)),
             peer_traffic: Arc::new(Peers::new(constants.server_id.clone())),
+            client_traffic: Arc::default(),
+            health_checks: HealthChecks::default(),
             watches: WatchMetrics::default(),
             store: StoreMetrics::default(),
             leases: LeaseMetrics::default(),
@@ -322,6 +328,8 @@ impl Metrics {
         };
         metrics.register_plain();
         metrics.register_sizes_and_durations();
+        metrics.client_traffic.register(&mut metrics.registry);
+        metrics.health_checks.register(&mut metrics.registry);
         metrics.watches.register(&mut metrics.registry);
         metrics.store.register(&mut metrics.registry);
         metrics.leases.register(&mut metrics.registry);
@@ -405,7 +413,7 @@ impl Metrics {
         }
         r.register_collector(Box::new(Untyped {
             name: "etcd_debugging_mvcc_keys_total",
-            help: "Keys that have history, deleted ones included",
+            help: "Keys that exist",
             value: self.keys.clone(),
         }));
     }

@@ -15,7 +15,9 @@ use super::{Admin, query_values, text};
 pub(super) async fn show(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
     let serializable = query_values(query.as_deref(), "serializable").first() == Some(&"true");
     let excluded = query_values(query.as_deref(), "exclude");
-    match check(&admin, &excluded, serializable).await {
+    let result = check(&admin, &excluded, serializable).await;
+    admin.checks.count(result.is_ok());
+    match result {
         Ok(()) => text(StatusCode::OK, body(true, "")),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, body(false, &reason) + "\n"),
     }

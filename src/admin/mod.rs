@@ -25,7 +25,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use serde::Serialize;
 
-use crate::metrics::Format;
+use crate::metrics::{Format, HealthChecks};
 use crate::server::{Overview, Server};
 
 /// The response of `/version`.
@@ -52,6 +52,7 @@ struct Admin {
     overview: Overview,
     versions: Versions,
     metrics: Arc<dyn Fn(Format) -> String + Send + Sync>,
+    checks: HealthChecks,
 }
 
 /// The routes. `metrics` writes the metrics in the format that the scraper asks for.
@@ -60,6 +61,17 @@ pub fn router(
     overview: Overview,
     versions: Versions,
     metrics: impl Fn(Format) -> String + Send + Sync + 'static,
+) -> Router {
+    counting_router(server, overview, versions, metrics, HealthChecks::default())
+}
+
+/// The same routes, which count the results of `/health` in `checks`.
+pub(crate) fn counting_router(
+    server: Server,
+    overview: Overview,
+    versions: Versions,
+    metrics: impl Fn(Format) -> String + Send + Sync + 'static,
+    checks: HealthChecks,
 ) -> Router {
     Router::new()
         .route("/", get_only(page::show))
@@ -72,7 +84,7 @@ pub fn router(
         .route("/readyz/{check}", get_only(probes::readyz_one))
         .route("/version", get_only(version))
         .route("/metrics", get_only(metrics_text))
-        .with_state(Admin { server, overview, versions, metrics: Arc::new(metrics) })
+        .with_state(Admin { server, overview, versions, metrics: Arc::new(metrics), checks })
 }
 
 /// A route for GET only. Axum would call the handler of GET for HEAD too.

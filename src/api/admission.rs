@@ -8,11 +8,9 @@
 //!   permission before it sends that for a page.
 //! - Requests on behalf of other sites are refused. Browsers name the site in `Origin` and
 //!   `Sec-Fetch-Site`.
-//! - Pages that show the cluster's state, and calls in JSON, are served only under host names that
-//!   no outsider can point at this member.
+//! - Browsers are served only under host names that no outsider can point at this member.
 //!
-//! Probes and metrics are served under every name: they contain no secrets, and load balancers and
-//! Prometheus use many names.
+//! Other clients are served under every name: no page can make them send a request.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -29,12 +27,6 @@ const HEADER_BYTES_MAX: usize = 32 * 1024;
 
 /// What HTTP/2 adds to the size of each header for its overhead.
 const HEADER_OVERHEAD_BYTES: usize = 32;
-
-/// Pages that show the state of the cluster.
-const PRIVATE_PAGES: [&str; 3] = ["/", "/status", "/cluster"];
-
-/// Where calls in JSON are served. They can read and write anything.
-const PRIVATE_PATHS: [&str; 2] = ["/v3/", "/v3beta/"];
 
 /// Ends of host names that nobody can register, since each network gives them a meaning of its own.
 const PRIVATE_ENDS: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
@@ -109,10 +101,8 @@ pub(super) fn classify<B>(
             "requests from other sites are not allowed\n",
         )));
     }
-    if is_private_page(request.uri().path())
-        && host(request).is_some_and(|host| !names.allows(host.host()))
-    {
-        let why = "this page is not served under this name (RAFT_ALLOWED_HOSTS)\n";
+    if is_browser(headers) && !host(request).is_some_and(|host| names.allows(host.host())) {
+        let why = "browsers are not served under this name (RAFT_ALLOWED_HOSTS)\n";
         return Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)));
     }
     Ok(Protocol::Http)
@@ -137,8 +127,14 @@ pub(super) fn exhausted(protocol: Protocol, exhausted: Exhausted) -> Response<Bo
     }
 }
 
-fn is_private_page(path: &str) -> bool {
-    PRIVATE_PAGES.contains(&path) || PRIVATE_PATHS.iter().any(|start| path.starts_with(start))
+/// Whether a browser may have sent these headers. Over plain HTTP it sends no `Sec-Fetch-*`, and a
+/// script can replace `User-Agent`; but it cannot remove `Accept-Language`. Node.js sends that too,
+/// with `Sec-Fetch-Mode`, which a browser sends only together with `Sec-Fetch-Site`.
+fn is_browser(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || headers.contains_key("sec-fetch-site")
+        || headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {
@@ -265,14 +261,15 @@ mod tests {
 
     #[test]
     fn other_sites_may_link_here_and_no_more() {
-        let from = ("sec-fetch-site", "cross-site");
-        assert_eq!(page("/", &[from, ("sec-fetch-mode", "no-cors")]), Err(403));
-        assert_eq!(page("/", &[from, ("sec-fetch-mode", "navigate")]), Ok(Protocol::Http));
-        assert_eq!(page("/", &[("sec-fetch-site", "same-origin")]), Ok(Protocol::Http));
+        let (host, from) = (("host", "localhost"), ("sec-fetch-site", "cross-site"));
+        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "no-cors")]), Err(403));
+        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "navigate")]), Ok(Protocol::Http));
+        assert_eq!(page("/", &[host, ("sec-fetch-site", "same-origin")]), Ok(Protocol::Http));
     }
 
     #[test]
-    fn the_state_is_shown_under_known_names_only() {
+    fn browsers_are_served_under_known_names_only() {
+        let firefox = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0");
         for host in [
             "127.0.0.1:2379",
             "[::1]:2379",
@@ -283,16 +280,22 @@ mod tests {
             "ETCD.example.com:2379",
             "node1.example.com:2379",
         ] {
-            assert_eq!(page("/status", &[("host", host)]), Ok(Protocol::Http), "{host}");
+            assert_eq!(page("/status", &[("host", host), firefox]), Ok(Protocol::Http), "{host}");
         }
-        for host in ["evil.example.com:2379", "127.0.0.1.evil.example.com", "not a name"] {
-            assert_eq!(page("/status", &[("host", host)]), Err(421), "{host}");
-            assert_eq!(page("/", &[("host", host)]), Err(421), "{host}");
-            assert_eq!(page("/v3/kv/range", &[("host", host)]), Err(421), "{host}");
-            assert_eq!(page("/metrics", &[("host", host)]), Ok(Protocol::Http), "{host}");
-            assert_eq!(page("/readyz", &[("host", host)]), Ok(Protocol::Http), "{host}");
+        for name in ["etcd.default:2379", "127.0.0.1.evil.example.com", "not a name"] {
+            let host = ("host", name);
+            for path in ["/", "/status", "/v3/kv/range", "/metrics", "/readyz"] {
+                for sign in [firefox, ("accept-language", "en"), ("sec-fetch-site", "none")] {
+                    assert_eq!(page(path, &[host, sign]), Err(421), "{name} {path} {sign:?}");
+                }
+                let node_js = [host, ("accept-language", "*"), ("sec-fetch-mode", "cors")];
+                for program in [&[host][..], &[host, ("user-agent", "curl/8.5.0")], &node_js] {
+                    assert_eq!(page(path, program), Ok(Protocol::Http), "{path} {program:?}");
+                }
+            }
         }
         assert_eq!(page("/status", &[]), Ok(Protocol::Http), "HTTP/1.0 without a host");
+        assert_eq!(page("/status", &[firefox]), Err(421), "an invalid authority is removed");
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tonic::body::Body;
 use tower::BoxError;
 
 use crate::json_nesting::Nesting;
+use crate::metrics::ClientTraffic;
 use crate::stages;
 
 use super::admission::Protocol;
@@ -144,6 +145,7 @@ pub(super) struct Arriving<B = Body> {
     silence_max: Option<Duration>,
     /// The time limit for the present silence.
     limit: Option<Pin<Box<Sleep>>>,
+    traffic: Option<Arc<ClientTraffic>>,
 }
 
 impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
@@ -157,7 +159,12 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
             RequestKind::Single => Some(SILENCE_MAX),
             RequestKind::Stream => None,
         };
-        Self { body, has_ended: false, delivery, memory, silence_max, limit: None }
+        Self { body, has_ended: false, delivery, memory, silence_max, limit: None, traffic: None }
+    }
+
+    /// Counts the bytes that arrive in `traffic`, if that is given.
+    pub(super) fn counted_in(self, traffic: Option<Arc<ClientTraffic>>) -> Self {
+        Self { traffic, ..self }
     }
 
     /// Waits for the next data; `None` at the end. While it waits, all memory counts.
@@ -169,6 +176,9 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
             // Any other frame has trailers. In requests they have no meaning.
             if let Ok(data) = frame.into_data() {
                 stages::received(data.len());
+                if let Some(traffic) = &self.traffic {
+                    traffic.received_bytes.inc_by(data.len() as u64);
+                }
                 return Poll::Ready(Ok(Some(data)));
             }
         }

@@ -9,59 +9,50 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{BoxError, Service};
 
-use crate::metrics::Metrics;
+use crate::metrics::{ClientTraffic, Metrics, RpcKind};
 
 use super::admission::{self, Names, Protocol};
 use super::arrival::{Arriving, BodyDelivery, Memory, UntilAnswered};
 use super::client_connection::{ClientConnection, RequestGuard};
 use super::compression::Encoding;
-use super::multiplex::{MultiplexFuture, Multiplexer, is_kv};
+use super::json_lines::WholeLines;
+use super::methods::{self, METHODS};
+use super::multiplex::{MultiplexFuture, Multiplexer, Route};
 use super::request_memory::{Exhausted, Held, RequestKind, RequestMemory};
 
-/// Paths of calls whose clients send any number of messages, and may be silent in between.
-const STREAMS: [&str; 7] = [
-    "/grpc.reflection.",
-    "/etcdserverpb.Watch/",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    // The same in JSON.
-    "/v3/watch",
-    "/v3beta/watch",
-    "/v3/lease/keepalive",
-    "/v3beta/lease/keepalive",
-];
+/// The name of a call in JSON, such as `kv/put`, if `path` is that of one.
+fn json_call(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
+}
 
-/// Paths of calls with one message whose clients may wait for days: for another client, or for a
-/// change of the cluster.
-const LONG_CALLS: [&str; 11] = [
-    "/grpc.health.v1.Health/Watch",
-    "/v3lockpb.Lock/Lock",
-    "/v3electionpb.Election/Campaign",
-    "/v3electionpb.Election/Observe",
-    // The same in JSON, and the stream of the status page.
-    "/v3/lock/lock",
-    "/v3beta/lock/lock",
-    "/v3/election/campaign",
-    "/v3beta/election/campaign",
-    "/v3/election/observe",
-    "/v3beta/election/observe",
-    "/cluster",
-];
-
-/// How the request to `path` arrives, and with which requests its memory is counted. Long calls
-/// count with streams, so that they leave room for short ones.
-fn kinds(path: &str) -> (RequestKind, RequestKind) {
-    // Most calls are to the key-value service, which has neither.
-    let is_kv = is_kv(path);
-    let is_one_of = |starts: &[&str]| !is_kv && starts.iter().any(|start| path.starts_with(start));
+/// How a request arrives, and with which requests its memory is counted. Long calls count with
+/// streams, so that they leave room for short ones.
+fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
+    let (is_stream, is_long) = match (route, json_call(path)) {
+        (Route::Method(at), _) => {
+            (METHODS[at].kind == RpcKind::BidiStream, methods::is_long(&METHODS[at]))
+        }
+        (Route::Http, Some("watch" | "lease/keepalive")) => (true, true),
+        (Route::Http, Some("lock/lock" | "election/campaign" | "election/observe")) => {
+            (false, true)
+        }
+        // That is the stream of the status page.
+        _ => (false, path == "/cluster"),
+    };
     let kind = |is_stream| if is_stream { RequestKind::Stream } else { RequestKind::Single };
-    let is_stream = is_one_of(&STREAMS);
-    (kind(is_stream), kind(is_stream || is_one_of(&LONG_CALLS)))
+    (kind(is_stream), kind(is_long))
+}
+
+/// Whether the response to `path` has a line of JSON for each message.
+fn answers_in_lines(path: &str) -> bool {
+    let streams = ["watch", "lease/keepalive", "election/observe", "maintenance/snapshot"];
+    json_call(path).is_some_and(|call| streams.contains(&call))
 }
 
 /// Everything that the client port serves, behind the checks. Clones share everything.
@@ -70,39 +61,47 @@ pub struct ClientService {
     multiplexer: Multiplexer,
     names: Arc<Names>,
     memory: RequestMemory,
+    traffic: Arc<ClientTraffic>,
 }
 
 impl ClientService {
     /// Serves what `multiplexer` does. Browsers may call this member by `names`.
     pub(super) fn new(multiplexer: Multiplexer, names: Names) -> Self {
-        Self { multiplexer, names: Arc::new(names), memory: RequestMemory::default() }
+        let (memory, traffic) = (RequestMemory::default(), Arc::default());
+        Self { multiplexer, names: Arc::new(names), memory, traffic }
     }
 
-    /// Sets the memory of calls with one request, and that of streams, and shows both in `metrics`.
+    /// Sets the memory of calls with one request, and that of streams, and shows both in `metrics`,
+    /// with the bytes of calls.
     #[must_use]
     pub fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         let memory = RequestMemory::new(bytes, metrics.calls.clone(), metrics.streams.clone());
-        Self { memory, ..self }
+        Self { memory, traffic: Arc::clone(&metrics.client_traffic), ..self }
     }
 
-    /// Reserves memory for a request with these `headers`, and gives what will count the memory of
+    /// Reserves memory for a request, and gives what will count the memory of
     /// its messages. The memory of a message is kept until the request is answered if
     /// `keeps_message`.
     fn admit(
         &self,
-        headers: &HeaderMap,
+        request: &Request<impl Sized>,
         connection: &ClientConnection,
         protocol: Protocol,
         kind: RequestKind,
         keeps_message: bool,
     ) -> Result<(Admitted, Memory), Exhausted> {
         // A short header takes twice the memory that HTTP/2 counts for it.
-        let header_bytes = 2 * admission::header_bytes(headers);
+        let header_bytes = 2 * admission::header_bytes(request.headers());
         let memory = self.memory.begin(connection.memory(), kind, header_bytes)?;
         let message = keeps_message.then(UntilAnswered::default);
+        let path = request.uri().path();
+        let is_call = protocol == Protocol::Grpc || json_call(path).is_some();
+        let lines = || self.memory.nothing(connection.memory(), RequestKind::Stream);
         let admitted = Admitted {
             protocol,
+            traffic: is_call.then(|| Arc::clone(&self.traffic)),
+            lines: answers_in_lines(path).then(lines),
             _count: connection.begin_request(),
             _memory: memory,
             _message: message.clone(),
@@ -133,7 +132,8 @@ impl ClientService {
             Ok(encoding) => encoding,
             Err(status) => return refused(Box::new(status.into_http())),
         };
-        let (arrival, kind) = kinds(request.uri().path());
+        let route = Route::of(protocol, request.uri().path());
+        let (arrival, kind) = kinds(route, request.uri().path());
         if protocol == Protocol::Grpc
             && let Err(refusal) = admission::check_metadata(request.headers())
         {
@@ -143,15 +143,17 @@ impl ClientService {
         // A compressed message may cost the client next to nothing, and a long call may keep its
         // message for days.
         let keeps_message = encoding == Encoding::Gzip || kind != arrival;
-        let admit = |known| self.admit(request.headers(), known, protocol, kind, keeps_message);
+        let admit = |known| self.admit(&request, known, protocol, kind, keeps_message);
         let (admitted, memory) = match connection.map(admit).transpose() {
             Ok(room) => room.unzip(),
             Err(exhausted) => return refused(Box::new(admission::exhausted(protocol, exhausted))),
         };
         let message_bytes_max = self.multiplexer.message_bytes_max();
         let delivery = BodyDelivery::new(protocol, arrival, encoding, message_bytes_max);
-        let request = request.map(|body| Body::new(Arriving::new(body, arrival, delivery, memory)));
-        let answer = self.multiplexer.serve(request, connection);
+        let traffic = admitted.as_ref().and_then(|admitted| admitted.traffic.clone());
+        let arriving = |body| Arriving::new(body, arrival, delivery, memory).counted_in(traffic);
+        let request = request.map(|body| Body::new(arriving(body)));
+        let answer = self.multiplexer.serve(route, request, connection);
         ClientServiceFuture::Served { answer, admitted }
     }
 }
@@ -175,6 +177,10 @@ impl Service<Request<Body>> for ClientService {
 /// Keeps the count and the memory of a request in progress.
 pub struct Admitted {
     protocol: Protocol,
+    /// Counts the bytes of a call. Pages and probes have none.
+    traffic: Option<Arc<ClientTraffic>>,
+    /// The memory for the lines of a stream in JSON.
+    lines: Option<Held>,
     _count: RequestGuard,
     _memory: Held,
     _message: Option<UntilAnswered>,
@@ -214,7 +220,11 @@ impl Future for ClientServiceFuture {
 /// `response`, which keeps `admitted` until all of it is sent.
 fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<Body> {
     match admitted {
-        Some(admitted) if !response.body().is_end_stream() => {
+        Some(mut admitted) if !response.body().is_end_stream() => {
+            let response = match admitted.lines.take().filter(|_| response.status().is_success()) {
+                Some(memory) => response.map(|body| Body::new(WholeLines::new(body, memory))),
+                None => response,
+            };
             response.map(|body| Body::new(Sending { body, admitted }))
         }
         Some(_) | None => response,
@@ -235,7 +245,11 @@ impl HttpBody for Sending {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let (Some(traffic), Some(Ok(frame))) = (&self.admitted.traffic, &frame) {
+            traffic.sent_bytes.inc_by(frame.data_ref().map_or(0, Bytes::len) as u64);
+        }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -255,8 +269,11 @@ impl HttpBody for Sending {
 mod tests {
     use super::RequestKind::{Single, Stream};
     use super::*;
-    use crate::api::methods::METHODS;
-    use crate::metrics::RpcKind;
+
+    fn kinds(path: &str) -> (RequestKind, RequestKind) {
+        let protocol = if path.contains('.') { Protocol::Grpc } else { Protocol::Http };
+        super::kinds(Route::of(protocol, path), path)
+    }
 
     #[test]
     fn calls_that_last_count_as_streams() {

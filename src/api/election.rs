@@ -1,5 +1,4 @@
-//! `v3electionpb.Election`. As in etcd, every error has the code `UNKNOWN`, with the text that it
-//! has in other services.
+//! `v3electionpb.Election`. Its errors are like those of locks.
 
 use futures_util::future::BoxFuture;
 use tonic::{Request, Response, Status};

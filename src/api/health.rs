@@ -1,16 +1,14 @@
 //! `grpc.health.v1.Health` on both ports.
 //!
 //! The result is computed from the status of the node at each request, so it is never out of date.
-//! For an unknown service, both `Check` and `Watch` return `NOT_FOUND`. A watch ends when the node
-//! shuts down, because the port waits for the end of all requests.
-//!
-//! The peer port does not serve `Watch`, which would run on the consensus thread for any host.
+//! For an unknown service, `Check` fails with `NOT_FOUND` and `Watch` reports `SERVICE_UNKNOWN`. A
+//! watch ends when the node shuts down, because the port waits for the end of all requests.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::stream;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -19,6 +17,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::node::{self, Handle};
 use crate::server::HealthMonitor;
+
+/// Most watches on the peer port. They run on the consensus thread, and any host may open them.
+const PEER_WATCHES_MAX: usize = 256;
 
 /// What a caller asks, by the name of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,14 +30,17 @@ enum Question {
     Ready,
     /// `leader`: does the member lead, as a quorum confirms?
     Leader,
+    /// Any other name.
+    Unknown,
 }
 
 /// The health service of one port, which has also `services`.
 pub(super) struct HealthService {
     handle: Handle,
     services: &'static [&'static str],
-    /// None on the peer port, which has no watches.
+    /// None on the peer port, where each watch runs a monitor of its own.
     monitor: Option<HealthMonitor>,
+    own_monitors: Arc<Semaphore>,
 }
 
 impl HealthService {
@@ -45,17 +49,18 @@ impl HealthService {
         services: &'static [&'static str],
         monitor: Option<HealthMonitor>,
     ) -> HealthServer<HealthService> {
-        HealthServer::new(Self { handle, services, monitor })
+        let own_monitors = Arc::new(Semaphore::new(PEER_WATCHES_MAX));
+        HealthServer::new(Self { handle, services, monitor, own_monitors })
             .max_decoding_message_size(super::NAME_BYTES_MAX)
     }
 
-    fn question(&self, service: &str) -> Result<Question, Status> {
+    fn question(&self, service: &str) -> Question {
         match service {
-            "" => Ok(Question::Alive),
-            "ready" => Ok(Question::Ready),
-            "leader" => Ok(Question::Leader),
-            name if self.services.contains(&name) => Ok(Question::Ready),
-            name => Err(Status::not_found(format!("unknown service {name}"))),
+            "" => Question::Alive,
+            "ready" => Question::Ready,
+            "leader" => Question::Leader,
+            name if self.services.contains(&name) => Question::Ready,
+            _ => Question::Unknown,
         }
     }
 }
@@ -66,6 +71,9 @@ impl Question {
             Self::Alive => status.alive,
             Self::Ready => status.ready,
             Self::Leader => status.leader_confirmed,
+            Self::Unknown => {
+                return HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
+            }
         };
         let verdict = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
         HealthCheckResponse { status: verdict.into() }
@@ -80,19 +88,31 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        let question = self.question(&request.get_ref().service)?;
-        Ok(Response::new(question.answer(&self.handle.status())))
+        let service = &request.get_ref().service;
+        match self.question(service) {
+            Question::Unknown => Err(Status::not_found(format!("unknown service {service}"))),
+            question => Ok(Response::new(question.answer(&self.handle.status()))),
+        }
     }
 
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let question = self.question(&request.get_ref().service)?;
-        let Some(monitor) = &self.monitor else {
-            return Err(Status::unimplemented("the peer port has no watches of health"));
+        let question = self.question(&request.get_ref().service);
+        if let Some(monitor) = &self.monitor {
+            return Ok(Response::new(Box::pin(verdicts(question, monitor.changes()))));
+        }
+        let permit = Arc::clone(&self.own_monitors).try_acquire_owned();
+        let permit =
+            permit.map_err(|_| Status::resource_exhausted("too many watches of health"))?;
+        let monitor = HealthMonitor::new(self.handle.clone());
+        let verdicts = verdicts(question, monitor.changes());
+        let monitoring = async move {
+            monitor.run().await;
+            drop(permit);
         };
-        Ok(Response::new(Box::pin(verdicts(question, monitor.changes()))))
+        Ok(Response::new(Box::pin(futures_util::StreamExt::take_until(verdicts, monitoring))))
     }
 }
 

@@ -18,6 +18,7 @@ use super::encode::Parts;
 use super::error::to_status;
 use super::header::Context;
 use super::identity::{caller, caller_of};
+use super::methods::Method;
 use super::range_stream::Chunks;
 use super::stream::Handover;
 use super::{ANSWER_BYTES_MAX, convert, txn_ops, unary};
@@ -37,27 +38,29 @@ impl KvCalls {
         Self { service: Arc::new(KvService { context }), message_bytes_max }
     }
 
-    /// Answers a call that came in on `connection`. Frequent ones do not pass through tonic.
+    /// Answers a call of `method` that came in on `connection`. Frequent ones do not pass through
+    /// tonic.
     pub(super) fn answer(
         &self,
+        method: &Method,
         request: http::Request<Body>,
         connection: Option<&ClientConnection>,
     ) -> BoxFuture<'static, http::Response<Body>> {
         let (service, max) = (Arc::clone(&self.service), self.message_bytes_max);
         let caller = caller_of(request.headers(), connection);
         let (head, body) = request.into_parts();
-        match head.uri.path().rsplit('/').next() {
-            Some("Put") => Box::pin(async move {
+        match method.name {
+            "Put" => Box::pin(async move {
                 unary::serve(body, max, |_| Ok(()), |put| service.put_for(&caller, put)).await
             }),
-            Some("Range") => Box::pin(async move {
+            "Range" => Box::pin(async move {
                 unary::serve(body, max, |_| Ok(()), |range| service.range_for(&caller, range)).await
             }),
-            Some("DeleteRange") => Box::pin(async move {
+            "DeleteRange" => Box::pin(async move {
                 let delete = |deletion| service.delete_range_for(&caller, deletion);
                 unary::serve(body, max, |_| Ok(()), delete).await
             }),
-            Some("Txn") => Box::pin(async move {
+            "Txn" => Box::pin(async move {
                 unary::serve(body, max, txn_ops::check, |txn| service.txn_for(&caller, txn)).await
             }),
             _ => {

@@ -22,7 +22,8 @@ use super::header::Context;
 use super::identity::caller;
 use super::multiplex;
 
-/// Most keep-alives of one stream in progress. Further ones wait at the client.
+/// Most keep-alives of one stream in progress. Further ones wait in the HTTP library, and
+/// at the client once the window of the stream is full.
 const UNDER_WAY_MAX: usize = 1024;
 
 /// The implementation of the service.

@@ -1,7 +1,6 @@
-//! `v3lockpb.Lock`. As in etcd, every error has the code `UNKNOWN`, with the text that it has in
-//! other services.
+//! `v3lockpb.Lock`.
 
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::proto::v3lockpb as pb;
 use crate::proto::v3lockpb::lock_server::{Lock, LockServer};
@@ -23,9 +22,12 @@ impl LockService {
     }
 }
 
-/// The status for `error` with the code `UNKNOWN`, which locks and elections use for all errors.
+/// The status for an `error` of a lock or an election. As in etcd, it has the text of other
+/// services and the code `UNKNOWN`. But `UNAVAILABLE` stays, since clients repeat those calls at
+/// another member.
 pub(super) fn uncoded(error: impl Into<Error>) -> Status {
-    Status::unknown(to_status(error).message())
+    let status = to_status(error);
+    if status.code() == Code::Unavailable { status } else { Status::unknown(status.message()) }
 }
 
 #[tonic::async_trait]

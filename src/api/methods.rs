@@ -30,7 +30,7 @@ const fn unary(service: &'static str, name: &'static str, learner_policy: Learne
     Method { service, name, kind: RpcKind::Unary, learner_policy }
 }
 
-const KV: &str = "etcdserverpb.KV";
+pub(super) const KV: &str = "etcdserverpb.KV";
 const WATCH: &str = "etcdserverpb.Watch";
 const LEASE: &str = "etcdserverpb.Lease";
 const CLUSTER: &str = "etcdserverpb.Cluster";
@@ -112,6 +112,26 @@ pub(super) fn is_administrative(method: &Method) -> bool {
         KV => method.name == "Compact",
         _ => false,
     }
+}
+
+/// Whether the call may change something, so that a client must not repeat it blindly. `Lock` and
+/// `Campaign` may be repeated: the second call takes over the key of the first.
+pub(super) fn is_write(method: &Method) -> bool {
+    const READS: [&str; 4] = ["Get", "List", "Status", "Authenticate"];
+    match method.service {
+        KV => !method.name.starts_with("Range"),
+        LEASE => matches!(method.name, "LeaseGrant" | "LeaseRevoke"),
+        CLUSTER | AUTH => !READS.iter().any(|read| method.name.ends_with(read)),
+        MAINTENANCE => matches!(method.name, "Alarm" | "MoveLeader"),
+        LOCK | ELECTION => matches!(method.name, "Unlock" | "Proclaim" | "Resign"),
+        _ => false,
+    }
+}
+
+/// Whether its client may wait for days: for another client, or for a change of the cluster.
+pub(super) fn is_long(method: &Method) -> bool {
+    method.kind == RpcKind::BidiStream
+        || matches!(method.name, "Lock" | "Campaign" | "Observe" | "Watch")
 }
 
 /// The place in [`METHODS`] of the call with this path.

@@ -23,6 +23,7 @@ mod header;
 mod health;
 pub mod health_client;
 mod identity;
+mod json_lines;
 mod kv;
 mod leader;
 mod lease;

@@ -11,9 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::Router;
-use axum::response::IntoResponse;
 use futures_util::future::BoxFuture;
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::Sleep;
 use tonic::body::Body;
@@ -23,9 +21,11 @@ use tower::util::Oneshot;
 use tower::{Service, ServiceExt};
 
 use crate::metrics::{RpcCall, Rpcs};
+use crate::node::RequestError;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 use crate::server::{Error, Server};
 
+use super::admission::Protocol;
 use super::audit::Audited;
 use super::client_connection::ClientConnection;
 use super::counted;
@@ -37,6 +37,26 @@ use super::methods::{self, LearnerPolicy, METHODS, Method};
 use super::stream::Handover;
 use super::timed::Timed;
 use super::unary;
+
+/// What a request is for. This is decided once, and all checks and the dispatch follow it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// The gRPC method at this place of [`METHODS`].
+    Method(usize),
+    /// A gRPC call of no such method.
+    UnknownMethod,
+    /// A page, a probe, or a call in JSON.
+    Http,
+}
+
+impl Route {
+    pub(super) fn of(protocol: Protocol, path: &str) -> Self {
+        match protocol {
+            Protocol::Grpc => methods::find(path).map_or(Self::UnknownMethod, Self::Method),
+            Protocol::Http => Self::Http,
+        }
+    }
+}
 
 /// Everything that the client port serves. The JSON gateway gets one with only the gRPC services.
 ///
@@ -52,7 +72,8 @@ struct Shared {
     rpcs: Arc<Rpcs>,
     logs: CallLogs,
     kv: KvCalls,
-    rest: Routes,
+    services: Routes,
+    pages: Routes,
     /// Whether it serves the calls of the JSON gateway.
     behind_gateway: bool,
 }
@@ -66,13 +87,12 @@ impl Multiplexer {
         services: Routes,
         http: impl FnOnce(Self) -> Router,
     ) -> Self {
-        let services = services.into_axum_router();
-        let calls = services.clone().fallback(unknown);
-        let rest = Routes::from(calls).prepare();
-        let calls = Shared { server, rpcs, logs, kv, rest, behind_gateway: true };
+        let (services, pages) = (services.prepare(), Routes::default());
+        let calls = Shared { server, rpcs, logs, kv, services, pages, behind_gateway: true };
         let gateway = Self { shared: Arc::new(calls.clone()) };
-        let rest = Routes::from(services.merge(http(gateway)).fallback(unknown)).prepare();
-        Self { shared: Arc::new(Shared { rest, behind_gateway: false, ..calls }) }
+        let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
+        let pages = Routes::from(http(gateway).fallback(not_found)).prepare();
+        Self { shared: Arc::new(Shared { pages, behind_gateway: false, ..calls }) }
     }
 
     /// The largest message that a request may have.
@@ -83,16 +103,23 @@ impl Multiplexer {
     /// Answers a request that came in on `connection`, if that is known.
     pub(super) fn serve(
         &self,
+        route: Route,
         request: Request<Body>,
         connection: Option<&ClientConnection>,
     ) -> MultiplexFuture {
         let shared = &self.shared;
         let limit = time_limit(request.headers());
-        let Some(at) = methods::find(request.uri().path()) else {
-            let answer = shared.answer(request, connection);
+        let Route::Method(at) = route else {
+            let answer = if route == Route::Http {
+                Answer::routed(&shared.pages, request, connection)
+            } else {
+                Answer::Refusal(Some(unknown_method(request.uri().path()).into_http()))
+            };
             return MultiplexFuture { call: None, timed: None, audited: None, limit, answer };
         };
         let method = &METHODS[at];
+        let client_minor = client_minor_version(request.headers());
+        shared.rpcs.count_client(client_minor, method.kind);
         let (call, mut request) = counted::begin(&shared.rpcs, at, request);
         let timed = Timed::begin(&shared.logs, method, request.headers(), connection, call.began());
         let audit = shared.logs.audit.as_ref();
@@ -102,12 +129,13 @@ impl Multiplexer {
             Ok(()) if shared.behind_gateway => {
                 // As in etcd, certificates do not identify users there.
                 let connection = connection.cloned().map(|known| known.with_certificate(None));
-                shared.answer(request, connection.as_ref())
+                shared.answer(method, request, connection.as_ref())
             }
-            Ok(()) => shared.answer(request, connection),
+            Ok(()) => shared.answer(method, request, connection),
             Err(error) => Answer::Refusal(Some(to_status(error).into_http())),
         };
-        MultiplexFuture { call: Some(call), timed, audited, limit, answer }
+        let call = Some(Call { counted: call, method, client_minor });
+        MultiplexFuture { call, timed, audited, limit, answer }
     }
 }
 
@@ -137,14 +165,16 @@ impl Shared {
         Ok(())
     }
 
-    fn answer(&self, mut request: Request<Body>, connection: Option<&ClientConnection>) -> Answer {
-        if is_kv(request.uri().path()) {
-            return Answer::Kv(self.kv.answer(request, connection));
+    fn answer(
+        &self,
+        method: &Method,
+        request: Request<Body>,
+        connection: Option<&ClientConnection>,
+    ) -> Answer {
+        if method.service == methods::KV {
+            return Answer::Kv(self.kv.answer(method, request, connection));
         }
-        if let Some(connection) = connection {
-            connection.attach_to(&mut request);
-        }
-        Answer::Rest(Box::new(self.rest.clone().oneshot(request)))
+        Answer::routed(&self.services, request, connection)
     }
 }
 
@@ -159,7 +189,7 @@ impl Service<Request<Body>> for Multiplexer {
 
     fn call(&mut self, mut request: Request<Body>) -> MultiplexFuture {
         let connection = request.extensions_mut().remove::<ClientConnection>();
-        self.serve(request, connection.as_ref())
+        self.serve(Route::of(Protocol::Grpc, request.uri().path()), request, connection.as_ref())
     }
 }
 
@@ -174,15 +204,44 @@ pub(super) fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-pub(super) fn is_kv(path: &str) -> bool {
-    let rest = path.strip_prefix('/').and_then(|path| path.strip_prefix(KvCalls::NAME));
-    rest.is_some_and(|rest| rest.starts_with('/'))
+/// The `x` of the version `3.x` that etcd's Go client sends with each call.
+fn client_minor_version(headers: &HeaderMap) -> Option<u8> {
+    let version = headers.get("client-api-version")?.to_str().ok()?;
+    version.strip_prefix("3.")?.split('.').next()?.parse().ok()
+}
+
+/// A call of a known method.
+struct Call {
+    counted: RpcCall,
+    method: &'static Method,
+    client_minor: Option<u8>,
+}
+
+impl Call {
+    /// Clients before 3.6 leave a learner for another endpoint only if it answers `UNAVAILABLE`.
+    /// Later ones do so only for `FAILED_PRECONDITION`.
+    fn adapt_learner_refusal(&self, response: &mut Response<Body>) {
+        if self.client_minor.is_some_and(|minor| minor < 6)
+            && let Some(status) = Status::from_header_map(response.headers())
+            && status.message() == to_status(Error::Learner).message()
+        {
+            *response = Status::unavailable(status.message()).into_http();
+        }
+    }
+}
+
+/// The status of a request whose `grpc-timeout` has ended. etcd's Go client repeats any call that
+/// fails with `DEADLINE_EXCEEDED` while its own deadline has not come, and a write may still apply.
+fn timed_out(call: Option<&Call>) -> Status {
+    if call.is_some_and(|call| methods::is_write(call.method)) {
+        return to_status(RequestError::Timeout);
+    }
+    Status::deadline_exceeded("context deadline exceeded")
 }
 
 /// A response of [`Multiplexer`] in progress.
 pub struct MultiplexFuture {
-    /// Counts the call, if it is a known one.
-    call: Option<RpcCall>,
+    call: Option<Call>,
     /// Measures its stages, for the log of slow calls and for traces.
     timed: Option<Timed>,
     /// Writes it to the audit log, if it is an administrative call.
@@ -202,6 +261,17 @@ enum Answer {
 }
 
 impl Answer {
+    fn routed(
+        routes: &Routes,
+        mut request: Request<Body>,
+        connection: Option<&ClientConnection>,
+    ) -> Self {
+        if let Some(connection) = connection {
+            connection.attach_to(&mut request);
+        }
+        Self::Rest(Box::new(routes.clone().oneshot(request)))
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Response<Body>> {
         Poll::Ready(match self {
             Self::Kv(answer) => {
@@ -236,19 +306,22 @@ impl Future for MultiplexFuture {
             Some(timed) => timed.during(|| answer.poll(cx)),
             None => answer.poll(cx),
         };
-        let response = match answered {
+        let mut response = match answered {
             Poll::Ready(response) => response,
             Poll::Pending => {
                 let Some(limit) = limit else { return Poll::Pending };
                 ready!(limit.as_mut().poll(cx));
-                Status::deadline_exceeded("context deadline exceeded").into_http()
+                timed_out(call.as_ref()).into_http()
             }
         };
+        if let Some(call) = call {
+            call.adapt_learner_refusal(&mut response);
+        }
         if let Some(audited) = audited.take() {
             audited.end(&response);
         }
         Poll::Ready(Ok(match call.take() {
-            Some(call) => counted::end(call, timed.take(), response),
+            Some(call) => counted::end(call.counted, timed.take(), response),
             None => response,
         }))
     }
@@ -260,7 +333,7 @@ impl Drop for MultiplexFuture {
             audited.cancelled();
         }
         if let Some(call) = self.call.take() {
-            counted::cancelled(call, self.timed.take());
+            counted::cancelled(call.counted, self.timed.take());
         }
     }
 }
@@ -299,33 +372,20 @@ fn oversize(status: &Status) -> Option<(u64, u64)> {
     Some((found.parse().ok()?, limit.parse().ok()?))
 }
 
-/// Answers requests without a route, each in its own protocol. tonic would answer a browser with
-/// "200 OK".
-async fn unknown(request: axum::extract::Request) -> Response<axum::body::Body> {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    let is_grpc = content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    if is_grpc {
-        let service = request.uri().path().trim_start_matches('/');
-        let service = service.split_once('/').map_or(service, |(service, _)| service);
-        Status::unimplemented(format!("unknown service {service}")).into_http()
+/// The status of a call to `path`, which names no method, in the words of gRPC in Go.
+fn unknown_method(path: &str) -> Status {
+    let name = path.strip_prefix('/').unwrap_or(path);
+    let (service, method) = name.rsplit_once('/').unwrap_or((name, ""));
+    Status::unimplemented(if super::CLIENT_SERVICES.contains(&service) {
+        format!("unknown method {method} for service {service}")
     } else {
-        (StatusCode::NOT_FOUND, "404 page not found\n").into_response()
-    }
+        format!("unknown service {service}")
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_key_value_calls_take_the_short_way() {
-        assert!(is_kv("/etcdserverpb.KV/Put"));
-        assert!(is_kv("/etcdserverpb.KV/"));
-        for other in ["/etcdserverpb.KV", "/etcdserverpb.KVX/Put", "/", "", "//etcdserverpb.KV/Put"]
-        {
-            assert!(!is_kv(other), "{other:?}");
-        }
-    }
 
     #[test]
     fn tonics_refusal_of_an_oversized_message_becomes_gos() {

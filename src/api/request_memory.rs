@@ -155,6 +155,12 @@ impl Held {
         Ok(())
     }
 
+    /// Moves all of its memory to a new reservation.
+    pub(super) fn split_off(&mut self) -> Self {
+        let bytes = std::mem::take(&mut self.bytes);
+        Self { pool: Arc::clone(&self.pool), share: Arc::clone(&self.share), bytes }
+    }
+
     /// Takes `more` bytes; gives what the connection takes then, and what all connections take.
     fn add(&mut self, more: i64) -> (i64, i64) {
         self.bytes += more;

@@ -55,10 +55,6 @@ impl Service<http::Request<Body>> for WatchService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        if request.uri().path() != "/etcdserverpb.Watch/Watch" {
-            let refusal = Status::unimplemented("unknown method for service etcdserverpb.Watch");
-            return Box::pin(ready(Ok(refusal.into_http())));
-        }
         let service = self.clone();
         Box::pin(async move {
             let message_bytes_max = service.context.decode_bytes_max();

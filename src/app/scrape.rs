@@ -30,7 +30,7 @@ pub(super) fn scrape(
             metrics::mirror(&metrics.store.deletes, deletes);
             metrics::mirror(&metrics.store.ranges, ranges);
             metrics::mirror(&metrics.store.txns, txns);
-            metrics.keys.set(i64::try_from(store.keys()).unwrap_or(i64::MAX));
+            metrics.keys.set(i64::try_from(store.live_keys()).unwrap_or(i64::MAX));
         });
         let server::WatchCounts { streams, watches, behind, events, refused } =
             operations.watches().counts();
@@ -61,6 +61,7 @@ fn traffic(peer: transport::PeerCounts) -> metrics::PeerTraffic {
         last_contact: peer.last_contact,
         losses: peer.losses,
         sent_bytes: peer.sent_bytes,
+        received_bytes: peer.received_bytes,
         send_failures: peer.send_failures,
     }
 }

@@ -30,7 +30,7 @@ use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
 use super::peer_calls::CallsByTransport;
 use super::port::{
-    ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, serve_http,
+    ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr, serve_http,
 };
 use super::rejections::Rejections;
 use super::round_trips::RoundTrips;
@@ -187,8 +187,7 @@ impl Clients {
         let connections = Connections::of_clients(&config.client_limits, metrics.clients.clone());
         let limits = IntakeLimits::of_clients(&config.client_limits);
         let incoming = Incoming::new(&runtime, listener, connections, limits, client_connection)?
-            .with_tls("clients", security.clients.clone())?
-            .with_authority_repair();
+            .with_tls("clients", security.clients.clone())?;
         let names = allowed_names(config);
         runtime.spawn(memory::give_back());
         runtime.spawn(publish::publish(handle.clone(), publish::attributes(config)));
@@ -220,7 +219,8 @@ impl Clients {
         scrub::start(config, &handle, metrics)?;
         let traces = traces::start(&runtime, config, &handle, metrics, &peer_calls);
         let scrape = scrape(operations.clone(), metrics, peer_calls, security.clone());
-        let pages = admin::router(operations.clone(), overview, VERSIONS, scrape);
+        let checks = metrics.health_checks.clone();
+        let pages = admin::counting_router(operations.clone(), overview, VERSIONS, scrape, checks);
         let http = |calls: api::Multiplexer| {
             let message_bytes_max = calls.message_bytes_max();
             pages.merge(gateway::router(calls, message_bytes_max))
@@ -322,7 +322,7 @@ fn peer_connection(
     slot: &ConnectionSlot,
     certificate: Option<PresentedCertificate>,
 ) -> PeerConnection {
-    let (address, member_streams) = (stream.peer_addr().ok(), slot.member_streams().clone());
+    let (address, member_streams) = (remote_addr(stream), slot.member_streams().clone());
     PeerConnection { address, certificate, has_secret: false, member_streams }
 }
 
@@ -333,7 +333,7 @@ fn client_connection(
     certificate: Option<PresentedCertificate>,
 ) -> ClientConnection {
     let connection = slot.client_connection().clone();
-    connection.with_address(stream.peer_addr().ok()).with_certificate(certificate)
+    connection.with_address(remote_addr(stream)).with_certificate(certificate)
 }
 
 fn tell_where(config: &Config) {

@@ -10,7 +10,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame};
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
+use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -144,7 +145,8 @@ pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     }
     let mut message = DynamicMessage::new(descriptor.clone());
     if !json.trim_ascii().is_empty() {
-        let mut json = serde_json::Deserializer::from_slice(json);
+        let unwrapped = without_line_breaks(descriptor, json);
+        let mut json = serde_json::Deserializer::from_slice(unwrapped.as_deref().unwrap_or(json));
         let lenient = DeserializeOptions::new().deny_unknown_fields(false);
         let read =
             DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &lenient);
@@ -157,6 +159,32 @@ pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     framed.put_u32(u32::try_from(length).expect("a message of less than 4 GiB"));
     message.encode(&mut framed).expect("room was made for it");
     Ok(framed.freeze())
+}
+
+/// `json` without line breaks in its base64, if it may have some. Tools such as `base64` wrap long
+/// lines, and Go's decoder skips the breaks.
+fn without_line_breaks(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>> {
+    fn remove(kind: &Kind, value: &mut Value) {
+        match (kind, value) {
+            (_, Value::Array(values)) => values.iter_mut().for_each(|value| remove(kind, value)),
+            (Kind::Bytes, Value::String(text)) => text.retain(|char| !matches!(char, '\r' | '\n')),
+            (Kind::Message(message), Value::Object(fields)) => {
+                for (name, value) in fields {
+                    let by_json_name = || message.get_field_by_json_name(name);
+                    if let Some(field) = message.get_field_by_name(name).or_else(by_json_name) {
+                        remove(&field.kind(), value);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    if !json.contains(&b'\\') {
+        return None;
+    }
+    let mut value = serde_json::Deserializer::from_slice(json).into_iter().next()?.ok()?;
+    remove(&Kind::Message(descriptor.clone()), &mut value);
+    serde_json::to_vec(&value).ok()
 }
 
 fn invalid(complaint: &str) -> Status {

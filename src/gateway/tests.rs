@@ -196,6 +196,17 @@ fn requests_are_read_in_all_their_forms() {
 }
 
 #[test]
+fn base64_may_have_line_breaks() {
+    let json = r#"{"success": [{"requestPut": {"key": "Zm\r\n9v\n", "value": "Ym\u000aE=\n"}}]}"#;
+    let txn: pb::TxnRequest = parsed("etcdserverpb.TxnRequest", json).expect("valid");
+    let put = pb::PutRequest { key: "foo".into(), value: "ba".into(), ..Default::default() };
+    assert_eq!(txn.success[0].request, Some(pb::request_op::Request::RequestPut(put)));
+    let login: pb::AuthenticateRequest =
+        parsed("etcdserverpb.AuthenticateRequest", r#"{"password": "a\nb"}"#).expect("valid");
+    assert_eq!(login.password, "a\nb", "text keeps them");
+}
+
+#[test]
 fn a_stream_is_split_into_objects_wherever_it_is_cut() {
     let text = r#" {"a":"}\"{"} {"b":[{},{"c":"\\"}]}{}  "#;
     for piece in 1..=text.len() {

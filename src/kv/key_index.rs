@@ -354,6 +354,8 @@ pub(super) struct KeyIndex {
     slab: Slab<Record>,
     scratch: Vec<u8>,
     bytes: u64,
+    /// The number of keys that are not deleted.
+    live: usize,
 }
 
 impl KeyIndex {
@@ -385,6 +387,11 @@ impl KeyIndex {
         self.order.len()
     }
 
+    /// The number of keys that exist.
+    pub(super) fn live_len(&self) -> usize {
+        self.live
+    }
+
     /// The size of all versions, and the size of unused slots.
     pub(super) fn size_bytes(&self) -> (u64, u64) {
         (self.bytes, self.slab.unused_bytes())
@@ -396,6 +403,7 @@ impl KeyIndex {
         let mut fields = Fields { at, create: at.main, version: 1, lease };
         let (mut number, mut lease_before) = (0, 0);
         self.order.update(key, |slot| {
+            self.live += usize::from(slot.is_none_or(|slot| slot.is_deleted()));
             let record = slot.map(|slot| self.slab.get_mut(slot.number()));
             let record = record.map(|record| record.expect("every key has a record"));
             if let Some(Record { head, .. }) = record.as_deref() {
@@ -435,6 +443,7 @@ impl KeyIndex {
             }
             let number = slot.number();
             *slot = Slot::new(number, true);
+            self.live -= 1;
             let record = self.slab.get_mut(number).expect("every key has a record");
             deleted(number, &record.head);
             let fields = Fields { at, create: 0, version: 0, lease: 0 };
@@ -492,7 +501,7 @@ pub(super) struct Builder {
 impl Builder {
     /// Adds a version, and returns the number of its record. None if the versions are not in order.
     pub(super) fn push(&mut self, key: &[u8], value: &[u8], fields: &Fields) -> Option<u32> {
-        let KeyIndex { order, slab, scratch, bytes } = &mut self.index;
+        let KeyIndex { order, slab, scratch, bytes, live } = &mut self.index;
         let version = Version::new(key, value, fields, scratch);
         let (size_bytes, deleted) = (version.size_bytes(), version.is_tombstone());
         let last = self.last.and_then(|number| Some((number, slab.get_mut(number)?)));
@@ -503,6 +512,7 @@ impl Builder {
                 return None;
             }
             Some((number, record)) if record.head.key() == key => {
+                *live -= usize::from(!record.head.is_tombstone());
                 record.push(version);
                 number
             }
@@ -510,6 +520,7 @@ impl Builder {
         };
         order.update(key, |_| Slot::new(number, deleted));
         *bytes += size_bytes;
+        *live += usize::from(!deleted);
         self.last = Some(number);
         Some(number)
     }

@@ -152,6 +152,12 @@ impl Store {
         self.leases.above(after)
     }
 
+    /// A number that is higher for a lease that was granted later. It differs between members: the
+    /// leases of a snapshot count as granted in the order of their ids.
+    pub(crate) fn lease_ordinal(&self, id: LeaseId) -> Option<u64> {
+        self.leases.ordinal(id)
+    }
+
     /// The number of leases.
     pub fn lease_count(&self) -> usize {
         self.leases.len()

@@ -19,6 +19,8 @@ struct Lease {
     /// The remaining time at the last checkpoint, or 0 if there was none.
     remaining_s: i64,
     keys: BTreeSet<Key>,
+    /// How many leases this member had added before it. Not a part of the replicated state.
+    ordinal: u64,
 }
 
 impl Lease {
@@ -32,6 +34,7 @@ impl Lease {
 pub(super) struct LeaseIndex {
     leases: BTreeMap<LeaseId, Lease>,
     bytes: u64,
+    added: u64,
 }
 
 impl LeaseIndex {
@@ -61,6 +64,11 @@ impl LeaseIndex {
         self.leases.range((begin, Bound::Unbounded)).map(|(id, lease)| lease.state(*id))
     }
 
+    /// A number that is higher for a lease that was added later.
+    pub(super) fn ordinal(&self, id: LeaseId) -> Option<u64> {
+        self.leases.get(&id).map(|lease| lease.ordinal)
+    }
+
     /// The keys attached to lease `id`. None if it does not exist.
     pub(super) fn keys(&self, id: LeaseId) -> Option<&BTreeSet<Key>> {
         self.leases.get(&id).map(|lease| &lease.keys)
@@ -72,7 +80,9 @@ impl LeaseIndex {
         if self.exists(id) {
             return false;
         }
-        self.leases.insert(id, Lease { ttl_s, remaining_s, keys: BTreeSet::new() });
+        let ordinal = self.added;
+        self.leases.insert(id, Lease { ttl_s, remaining_s, keys: BTreeSet::new(), ordinal });
+        self.added += 1;
         self.bytes += LEASE_BYTES;
         true
     }

@@ -94,6 +94,11 @@ impl Store {
         self.index.len()
     }
 
+    /// The number of keys that exist.
+    pub(crate) fn live_keys(&self) -> usize {
+        self.index.live_len()
+    }
+
     /// Whether no client has written a key or changed a user or role, and there is no lease.
     pub fn is_unused(&self) -> bool {
         self.revision == Revision::EMPTY_MAIN

@@ -24,6 +24,8 @@ pub struct PeerTraffic {
     pub losses: u64,
     /// Bytes sent to it.
     pub sent_bytes: u64,
+    /// Bytes received from it.
+    pub received_bytes: u64,
     /// Messages to it that were dropped.
     pub send_failures: u64,
 }
@@ -79,6 +81,12 @@ impl Collector for Peers {
         for peer in &*traffic {
             let labels = [("To", peer.id.as_str())];
             ConstCounter::new(peer.sent_bytes).encode(family.encode_family(&labels)?)?;
+        }
+        let (name, help) = ("etcd_network_peer_received_bytes", "Bytes received from the peer");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for peer in &*traffic {
+            let labels = [("From", peer.id.as_str())];
+            ConstCounter::new(peer.received_bytes).encode(family.encode_family(&labels)?)?;
         }
         let (name, help) = ("etcd_network_peer_sent_failures", "Messages that were dropped");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

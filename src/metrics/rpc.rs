@@ -14,6 +14,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
+use super::clients::ClientVersions;
 use super::durations::{DurationCounts, Durations};
 
 /// Which sides of a call are streams.
@@ -84,7 +85,7 @@ struct Counts {
 }
 
 /// The counts of all methods.
-pub struct Rpcs(Box<[Counts]>);
+pub struct Rpcs(Box<[Counts]>, ClientVersions);
 
 impl fmt::Debug for Rpcs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -104,7 +105,12 @@ impl Rpcs {
             took: DurationCounts::default(),
             took_ns: AtomicU64::default(),
         };
-        Self(names.into_iter().map(counts).collect())
+        Self(names.into_iter().map(counts).collect(), ClientVersions::default())
+    }
+
+    /// Counts a call by its kind and by the version `3.minor` of its client, if that is known.
+    pub(crate) fn count_client(&self, minor: Option<u8>, kind: RpcKind) {
+        self.1.count(minor, kind);
     }
 
     /// A call of the method at this place begins.
@@ -243,6 +249,7 @@ impl Rpcs {
 
 impl Collector for Rpcs {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Encoded {
+        self.1.encode(&mut encoder)?;
         let started = ("grpc_server_started", "Calls begun");
         self.encode_counter(&mut encoder, started, |counts| &counts.started)?;
         self.encode_handled(&mut encoder)?;

@@ -30,7 +30,7 @@ struct Shared {
 }
 
 impl HealthMonitor {
-    pub(super) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: Handle) -> Self {
         let health = watch::Sender::new(handle.status());
         let (stopping, leaderless) = (watch::Sender::new(false), watch::Sender::new(false));
         Self(Arc::new(Shared { handle, health, stopping, leaderless }))

@@ -5,6 +5,7 @@
 
 mod batcher;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ pub use batcher::{LeaderCalls, LeaseAnswer, LeaseBatcher};
 const ID_TRIES: usize = 8;
 
 /// The memory that a lease takes in a list of leases and in its message.
-const LISTED_LEASE_BYTES: u64 = 32;
+const LISTED_LEASE_BYTES: u64 = 64;
 
 /// A step reads no further key of a lease after this many bytes: a key may be as long as a request.
 const STEP_BYTES: usize = 64 << 10;
@@ -139,8 +140,8 @@ impl Server {
         Ok(LeaseDetails { revision, time, keys, reservation })
     }
 
-    /// Returns the revision of the store, and the ids of all leases in order. As in etcd, this
-    /// needs the permission to read the keys of all leases.
+    /// Returns the revision of the store, and the ids of all leases in the order in which they
+    /// expire. As in etcd, this needs the permission to read the keys of all leases.
     ///
     /// # Errors
     ///
@@ -150,21 +151,38 @@ impl Server {
         let mut permit = self.authorize(caller, Access::Anything).await?;
         let bytes = self.handle.with_store(Store::lease_count) as u64 * LISTED_LEASE_BYTES;
         let reservation = self.reader(caller).reserve_unless_small(bytes).await?;
-        let mut ids: Vec<LeaseId> = Vec::new();
+        let (mut by_expiry, mut last) = (BTreeSet::new(), None);
         loop {
             let (revision, some) = self.handle.with_store(|store| {
-                let some = store.leases_above(ids.last().copied()).take(STEP_KEYS);
+                let some = store.leases_above(last).take(STEP_KEYS);
                 (store.revision(), some.map(|lease| lease.id).collect::<Vec<_>>())
             });
             self.ensure_still_permitted(permit)?;
             if some.is_empty() {
+                let ids = by_expiry.into_iter().map(|(_, id)| id).collect();
                 let term = self.handle.status().term;
                 return Ok(Outcome { response: (revision, ids), term, reservation });
             }
             permit = self.authorize(caller, Access::LeasesKeys(&some)).await?;
-            ids.extend(some);
-            tokio::task::yield_now().await;
+            last = some.last().copied();
+            by_expiry.extend(self.expiry_ranks(&some).await?.into_iter().zip(some));
         }
+    }
+
+    /// For each lease, what orders it by its expiry: the seconds that the leader says it has left,
+    /// and within a second the order of the grants. One that has just ended comes first.
+    async fn expiry_ranks(&self, leases: &[LeaseId]) -> Result<Vec<(i64, u64)>, Error> {
+        let mut answers = Vec::new();
+        for &lease in leases {
+            answers.push(self.leases.request(LeaseRequest { lease, keep_alive: false }).await?);
+        }
+        let mut ranks = Vec::new();
+        for (&lease, answer) in leases.iter().zip(answers) {
+            let remaining_s = answer.received().await?.map_or(-1, |time| time.remaining_s);
+            let ordinal = self.handle.with_store(|store| store.lease_ordinal(lease));
+            ranks.push((remaining_s, ordinal.unwrap_or(0)));
+        }
+        Ok(ranks)
     }
 
     /// The keys of a lease, with the memory reserved for them. Like other responses, they are

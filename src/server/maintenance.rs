@@ -98,7 +98,9 @@ impl Server {
         while !self.handle.with_store(|store| scan.step(store, STEP_KEYS))? {
             tokio::task::yield_now().await;
         }
-        let hash = scan.finish();
+        let mut hash = scan.finish();
+        // The checksum of an empty store is 0, which clients take for a missing field.
+        hash.hash = hash.hash.max(1);
         Ok(if revision > 0 { self.hashes.answer(hash) } else { hash })
     }
 

@@ -112,15 +112,24 @@ impl Exporter {
         entries.dedup();
         let members = if entries.is_empty() { Vec::new() } else { (self.ask)(entries).await };
         let request = spans::export(&self.origin, batch, &members);
-        let error = match timeout(EXPORT_TIMEOUT, collector.export(request)).await {
-            Ok(Ok(_)) => {
-                self.metrics.sent.inc_by(count);
-                return;
+        let (lost, error) = match timeout(EXPORT_TIMEOUT, collector.export(request)).await {
+            Ok(Ok(response)) => {
+                let partial = response.into_inner().partial_success.unwrap_or_default();
+                // The collector does not say which spans it rejected: each may be of another trace.
+                let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
+                (
+                    rejected.min(count),
+                    format!("{rejected} spans rejected: {}", partial.error_message),
+                )
             }
-            Ok(Err(status)) => dial::describe(&status),
-            Err(_) => "no answer".to_owned(),
+            Ok(Err(status)) => (count, dial::describe(&status)),
+            Err(_) => (count, "no answer".to_owned()),
         };
-        self.metrics.lost.inc_by(count);
+        self.metrics.sent.inc_by(count - lost);
+        if lost == 0 {
+            return;
+        }
+        self.metrics.lost.inc_by(lost);
         if let Some(suppressed) = self.failures.admit((), Instant::now()) {
             let suppressed = (suppressed > 0).then_some(suppressed);
             warn!(error, suppressed, "traces are lost: the collector does not take them");
@@ -131,17 +140,33 @@ impl Exporter {
 #[cfg(test)]
 mod tests {
     use http::HeaderMap;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::{Request, Response, Status};
 
     use super::super::testing;
     use super::*;
     use crate::dial::Dialer;
+    use crate::proto::otlp;
+    use crate::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
 
-    #[tokio::test]
-    async fn without_a_collector_traces_are_lost_and_nobody_waits_for_it() {
-        // Nothing listens there, since the listener is gone.
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let addr = listener.local_addr().expect("bound").to_string();
-        drop(listener);
+    /// Rejects one span of each export.
+    struct Rejecting;
+
+    #[tonic::async_trait]
+    impl TraceService for Rejecting {
+        async fn export(
+            &self,
+            _: Request<otlp::ExportTraceServiceRequest>,
+        ) -> Result<Response<otlp::ExportTraceServiceResponse>, Status> {
+            let partial =
+                otlp::ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
+            Ok(Response::new(otlp::ExportTraceServiceResponse { partial_success: Some(partial) }))
+        }
+    }
+
+    /// Exports two traces to `addr`. Returns how many count as sent and as lost.
+    async fn export_two(addr: &str) -> (u64, u64) {
         let dialer = Dialer::plain();
         let endpoint = dialer.endpoint(&addr.parse().expect("an address"), Duration::from_secs(1));
         let origin = Origin { service: "raft-node".to_owned(), member: "node1".to_owned() };
@@ -155,12 +180,30 @@ mod tests {
             trace.end(testing::call(now, now));
         }
         tracer.flush().await;
-        let lost = async {
-            while metrics.lost.get() < 2 {
+        let counted = async {
+            while metrics.sent.get() + metrics.lost.get() < 2 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(Duration::from_secs(20), lost).await.expect("both traces count as lost");
-        assert_eq!(metrics.sent.get(), 0);
+        timeout(Duration::from_secs(20), counted).await.expect("both traces are counted");
+        (metrics.sent.get(), metrics.lost.get())
+    }
+
+    #[tokio::test]
+    async fn rejected_spans_count_as_lost() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("bound").to_string();
+        let collector = Server::builder().add_service(TraceServiceServer::new(Rejecting));
+        tokio::spawn(collector.serve_with_incoming(TcpIncoming::from(listener)));
+        assert_eq!(export_two(&addr).await, (1, 1));
+    }
+
+    #[tokio::test]
+    async fn without_a_collector_traces_are_lost_and_nobody_waits_for_it() {
+        // Nothing listens there, since the listener is gone.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let addr = listener.local_addr().expect("bound").to_string();
+        drop(listener);
+        assert_eq!(export_two(&addr).await, (0, 2));
     }
 }

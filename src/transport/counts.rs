@@ -47,6 +47,8 @@ pub struct PeerCounts {
     pub last_contact: Option<Duration>,
     /// Bytes of the messages put into a stream, without the frames around them.
     pub sent_bytes: u64,
+    /// Bytes of the messages that its streams brought, counted in the same way.
+    pub received_bytes: u64,
     /// Messages dropped, for any reason.
     pub send_failures: u64,
     /// Breakages reported.

@@ -257,10 +257,11 @@ pub struct Peer {
     traffic: Traffic,
 }
 
-/// Counts of what we sent to one peer.
+/// Counts of the traffic with one peer.
 #[derive(Debug, Default)]
 struct Traffic {
     sent_bytes: Counter,
+    received_bytes: Counter,
     send_failures: Counter,
     losses: Counter,
 }
@@ -325,9 +326,15 @@ impl Peer {
             reached: self.is_reached() && self.contact.is_recent(now_us),
             last_contact: self.contact.age(now_us),
             sent_bytes: self.traffic.sent_bytes.get(),
+            received_bytes: self.traffic.received_bytes.get(),
             send_failures: self.traffic.send_failures.get(),
             losses: self.traffic.losses.get(),
         }
+    }
+
+    /// Counts a message that came from the peer.
+    pub fn count_received(&self, message: &Message) {
+        self.traffic.received_bytes.add_many(encode::size_bytes(message) as u64);
     }
 
     /// The address that we dial; none for an inbound-only peer.

@@ -1,11 +1,9 @@
 //! Unusual calls of other clients: cancelled, limited in time, compressed, with much metadata, or
 //! with an authority that HTTP/2 does not allow.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use h2::Reason;
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{Reason, SendStream};
 use http::{HeaderMap, HeaderValue, Request};
 use prost::Message;
 use raft_node::proto::etcdserverpb as pb;
@@ -18,7 +16,7 @@ use tonic::{Code, Status};
 use crate::common::{Client, Cluster, Options, PATIENCE};
 
 /// A message as gRPC frames it.
-fn framed(request: &impl Message) -> Bytes {
+pub fn framed(request: &impl Message) -> Bytes {
     let message = request.encode_to_vec();
     let len = u32::try_from(message.len()).expect("short");
     [&[0], &len.to_be_bytes()[..], &message].concat().into()
@@ -29,14 +27,16 @@ fn put(key: &str) -> Bytes {
 }
 
 /// One connection to a member, and what is sent on it.
-struct Connection(SendRequest<Bytes>);
+pub struct Connection(SendRequest<Bytes>);
 
 impl Connection {
-    async fn open(addr: &str) -> Self {
+    pub async fn open(addr: &str) -> Self {
         let stream = TcpStream::connect(addr).await.expect("connect");
+        stream.set_nodelay(true).expect("a socket");
         // By default the client's library closes a connection on which a thousand responses came
         // after their calls were given up. Here only the member may close it.
         let mut builder = h2::client::Builder::new();
+        builder.initial_connection_window_size(1 << 30);
         builder.data_frame_budget(usize::MAX >> 1).max_local_error_reset_streams(None);
         let (requests, connection) = builder.handshake(stream).await.expect("HTTP/2");
         tokio::spawn(connection);
@@ -52,9 +52,15 @@ impl Connection {
     }
 
     /// The status of a put, over this connection.
-    async fn put(&self, key: &str) -> Result<Code, h2::Error> {
+    pub async fn put(&self, key: &str) -> Result<Code, h2::Error> {
         let status = self.call(Self::head("/etcdserverpb.KV/Put"), put(key)).await?;
         Ok(grpc_status(&status))
+    }
+
+    /// Opens a stream of messages.
+    pub async fn stream(&self, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
+        let mut requests = self.0.clone().ready().await.expect("the connection stands");
+        requests.send_request(Self::head(path), false).expect("a stream")
     }
 
     /// Makes a call; the headers with its status.
@@ -224,32 +230,85 @@ async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
     }
 }
 
-/// What etcd's clients up to 3.4 send to a single endpoint.
+/// What Go's clients up to 3.4 and of 3.5.0 send, and gRPC's C core for a list of addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_with_a_scheme_is_served() {
+async fn any_authority_is_served_on_both_ports() {
     const HEADERS: u8 = 1;
     const DATA: u8 = 0;
     let mut cluster = Cluster::start(Options::single()).await;
-    let addr = cluster.member(1).client_addr.clone();
-    let mut connection = TcpStream::connect(&addr).await.expect("connect");
-    let status = framed(&pb::StatusRequest::default());
-    let authority = format!("http://{addr}");
-    let fields = [
-        vec![0x83, 0x86],
-        field(4, b"/etcdserverpb.Maintenance/Status"),
-        field(1, authority.as_bytes()),
-        field(31, b"application/grpc"),
-    ];
-    // The second request names everything by its place in the table.
-    let again = [0x83, 0x86, 0xc0, 0xbf, 0xbe];
-    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("send");
-    connection.write_all(&frame(4, 0, 0, &[])).await.expect("send");
-    for (stream, block) in [(1, fields.concat()), (3, again.to_vec())] {
-        connection.write_all(&frame(HEADERS, 4, stream, &block)).await.expect("send");
-        connection.write_all(&frame(DATA, 1, stream, &status)).await.expect("send");
-        let answer =
-            tokio::time::timeout(Duration::from_secs(10), answered(&mut connection, stream));
-        let kinds = answer.await.expect("an answer in time");
-        assert_eq!(kinds, [HEADERS, DATA, HEADERS], "of stream {stream}");
+    let member = cluster.member(1);
+    for addr in [&member.client_addr, &member.peer_addr] {
+        let mut connection = TcpStream::connect(addr).await.expect("connect");
+        connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("send");
+        connection.write_all(&frame(4, 0, 0, &[])).await.expect("send");
+        let mut streams = (1..).step_by(2);
+        for authority in ["a:1", "http://a:1", "a:1,b:2", "#initially=[a:1]", "", "é {}", "b:2"] {
+            let fields = [
+                vec![0x83, 0x86],
+                field(4, b"/grpc.health.v1.Health/Check"),
+                field(1, authority.as_bytes()),
+                field(31, b"application/grpc"),
+            ];
+            // The second request names everything by its place in the table.
+            let again = vec![0x83, 0x86, 0xc0, 0xbf, 0xbe];
+            for (block, stream) in [fields.concat(), again].into_iter().zip(&mut streams) {
+                let frames = [
+                    frame(HEADERS, 4, stream, &block),
+                    // The library alone would close the connection at the 101st of these.
+                    frame(DATA, 0, stream, &[]).repeat(20),
+                    frame(DATA, 1, stream, &framed(&())),
+                ];
+                connection.write_all(&frames.concat()).await.expect("send");
+                let answer = tokio::time::timeout(PATIENCE, answered(&mut connection, stream));
+                let kinds = answer.await.expect("an answer in time");
+                assert_eq!(kinds, [HEADERS, DATA, HEADERS], "{authority:?}, stream {stream}");
+            }
+        }
     }
+}
+
+/// The client reads no response, so the member stops reading its requests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_messages_on_a_stalled_stream_are_slowed() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let connection = Connection::open(&cluster.member(1).client_addr.clone()).await;
+    let mut streams = Vec::new();
+    for _ in 0..2 {
+        streams.push(connection.stream("/etcdserverpb.Lease/LeaseKeepAlive").await);
+    }
+    // The frames of the two streams alternate, so the member cannot join them.
+    let message = framed(&pb::LeaseKeepAliveRequest { id: i64::MAX });
+    let count = (512 << 10) / message.len();
+    for _ in 0..count {
+        for (_, requests) in &mut streams {
+            requests.send_data(message.clone(), false).expect("the stream stands");
+        }
+    }
+    for _ in 0..100 {
+        assert_eq!(connection.put("beside").await.expect("the same connection"), Code::Ok);
+    }
+    for (responses, mut requests) in streams {
+        requests.send_data(Bytes::new(), true).expect("the stream stands");
+        let mut responses = responses.await.expect("a response").into_body();
+        assert_eq!(messages::<pb::LeaseKeepAliveResponse>(&mut responses).await.len(), count);
+    }
+}
+
+/// All messages of a response, which must end well.
+pub async fn messages<M: Message + Default>(body: &mut h2::RecvStream) -> Vec<M> {
+    let mut bytes = Vec::new();
+    while let Some(data) = tokio::time::timeout(PATIENCE, body.data()).await.expect("in time") {
+        let data = data.expect("the stream stands");
+        body.flow_control().release_capacity(data.len()).expect("it was received");
+        bytes.extend(data);
+    }
+    let trailers = body.trailers().await.expect("an end").expect("a status");
+    assert_eq!(grpc_status(&trailers), Code::Ok, "{trailers:?}");
+    let (mut rest, mut messages) = (&bytes[..], Vec::new());
+    while let Some(([_, length @ ..], after)) = rest.split_first_chunk::<5>() {
+        let (message, after) = after.split_at(u32::from_be_bytes(*length) as usize);
+        messages.push(M::decode(message).expect("a message"));
+        rest = after;
+    }
+    messages
 }

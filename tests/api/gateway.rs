@@ -1,9 +1,11 @@
 //! The JSON gateway, as `curl` and the like use it.
 
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 use crate::common::http::{Answer, Exchange, gauge, get, post, request};
-use crate::common::{Cluster, Options, eventually};
+use crate::common::{Cluster, Options, PATIENCE, eventually};
 use crate::pages::without_leader;
 
 fn value(answer: &Answer) -> Value {
@@ -170,4 +172,43 @@ async fn a_client_may_ask_for_a_leader() {
     let answer = Exchange::begin(&addr, "/v3/watch", wants, Some("{}")).await.whole().await;
     let expected = json!({"code": 14, "message": "etcdserver: no leader"});
     assert_eq!((answer.status, value(&answer)), (503, expected));
+}
+
+/// Clients of the gateway parse each chunk as one object.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_message_of_a_stream_is_one_chunk() {
+    let (_cluster, addr) = single().await;
+    let values = [3, 40_000, 1_200_000, 3, 3].map(|bytes| "QUJD".repeat(bytes / 3));
+    for value in &values {
+        called(&addr, "/v3/kv/put", &json!({"key": "aw==", "value": value})).await;
+    }
+    let create = json!({"create_request": {"key": "aw==", "start_revision": 1}}).to_string();
+    let mut socket = BufReader::new(TcpStream::connect(&addr).await.expect("connect"));
+    let length = create.len();
+    let request = format!("POST /v3/watch HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{create}");
+    socket.write_all(request.as_bytes()).await.expect("send");
+    let mut lines = socket.lines();
+    let mut line = async || {
+        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("in time");
+        line.expect("text").expect("the watch goes on")
+    };
+    while !line().await.is_empty() {}
+    let mut seen = Vec::new();
+    while seen.len() < values.len() {
+        let (length, object, end) = (line().await, line().await, line().await);
+        assert_eq!((usize::from_str_radix(&length, 16), end.len()), (Ok(object.len() + 1), 0));
+        let object: Value = serde_json::from_str(&object).expect("one object");
+        let events = object["result"]["events"].as_array().into_iter().flatten();
+        seen.extend(events.map(|event| event["kv"]["value"].clone()));
+    }
+    assert!(seen == values);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_hash_of_an_empty_store_is_not_left_out() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    for path in ["/v3/maintenance/hash", "/v3/maintenance/hashkv"] {
+        let answer = called(&cluster.member(1).client_addr, path, &json!({})).await;
+        assert!(answer["hash"].is_number(), "{answer}");
+    }
 }

@@ -109,6 +109,21 @@ async fn a_waiter_that_goes_away_gives_its_place_up() {
     assert_eq!(last.await.expect("no panic").expect("it is next"), "m/3");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_at_a_member_that_stops_is_told_to_try_another() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let client = cluster.client(1).clone();
+    for id in 1..=2 {
+        lease(&client, id).await;
+    }
+    lock(&client, 1).await.expect("no panic").expect("it is free");
+    let waiter = lock(&client, 2);
+    waits(&client, "m/2").await;
+    cluster.stop(1).await;
+    let refusal = waiter.await.expect("no panic").expect_err("the member stops");
+    assert_eq!(refusal.code(), Code::Unavailable, "{refusal:?}");
+}
+
 /// Campaigns for `e` with the lease's number as the value.
 fn campaign(client: &Client, lease: i64) -> JoinHandle<Result<CampaignResult, Status>> {
     let mut elections = ElectionClient::new(client.channel());

@@ -12,6 +12,7 @@ mod connections;
 mod gateway;
 mod health;
 mod kv;
+mod leases;
 mod locks;
 mod members;
 mod pages;

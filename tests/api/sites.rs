@@ -67,11 +67,11 @@ async fn the_state_is_shown_to_no_page_elsewhere() {
         ("/status", "etcd.example.com", 200),
         ("/status", "evil.example.com:2379", 421),
         ("/", "evil.example.com:2379", 421),
-        // Load balancers and Prometheus ask under many names.
-        ("/readyz", "raft.retransmit_if_stalled.example.com:2379", 200),
-        ("/metrics", "raft.retransmit_if_stalled.example.com:2379", 200),
+        ("/metrics", "evil.example.com:2379", 421),
     ] {
-        assert_eq!(sent(&addr, "GET", path, &[("Host", host)], b"").await, status, "{path} {host}");
+        let browser = [("Host", host), ("User-Agent", "Mozilla/5.0")];
+        assert_eq!(sent(&addr, "GET", path, &browser, b"").await, status, "{path} {host}");
+        assert_eq!(sent(&addr, "GET", path, &browser[..1], b"").await, 200, "{path} {host}");
     }
     for (name, value, status) in [
         ("Origin", "http://evil.example.com", 403),
@@ -99,7 +99,8 @@ async fn calls_in_json_are_for_no_page_elsewhere() {
         (&[("Origin", "http://evil.example.com")], 403),
         (&[("Origin", "null")], 403),
         (&[("Sec-Fetch-Site", "cross-site")], 403),
-        (&[("Host", "evil.example.com")], 421),
+        (&[("Host", "etcd.service.consul")], 200),
+        (&[("Host", "evil.example.com"), ("User-Agent", "Mozilla/5.0")], 421),
         (&[("Host", "evil.example.com"), ("Origin", "http://evil.example.com")], 403),
         (&[("Host", "etcd.example.com")], 200),
         (&[("Origin", "https://etcd.example.com")], 200),

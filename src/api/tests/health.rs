@@ -22,27 +22,45 @@ async fn health_is_answered_on_both_ports() {
         for service in ["nonsense", "etcdserverpb.Nothing"] {
             let status = health.check(ask(service)).await.expect_err("unknown");
             assert_eq!(status.code(), Code::NotFound);
-            let status = health.watch(ask(service)).await.expect_err("unknown");
-            assert_eq!(status.code(), Code::NotFound);
         }
     }
 }
 
 #[tokio::test]
-async fn health_is_watched_on_the_client_port_alone() {
+async fn health_is_watched_on_both_ports() {
+    for on_peer_port in [false, true] {
+        let node = member(true).await;
+        let mut health = HealthClient::new(if on_peer_port { node.peer } else { node.client });
+        let mut verdicts = health.watch(ask("ready")).await.expect("known").into_inner();
+        let mut unknown = health.watch(ask("nonsense")).await.expect("watched").into_inner();
+        let first = verdicts.next().await.expect("goes on").expect("no error");
+        assert_eq!(first.status(), ServingStatus::Serving);
+        let first = unknown.next().await.expect("goes on").expect("no error");
+        assert_eq!(first.status(), ServingStatus::ServiceUnknown);
+        node.status.send_modify(|status| Arc::make_mut(status).ready = false);
+        let second = verdicts.next().await.expect("goes on").expect("no error");
+        assert_eq!(second.status(), ServingStatus::NotServing);
+        assert!(futures_util::FutureExt::now_or_never(unknown.next()).is_none(), "it stays open");
+        node.status.send_modify(|status| Arc::make_mut(status).shutting_down = true);
+        for mut watch in [verdicts, unknown] {
+            let end = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
+            assert!(end.expect("it ends").is_none(), "a watch must not outlive the node");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_peer_port_limits_watches_of_health() {
     let node = member(true).await;
-    let mut health = HealthClient::new(node.client);
-    let mut verdicts = health.watch(ask("ready")).await.expect("known").into_inner();
-    let first = verdicts.next().await.expect("goes on").expect("no error");
-    assert_eq!(first.status(), ServingStatus::Serving);
-    node.status.send_modify(|status| Arc::make_mut(status).ready = false);
-    let second = verdicts.next().await.expect("goes on").expect("no error");
-    assert_eq!(second.status(), ServingStatus::NotServing);
-    node.status.send_modify(|status| Arc::make_mut(status).shutting_down = true);
-    let end = tokio::time::timeout(Duration::from_secs(20), verdicts.next()).await;
-    assert!(end.expect("it ends").is_none(), "a watch must not outlive the node");
-    let refused = HealthClient::new(node.peer).watch(ask("ready")).await;
-    assert_eq!(refused.expect_err("it would delay consensus").code(), Code::Unimplemented);
+    let mut watches = Vec::new();
+    let refused = loop {
+        match HealthClient::new(node.peer.clone()).watch(ask("")).await {
+            Ok(watch) => watches.push(watch),
+            Err(status) => break status,
+        }
+        assert!(watches.len() < 1000, "there is no limit");
+    };
+    assert_eq!((watches.len(), refused.code()), (256, Code::ResourceExhausted));
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Requests that are small on their way, and large in memory or in their responses.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
@@ -8,18 +9,19 @@ use prost::Message;
 use tokio_stream::StreamExt;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tower::ServiceExt;
 
+use crate::metrics::{Format, RpcKind};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 
-use super::{assert_refused, get, member, put};
+use super::{METHODS, TestServer, assert_refused, get, member, put};
 
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
@@ -83,22 +85,81 @@ async fn the_keys_of_a_lease_count_as_memory_until_the_client_takes_them() {
     }
 }
 
-#[tokio::test]
-async fn a_call_ends_with_the_time_that_its_client_gives() {
-    let node = member(true).await;
+/// The status of a call with this header, whose request never ends.
+async fn status_of(node: &TestServer, path: &str, (name, value): (&str, &str)) -> (Code, String) {
     let silent = tokio_stream::pending::<Result<Bytes, Infallible>>();
-    let request = http::Request::post("/etcdserverpb.KV/Put")
+    let request = http::Request::post(path)
         .version(http::Version::HTTP_2)
         .header("content-type", "application/grpc")
-        .header("grpc-timeout", "20m")
+        .header(name, value)
         .body(Body::new(axum::body::Body::from_stream(silent)))
         .expect("a request");
     let answer = node.service.clone().oneshot(request);
     let ended = tokio::time::timeout(Duration::from_secs(20), answer).await;
     let response = ended.expect("it ends").expect("infallible");
     let status = Status::from_header_map(response.headers()).expect("a status");
-    let expected = (Code::DeadlineExceeded, "context deadline exceeded");
-    assert_eq!((status.code(), status.message()), expected);
+    (status.code(), status.message().to_owned())
+}
+
+#[tokio::test]
+async fn a_write_that_times_out_gets_a_status_that_clients_do_not_retry() {
+    const WRITES: &str = "Put Txn DeleteRange Compact LeaseGrant LeaseRevoke MemberAdd \
+        MemberRemove MemberUpdate MemberPromote Alarm MoveLeader Unlock Proclaim Resign AuthEnable \
+        AuthDisable UserAdd UserDelete UserChangePassword UserGrantRole UserRevokeRole RoleAdd \
+        RoleDelete RoleGrantPermission RoleRevokePermission";
+    let node = member(true).await;
+    for method in METHODS.iter().filter(|method| method.kind == RpcKind::Unary) {
+        let path = format!("/{}/{}", method.service, method.name);
+        let (code, text) = status_of(&node, &path, ("grpc-timeout", "1m")).await;
+        let expected = if WRITES.split(' ').any(|write| write == method.name) {
+            (Code::Unavailable, "etcdserver: request timed out")
+        } else {
+            (Code::DeadlineExceeded, "context deadline exceeded")
+        };
+        assert_eq!((code, text.as_str()), expected, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_exact_path_of_a_method_is_served() {
+    let node = member(true).await;
+    for (path, expected) in [
+        ("/etcdserverpb.KV/x/Put", "unknown service etcdserverpb.KV/x"),
+        ("/etcdserverpb.KV//Put", "unknown service etcdserverpb.KV/"),
+        ("/etcdserverpb.KV/put", "unknown method put for service etcdserverpb.KV"),
+        ("/etcdserverpb.Watch/Other", "unknown method Other for service etcdserverpb.Watch"),
+    ] {
+        let status = status_of(&node, path, ("te", "trailers")).await;
+        assert_eq!(status, (Code::Unimplemented, expected.to_owned()));
+    }
+    for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseGrant"] {
+        let request = http::Request::get(path).body(Body::empty()).expect("a request");
+        let response = node.service.clone().oneshot(request).await.expect("infallible");
+        assert_eq!(response.status(), 404, "{path} is no page");
+    }
+}
+
+#[tokio::test]
+async fn a_learner_refuses_with_the_code_on_which_the_client_moves_on() {
+    let node = member(true).await;
+    node.status.send_modify(|status| Arc::make_mut(status).learner = true);
+    let (mut kv, text) = (KvClient::new(node.client), "etcdserver: rpc not supported for learner");
+    for (version, code) in [
+        ("3.4", Code::Unavailable),
+        ("3.5", Code::Unavailable),
+        ("3.6", Code::FailedPrecondition),
+        ("3.10", Code::FailedPrecondition),
+    ] {
+        let (mut write, mut read) = (Request::new(put("k", "v")), Request::new(get("k", false)));
+        for metadata in [write.metadata_mut(), read.metadata_mut()] {
+            metadata.insert("client-api-version", version.parse().expect("text"));
+        }
+        assert_refused(kv.put(write).await, code, text);
+        assert_refused(kv.range(read).await, code, text);
+    }
+    let metrics = node.metrics.render(Format::Prometheus);
+    let line = r#"etcd_server_client_requests_total{client_api_version="3.5",type="unary"} 2"#;
+    assert!(metrics.contains(line), "{metrics}");
 }
 
 #[tokio::test]

@@ -130,6 +130,10 @@ fn a_restored_machine_goes_on_and_compacts() {
     }
     assert_eq!(node.hash(), restored.hash());
     assert_eq!(node.machine.store().keys(), restored.machine.store().keys());
+    for store in [node.machine.store(), restored.machine.store()] {
+        let all = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
+        assert_eq!(store.live_keys(), store.current_range(all).count());
+    }
     let sizes = [&node, &restored].map(|node| node.machine.store().size_in_use_bytes());
     assert_eq!(sizes[0], sizes[1]);
 }
