@@ -64,6 +64,8 @@ pub mod stages;
 
 pub mod json_nesting;
 
+mod platform;
+
 pub mod trace;
 
 pub mod app;

@@ -17,13 +17,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rand::random_range;
-use rustix::process::setpriority_process;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::node::{Event, Handle, ReplyChannels};
+use crate::platform;
 use crate::storage::{self, Disk as _, RealDisk, inspect};
 
 use super::error::StartError;
@@ -55,8 +55,7 @@ pub(super) fn start(
     let disk = RealDisk::open(&config.data_dir)?;
     let (requests, metrics) = (handle.requests().downgrade(), Arc::clone(metrics));
     start_thread("scrub", move || {
-        // If this fails, the thread works with the usual priority.
-        let _ = setpriority_process(None, NICE);
+        platform::lower_thread_priority(NICE);
         scrub(&disk, interval, &requests, &metrics);
     })?;
     Ok(())

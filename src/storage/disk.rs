@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use crate::platform::{self, Space};
 
 use super::descriptors::DescriptorReserve;
 use super::error::{Context, Error};
@@ -123,10 +123,8 @@ impl RealDisk {
 
     /// Bytes of the whole file system.
     pub fn total_bytes(&self) -> Result<u64, Error> {
-        let stat = rustix::fs::statvfs(self.root.as_path());
-        let stat =
-            stat.map_err(io::Error::from).context("ask for the size of", || self.path(""))?;
-        Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
+        let space = Space::of(&self.root).context("ask for the size of", || self.path(""))?;
+        Ok(space.total_bytes)
     }
 }
 
@@ -196,13 +194,12 @@ impl Disk for RealDisk {
 
     fn forget_cached(&self, name: &str) {
         if let Ok(file) = self.open(name, Access::Read) {
-            let _ = fadvise(&file.0, 0, None, Advice::DontNeed);
+            platform::forget_cached(&file.0);
         }
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(self.root.as_path())?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        Ok(Space::of(&self.root)?.free_bytes)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -237,7 +234,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
-        Ok(fallocate(&self.0, FallocateFlags::ZERO_RANGE, 0, bytes)?)
+        platform::allocate_zeros(&self.0, bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
