@@ -20,7 +20,7 @@ use super::inspect;
 use super::new_cluster;
 use super::options::Options;
 use super::peer_directories::{self, PeerDirectories, Rejoined};
-use super::record::{LogRecord, RecordReader};
+use super::record::LogRecord;
 use super::recovery::{Record, Recovery};
 use super::restart_count;
 use super::restored;
@@ -178,9 +178,7 @@ pub fn has_data<D: Disk>(disk: &D) -> bool {
 fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     let mut reader = GroupReader::open(disk, number)?;
     while let Next::Group(group) = reader.next()? {
-        let at = group.header.place.offset_bytes;
-        let mut records = RecordReader::new(group.body);
-        while let Some(record) = records.next().map_err(|what| reader.corrupt(at, what))? {
+        for record in group.records {
             if matches!(record, LogRecord::Entry(entry) if entry.id.index > Index(1)) {
                 return Ok(true);
             }
@@ -222,6 +220,7 @@ fn is_data(name: &str) -> bool {
     const TEXTS: [&str; 4] =
         [identity_file::FILE, new_cluster::FILE, restart_count::FILE, restored::FILE];
     name == segment::RESERVE
+        || name == restart_count::FORMER_FILE
         || segment::parse_name(name).is_some()
         || segment::parse_spare_name(name).is_some()
         || snapshot::is_snapshot(name)

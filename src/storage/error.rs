@@ -41,11 +41,9 @@ pub enum Error {
         /// The evidence.
         what: String,
     },
-    /// A later release wrote this file.
-    #[error(
-        "{} has format version {found}, this program knows up to {supported}",
-        path.display()
-    )]
+    /// Another release wrote this file. If the two versions are equal, its checksums are right and
+    /// its layout is unknown. That is no damage, so nothing may be removed because of it.
+    #[error("{} has {}", path.display(), unknown_format(*found, *supported))]
     Version {
         /// The file.
         path: PathBuf,
@@ -108,6 +106,18 @@ impl Error {
     pub(super) fn corrupt(path: PathBuf, offset_bytes: u64, what: impl Into<String>) -> Self {
         Self::Corrupt { path, offset_bytes, what: what.into() }
     }
+
+    pub(super) fn unknown_layout(path: PathBuf, version: impl Into<u32>) -> Self {
+        let version = version.into();
+        Self::Version { path, found: version, supported: version }
+    }
+}
+
+fn unknown_format(found: u32, supported: u32) -> String {
+    if found == supported {
+        return format!("a layout of format version {found} that this program does not know");
+    }
+    format!("format version {found}, this program knows up to {supported}")
 }
 
 /// Whether the disk is full, or a quota is reached.

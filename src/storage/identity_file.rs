@@ -45,9 +45,10 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
     if text != small_file::with_checksum(body) {
         return Err(damaged("the identity's checksum differs"));
     }
+    let unknown = || Error::unknown_layout(disk.path(FILE), VERSION);
     let mut lines = body.lines();
     if lines.next() != Some(TITLE) {
-        return Err(damaged("this is not an identity"));
+        return Err(unknown());
     }
     let mut field = |name: &str| {
         lines.next().and_then(|line| line.strip_prefix(name)).and_then(|s| s.strip_prefix(' '))
@@ -58,13 +59,13 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
         Some(found) => {
             return Err(Error::Version { path: disk.path(FILE), found, supported: VERSION });
         }
-        None => return Err(damaged("the identity has no version")),
+        None => return Err(unknown()),
     }
     let cluster = field("cluster").and_then(|value| u64::from_str_radix(value, 16).ok());
     let node = field("node").and_then(|value| value.parse().ok()).and_then(NodeId::new);
     match (cluster, node) {
         (Some(cluster_id), Some(node_id)) => Ok(Some(Identity { cluster_id, node_id })),
-        _ => Err(damaged("the identity names no cluster or no node")),
+        _ => Err(unknown()),
     }
 }
 

@@ -17,7 +17,7 @@ use super::identity::Identity;
 use super::identity_file;
 use super::new_cluster::{self, NewCluster};
 use super::peer_directories::{self, DirectoriesFile};
-use super::record::{LogRecord, RecordReader};
+use super::record::LogRecord;
 use super::segment::{self, GroupReader, Next};
 use super::snapshot::{self, SnapshotReader};
 use super::state::LogState;
@@ -61,6 +61,7 @@ pub struct SegmentReport {
     /// The link that its first group names, and the one that the next segment has to name.
     links: (u32, u32),
     previous_end_bytes: u64,
+    is_sealed: bool,
 }
 
 /// A snapshot file.
@@ -104,7 +105,7 @@ pub struct DirectoryReport {
     pub identity: Option<Identity>,
     /// The cluster that the member formed alone, if it did.
     pub new_cluster: Option<NewCluster>,
-    /// The beginning of the backup file's hash, if its cluster was restored from one.
+    /// The fingerprint of the backup, if its cluster was restored from one.
     pub restored_from: Option<u64>,
     /// How often it was opened.
     pub restarts: u64,
@@ -179,6 +180,7 @@ pub fn segment<D: Disk>(disk: &D, name: &str) -> Option<SegmentReport> {
         state: None,
         links: (0, 0),
         previous_end_bytes: 0,
+        is_sealed: false,
     };
     report.damage = report.read(disk).err();
     Some(report)
@@ -188,14 +190,14 @@ impl SegmentReport {
     fn read<D: Disk>(&mut self, disk: &D) -> Result<(), Error> {
         let mut reader = GroupReader::open(disk, self.number)?;
         self.file_bytes = reader.file_bytes();
+        self.is_sealed = reader.is_sealed();
         loop {
             let at = reader.place().offset_bytes;
             let Next::Group(group) = reader.next()? else { break };
             if at == 0 {
                 self.links.0 = group.header.place.previous;
             }
-            let mut records = RecordReader::new(group.body);
-            while let Some(record) = records.next().map_err(|what| reader.corrupt(at, what))? {
+            for record in group.records {
                 self.take(&record).map_err(|what| reader.corrupt(at, what))?;
             }
             self.used_bytes = reader.place().offset_bytes;
@@ -326,6 +328,10 @@ fn log(segments: &[SegmentReport]) -> Option<LogReport> {
 /// Damage that no file shows by itself.
 fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     let mut found = Vec::new();
+    // What the log needs may be in the part that this program cannot read.
+    if report.all_damages().any(|error| matches!(error, Error::Version { .. })) {
+        return found;
+    }
     let Some(log) = &report.log else {
         if report.identity.is_some() {
             found.push(Error::corrupt(disk.path(""), 0, "the log is missing"));
@@ -347,6 +353,14 @@ fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
             let what = "the segment does not continue the one before";
             found.push(Error::corrupt(disk.path(&pair[1].name), 0, what));
         }
+    }
+    let newest = needed.iter().rfind(|segment| segment.state.is_some() || segment.damage.is_some());
+    if let Some(newest) = newest.filter(|newest| newest.is_sealed) {
+        found.push(segment::successor_lost(disk, newest.number));
+    }
+    // A first start writes the identity before any term.
+    if report.identity.is_none() && report.damages.is_empty() && log.hard_state.term.0 > 0 {
+        found.push(Error::corrupt(disk.path(identity_file::FILE), 0, "the identity is missing"));
     }
     let name = snapshot::file_name(log.base.last);
     let has_base = report.snapshots.iter().any(|snapshot| snapshot.name == name);

@@ -1,7 +1,7 @@
 //! The records in a group: fixed widths, little endian, a kind in front.
 //!
-//! The frame around them has the checksums, which were verified before. So a malformed record is a
-//! bug of the writer; it is reported as damage all the same.
+//! The frame around them has the checksums, which were verified before. So bytes that cannot be
+//! decoded are as they were written: an unknown layout, and no damage.
 
 use std::collections::BTreeSet;
 
@@ -61,8 +61,17 @@ pub(super) enum LogRecord {
     },
 }
 
-/// Why a record is invalid.
-pub(super) type Malformed = &'static str;
+impl LogRecord {
+    fn config(&self) -> Option<&Configuration> {
+        match self {
+            Self::Start(Start { base, .. }) | Self::Snapshot(base) | Self::Release { base, .. } => {
+                Some(&base.config)
+            }
+            Self::Entry(Entry { payload: Payload::Config(config), .. }) => Some(config),
+            Self::Entry(_) | Self::HardState(_) => None,
+        }
+    }
+}
 
 pub(super) fn put_start(out: &mut Vec<u8>, start: &Start) {
     out.push(KIND_START);
@@ -204,27 +213,62 @@ fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// Decodes the records of a group. The data of entries are slices of its body.
-pub(super) struct RecordReader {
-    body: Bytes,
-    at: usize,
+/// The records of a group, whose entries are slices of `body`; `None` in an unknown layout.
+pub(super) fn decode(body: &Bytes) -> Option<Vec<LogRecord>> {
+    let read = |layout| {
+        let mut reader = Reader { body, at: 0, layout };
+        let mut records = Vec::new();
+        while reader.at < body.len() {
+            records.push(reader.record()?);
+        }
+        Some(records)
+    };
+    in_either_layout(read, |records| records.iter().filter_map(LogRecord::config).all(is_plausible))
 }
 
-impl RecordReader {
-    pub(super) fn new(body: Bytes) -> Self {
-        Self { body, at: 0 }
-    }
+/// What [`put_meta`] wrote; `None` in an unknown layout.
+pub(super) fn decode_meta(body: &Bytes) -> Option<SnapshotMeta> {
+    let read = |layout| {
+        let mut reader = Reader { body, at: 0, layout };
+        reader.meta().filter(|_| reader.at == body.len())
+    };
+    in_either_layout(read, |meta| is_plausible(&meta.config))
+}
 
-    /// The position of the next one.
-    pub(super) fn at(&self) -> usize {
-        self.at
-    }
+/// The layouts of a full configuration. Both have the same version and the same tag.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    Current,
+    /// That of commit 392f18e, without `removed_upto` and `attributes`.
+    Short,
+}
 
-    /// The next record, `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<LogRecord>, Malformed> {
-        if self.at == self.body.len() {
-            return Ok(None);
-        }
+/// One process wrote all the bytes, so they have one layout: the one that consumes them exactly.
+fn in_either_layout<T>(
+    read: impl Fn(Layout) -> Option<T>,
+    is_plausible: impl Fn(&T) -> bool,
+) -> Option<T> {
+    match read(Layout::Current) {
+        Some(current) if is_plausible(&current) => Some(current),
+        current => read(Layout::Short).or(current),
+    }
+}
+
+/// Decides where both layouts fit. If the short one is read as the current one, `removed_upto` gets
+/// a member's id times 65536, whereas it is below the ids in `removed` once it is used.
+fn is_plausible(config: &Configuration) -> bool {
+    config.removed_upto == 0
+        || config.removed.first().is_some_and(|id| id.get() > config.removed_upto)
+}
+
+struct Reader<'a> {
+    body: &'a Bytes,
+    at: usize,
+    layout: Layout,
+}
+
+impl Reader<'_> {
+    fn record(&mut self) -> Option<LogRecord> {
         let record = match self.u8()? {
             KIND_START => LogRecord::Start(self.start()?),
             KIND_HARD_STATE => LogRecord::HardState(self.hard_state()?),
@@ -234,13 +278,13 @@ impl RecordReader {
                 let keep_from = self.u64()?;
                 LogRecord::Release { base: self.meta()?, keep_from }
             }
-            _ => return Err("a record is of no known kind"),
+            _ => return None,
         };
-        Ok(Some(record))
+        Some(record)
     }
 
-    fn start(&mut self) -> Result<Start, Malformed> {
-        Ok(Start {
+    fn start(&mut self) -> Option<Start> {
+        Some(Start {
             identity: Identity { cluster_id: self.u64()?, node_id: self.node_id()? },
             segment_bytes: self.u64()?,
             previous_end_bytes: self.u64()?,
@@ -251,38 +295,37 @@ impl RecordReader {
         })
     }
 
-    fn hard_state(&mut self) -> Result<HardState, Malformed> {
-        Ok(HardState {
+    fn hard_state(&mut self) -> Option<HardState> {
+        Some(HardState {
             term: Term(self.u64()?),
             vote: NodeId::new(self.u64()?),
             commit: Index(self.u64()?),
         })
     }
 
-    fn entry(&mut self) -> Result<Entry, Malformed> {
+    fn entry(&mut self) -> Option<Entry> {
         let id = self.entry_id()?;
         let payload = match self.u8()? {
             PAYLOAD_NOOP => Payload::Noop,
             PAYLOAD_COMMAND => {
                 let id = RequestId { origin: self.node_id()?, sequence: self.u64()? };
                 let bytes = u32::from_le_bytes(self.array()?) as usize;
-                let end = self.at.checked_add(bytes).filter(|end| *end <= self.body.len());
-                let end = end.ok_or("an entry is longer than its group")?;
+                let end = self.at.checked_add(bytes).filter(|end| *end <= self.body.len())?;
                 let data = self.body.slice(self.at..end);
                 self.at = end;
                 Payload::Command(Proposal { id, data })
             }
             PAYLOAD_CONFIG => Payload::Config(Box::new(self.config()?)),
-            _ => return Err("an entry is of no known kind"),
+            _ => return None,
         };
-        Ok(Entry { id, payload })
+        Some(Entry { id, payload })
     }
 
-    pub(super) fn meta(&mut self) -> Result<SnapshotMeta, Malformed> {
-        Ok(SnapshotMeta { last: self.entry_id()?, config: self.config()? })
+    fn meta(&mut self) -> Option<SnapshotMeta> {
+        Some(SnapshotMeta { last: self.entry_id()?, config: self.config()? })
     }
 
-    fn config(&mut self) -> Result<Configuration, Malformed> {
+    fn config(&mut self) -> Option<Configuration> {
         let form = self.count()?;
         let plain = form != FULL_CONFIG && form != REJOINED_CONFIG;
         self.at -= if plain { 2 } else { 0 };
@@ -293,27 +336,29 @@ impl RecordReader {
             ..Configuration::default()
         };
         if plain {
-            return Ok(config);
+            return Some(config);
         }
         for _ in 0..self.count()? {
             let (id, replaced) = (self.node_id()?, NodeId::new(self.u64()?));
             if config.promoting.insert(id, replaced).is_some() {
-                return Err("a configuration names a member twice");
+                return None;
             }
         }
         config.removed = self.members()?;
-        config.removed_upto = self.u64()?;
+        let is_current = self.layout == Layout::Current;
+        config.removed_upto = if is_current { self.u64()? } else { 0 };
         for _ in 0..self.count()? {
             let (id, address) = (self.node_id()?, self.text()?);
             if config.addresses.insert(id, address).is_some() {
-                return Err("a configuration names a member twice");
+                return None;
             }
         }
-        for _ in 0..self.count()? {
+        let attributes = if is_current { self.count()? } else { 0 };
+        for _ in 0..attributes {
             let id = self.node_id()?;
             let attributes = Attributes { name: self.text()?, client_addr: self.text()? };
             if config.attributes.insert(id, attributes).is_some() {
-                return Err("a configuration names a member twice");
+                return None;
             }
         }
         let (origin, sequence) = (NodeId::new(self.u64()?), self.u64()?);
@@ -322,59 +367,59 @@ impl RecordReader {
             for _ in 0..self.count()? {
                 let (id, directory) = (self.node_id()?, DirectoryId(self.u64()?));
                 if config.directories.insert(id, directory).is_some() {
-                    return Err("a configuration names a member twice");
+                    return None;
                 }
             }
         }
-        Ok(config)
+        Some(config)
     }
 
-    fn count(&mut self) -> Result<u16, Malformed> {
-        Ok(u16::from_le_bytes(self.array()?))
+    fn count(&mut self) -> Option<u16> {
+        Some(u16::from_le_bytes(self.array()?))
     }
 
-    fn text(&mut self) -> Result<String, Malformed> {
+    fn text(&mut self) -> Option<String> {
         let length = usize::from(self.count()?);
         let end = self.at + length;
-        let bytes = self.body.get(self.at..end).ok_or("a record ends early")?;
-        let text = std::str::from_utf8(bytes).map_err(|_| "a name or address is no text")?;
+        let bytes = self.body.get(self.at..end)?;
+        let text = std::str::from_utf8(bytes).ok()?;
         let text = text.to_owned();
         self.at = end;
-        Ok(text)
+        Some(text)
     }
 
-    fn members(&mut self) -> Result<BTreeSet<NodeId>, Malformed> {
+    fn members(&mut self) -> Option<BTreeSet<NodeId>> {
         let count = self.count()?;
         let mut members = BTreeSet::new();
         for _ in 0..count {
             if !members.insert(self.node_id()?) {
-                return Err("a configuration names a member twice");
+                return None;
             }
         }
-        Ok(members)
+        Some(members)
     }
 
-    fn entry_id(&mut self) -> Result<EntryId, Malformed> {
+    fn entry_id(&mut self) -> Option<EntryId> {
         let index = Index(self.u64()?);
-        Ok(EntryId { index, term: Term(self.u64()?) })
+        Some(EntryId { index, term: Term(self.u64()?) })
     }
 
-    fn node_id(&mut self) -> Result<NodeId, Malformed> {
-        NodeId::new(self.u64()?).ok_or("a member has the id 0")
+    fn node_id(&mut self) -> Option<NodeId> {
+        NodeId::new(self.u64()?)
     }
 
-    fn u64(&mut self) -> Result<u64, Malformed> {
-        Ok(u64::from_le_bytes(self.array()?))
+    fn u64(&mut self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.array()?))
     }
 
-    fn u8(&mut self) -> Result<u8, Malformed> {
+    fn u8(&mut self) -> Option<u8> {
         let [byte] = self.array()?;
-        Ok(byte)
+        Some(byte)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let bytes = self.body.get(self.at..self.at + N).ok_or("a record ends early")?;
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let bytes = self.body.get(self.at..self.at + N)?;
         self.at += N;
-        Ok(bytes.try_into().expect("N bytes were taken"))
+        Some(bytes.try_into().expect("N bytes were taken"))
     }
 }

@@ -11,8 +11,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::raft::types::{Entry, EntryId, HardState, Index, SnapshotMeta};
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
@@ -21,8 +19,8 @@ use super::error::{Context, Error};
 use super::frame::Place;
 use super::identity::Identity;
 use super::options::Options;
-use super::record::{LogRecord, RecordReader, Start};
-use super::segment::{self, GroupReader, Next};
+use super::record::{LogRecord, Start};
+use super::segment::{self, GroupReader, Next, SEAL_BYTES, Unsealed};
 use super::spare::{self, Zeros};
 use super::state::{LogState, Volume};
 use super::wal::{self, Active, Sealed, SpareKind, SpareSegments, Wal};
@@ -135,6 +133,7 @@ impl<D: Disk> Recovery<D> {
             visit,
         };
         let mut sealed = VecDeque::new();
+        let mut unsealed = Vec::new();
         let mut previous: Option<Place> = None;
         for (at, start) in self.starts.iter().enumerate() {
             let number = self.state.keep_from + at as u64;
@@ -146,11 +145,13 @@ impl<D: Disk> Recovery<D> {
             replay.segment(&mut reader, start, previous, expected_end_bytes)?;
             previous = Some(reader.place());
             if number < self.end.segment {
-                sealed.push_back(Sealed {
-                    number,
-                    last: replay.state.last.index,
-                    file_bytes: start.segment_bytes,
-                });
+                let file_bytes = start.segment_bytes;
+                let full = Sealed { number, last: replay.state.last.index, file_bytes };
+                sealed.push_back(full);
+                // A crash came before the seal, or the release that wrote the segment wrote none.
+                if !reader.is_sealed() && expected_end_bytes + SEAL_BYTES <= file_bytes {
+                    unsealed.push(full);
+                }
             }
         }
         let handed_out = replay.handed_out == self.state.last.index;
@@ -161,11 +162,16 @@ impl<D: Disk> Recovery<D> {
         }
         let Replay { mut volume, .. } = replay;
         volume.release(self.state.base.last.index);
-        Ok(self.finish(sealed, volume)?)
+        Ok(self.finish(sealed, &unsealed, volume)?)
     }
 
     /// Makes the log ready for appending.
-    fn finish(self, sealed: VecDeque<Sealed>, volume: Volume) -> Result<Wal<D>, Error> {
+    fn finish(
+        self,
+        sealed: VecDeque<Sealed>,
+        unsealed: &[Sealed],
+        volume: Volume,
+    ) -> Result<Wal<D>, Error> {
         let name = segment::name(self.end.segment);
         let path = || self.disk.path(&name);
         let file_bytes = self.starts[self.starts.len() - 1].segment_bytes;
@@ -184,6 +190,12 @@ impl<D: Disk> Recovery<D> {
             rewrite(&file, self.marked_bytes, end_bytes).context("rewrite", path)?;
         }
         file.sync_data().context("sync", path)?;
+        for &Sealed { number, file_bytes, .. } in unsealed {
+            let name = segment::name(number);
+            let file = self.disk.open(&name, Access::Write);
+            let file = file.context("open", || self.disk.path(&name))?;
+            Unsealed { number, file, file_bytes }.seal(&self.disk)?;
+        }
 
         let mut spares = SpareSegments {
             ready: None,
@@ -219,6 +231,7 @@ impl<D: Disk> Recovery<D> {
                 marked_bytes: self.marked_bytes,
                 content_bytes: self.content_bytes,
                 syncs: None,
+                predecessor: None,
             },
             disk: self.disk,
             options: self.options,
@@ -282,6 +295,9 @@ struct ActiveScan {
 fn scan_active<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<ActiveScan, Error> {
     let start = read_start(disk, number, identity)?;
     let mut reader = GroupReader::open(disk, number)?;
+    if reader.is_sealed() {
+        return Err(segment::successor_lost(disk, number));
+    }
     let mut state = LogState::of_start(&start);
     let mut content_bytes = 0;
     while let Next::Group(group) = reader.next()? {
@@ -289,8 +305,7 @@ fn scan_active<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Act
         let at = group.header.place.offset_bytes;
         // The first group was handled already.
         let mut content = at == 0;
-        let mut records = RecordReader::new(if at == 0 { Bytes::new() } else { group.body });
-        while let Some(record) = records.next().map_err(|what| reader.corrupt(at, what))? {
+        for record in if at == 0 { Vec::new() } else { group.records } {
             state.apply(&record, number).map_err(|what| reader.corrupt(at, what))?;
             content |= !matches!(record, LogRecord::HardState(_));
         }
@@ -316,8 +331,7 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
     let Next::Group(group) = reader.next()? else {
         return Err(reader.corrupt(0, "the segment has no beginning"));
     };
-    let first = RecordReader::new(group.body).next().map_err(|what| reader.corrupt(0, what))?;
-    let Some(LogRecord::Start(start)) = first else {
+    let Some(LogRecord::Start(start)) = group.records.into_iter().next() else {
         return Err(reader.corrupt(0, "the segment begins with something else"));
     };
     identity.check(disk, &segment::name(number), start.identity)?;
@@ -377,8 +391,7 @@ impl<V> Replay<V> {
             };
             let group_bytes = reader.place().offset_bytes - at;
             let mut first = None;
-            let mut records = RecordReader::new(group.body);
-            while let Some(record) = records.next().map_err(|what| reader.corrupt(at, what))? {
+            for record in group.records {
                 if let LogRecord::Entry(entry) = &record {
                     first.get_or_insert(entry.id.index);
                 }

@@ -10,6 +10,8 @@ use super::error::Error;
 use super::small_file;
 
 pub(super) const FILE: &str = "restarts";
+/// The file in directories of commit 392f18e. Its numbers are in the log, so they stay used.
+pub(super) const FORMER_FILE: &str = "openings";
 const FILE_BYTES_MAX: usize = 256;
 
 /// Counts this start, and returns its number: 1 for the first.
@@ -18,22 +20,26 @@ pub(super) fn count<D: Disk>(disk: &D) -> Result<u64, Error> {
     if mutant(Mutant::OpeningUncounted) {
         return Ok(this);
     }
-    small_file::replace(disk, FILE, &render(this))?;
+    small_file::replace(disk, FILE, &render(FILE, this))?;
     Ok(this)
 }
 
-fn render(restarts: u64) -> String {
-    small_file::with_checksum(&format!("restarts {restarts}\n"))
+/// Each file has its name in front of the number.
+fn render(name: &str, count: u64) -> String {
+    small_file::with_checksum(&format!("{name} {count}\n"))
 }
 
 /// The number of starts so far.
 pub(super) fn read<D: Disk>(disk: &D) -> Result<u64, Error> {
-    let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(0) };
+    Ok(read_file(disk, FILE)?.max(read_file(disk, FORMER_FILE)?))
+}
+
+fn read_file<D: Disk>(disk: &D, name: &str) -> Result<u64, Error> {
+    let Some(bytes) = small_file::read(disk, name, FILE_BYTES_MAX)? else { return Ok(0) };
     let text = String::from_utf8_lossy(&bytes);
-    let number = text.lines().next().and_then(|line| line.strip_prefix("restarts "));
-    let restarts = number.and_then(|number| number.parse().ok());
-    restarts.filter(|restarts| text == render(*restarts)).ok_or_else(|| {
-        Error::corrupt(disk.path(FILE), 0, "the count of restarts is not what was written")
+    let count = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
+    count.filter(|count| text == render(name, *count)).ok_or_else(|| {
+        small_file::unreadable(disk, name, &text, "the count of restarts is not what was written")
     })
 }
 

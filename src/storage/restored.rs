@@ -1,5 +1,5 @@
-//! A small text file with the beginning of the hash of the backup with which the cluster was
-//! started, if there was one.
+//! A small text file with the fingerprint of the backup with which the cluster was started, if
+//! there was one: the beginning of the file's hash, mixed with the bump of its revision.
 
 use super::disk::Disk;
 use super::error::Error;
@@ -9,7 +9,7 @@ pub(super) const FILE: &str = "restored";
 const TITLE: &str = "restored from sha256 ";
 const FILE_BYTES_MAX: usize = 128;
 
-/// The beginning of the backup file's hash; `None` if the cluster was not restored.
+/// The fingerprint of the backup; `None` if the cluster was not restored.
 pub fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
@@ -24,7 +24,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     }
 }
 
-/// Records the beginning of the backup file's hash, durably.
+/// Records the fingerprint of the backup, durably.
 pub fn write<D: Disk>(disk: &D, hash: u64) -> Result<(), Error> {
     let text = format!("{TITLE}{hash:016x} {:08x}\n", checksum(hash));
     small_file::replace(disk, FILE, &text)

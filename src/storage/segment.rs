@@ -4,16 +4,18 @@
 //! time. At the end of the groups it distinguishes space that was never written from a torn write,
 //! and reports everything that no crash explains as damage. Whether the log may end here is checked
 //! by recovery, which sees the other segments.
+//!
+//! A full segment ends with a *seal*, which is written once the next segment is durable. So a log
+//! whose newest segment is sealed has lost a file (`docs/adr/0030-sealed-segments.md`).
 
 use std::path::PathBuf;
-
-use bytes::Bytes;
 
 use crate::testpoints::{Mutant, mutant};
 
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
 use super::frame::{self, ALIGN_BYTES, Body, HEADER_BYTES, Header, HeaderBytes, Place, VERSION};
+use super::record::{self, LogRecord};
 
 const NAME_PREFIX: &str = "wal-";
 const SPARE_PREFIX: &str = "spare-";
@@ -21,6 +23,39 @@ const SPARE_PREFIX: &str = "spare-";
 pub(super) const RESERVE: &str = "reserve";
 /// The size of one read. Recovery needs no more memory, unless a group is larger.
 const BLOCK_BYTES: usize = 256 << 10;
+
+/// The end of a segment that is kept for its seal.
+pub(super) const SEAL_BYTES: u64 = 64;
+const SEAL_MAGIC: [u8; 8] = *b"RWALSEAL";
+
+fn seal_of(number: u64) -> [u8; SEAL_BYTES as usize] {
+    let mut seal = [0; SEAL_BYTES as usize];
+    seal[..8].copy_from_slice(&SEAL_MAGIC);
+    seal[8..16].copy_from_slice(&number.to_le_bytes());
+    seal
+}
+
+/// A full segment that has no seal yet.
+pub(super) struct Unsealed<D: Disk> {
+    pub number: u64,
+    pub file: D::File,
+    pub file_bytes: u64,
+}
+
+impl<D: Disk> Unsealed<D> {
+    /// Writes the seal, durably. The start of the next segment must be durable.
+    pub(super) fn seal(self, disk: &D) -> Result<(), Error> {
+        let written = self.file.write_at(&seal_of(self.number), self.file_bytes - SEAL_BYTES);
+        let synced = written.and_then(|()| self.file.sync_data());
+        synced.context("seal", || disk.path(&name(self.number)))
+    }
+}
+
+/// The error for a log that ends with the sealed segment `number`.
+pub(super) fn successor_lost<D: Disk>(disk: &D, number: u64) -> Error {
+    let what = "the segment is missing or blank, but the one before is sealed";
+    Error::corrupt(disk.path(&name(number.saturating_add(1))), 0, what)
+}
 
 /// The name of segment `number`.
 pub(super) fn name(number: u64) -> String {
@@ -54,7 +89,7 @@ fn parse(name: &str, prefix: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Group {
     pub header: Header,
-    pub body: Bytes,
+    pub records: Vec<LogRecord>,
 }
 
 /// The content of a segment at an offset.
@@ -71,6 +106,7 @@ pub(super) struct GroupReader<D: Disk> {
     name: String,
     file: D::File,
     file_bytes: u64,
+    is_sealed: bool,
     place: Place,
     /// The highest offset that a group marks as durable.
     durable_bytes: u64,
@@ -85,10 +121,13 @@ impl<D: Disk> GroupReader<D> {
         let path = || disk.path(&name);
         let file = disk.open(&name, Access::Read).context("open", path)?;
         let file_bytes = file.len_bytes().context("read", path)?;
+        let mut end = [0; SEAL_BYTES as usize];
+        file.read_at(&mut end, file_bytes.saturating_sub(SEAL_BYTES)).context("read", path)?;
         Ok(Self {
             disk: disk.clone(),
             file,
             file_bytes,
+            is_sealed: file_bytes >= SEAL_BYTES && end == seal_of(number),
             name,
             place: Place { segment: number, offset_bytes: 0, previous: 0 },
             durable_bytes: 0,
@@ -111,6 +150,15 @@ impl<D: Disk> GroupReader<D> {
         self.file_bytes
     }
 
+    pub(super) fn is_sealed(&self) -> bool {
+        self.is_sealed
+    }
+
+    /// Where the space for groups ends.
+    fn limit_bytes(&self) -> u64 {
+        if self.is_sealed { self.file_bytes - SEAL_BYTES } else { self.file_bytes }
+    }
+
     pub(super) fn path(&self) -> PathBuf {
         self.disk.path(&self.name)
     }
@@ -118,7 +166,7 @@ impl<D: Disk> GroupReader<D> {
     /// The group at the place, and on to the next; at an end, stays.
     pub(super) fn next(&mut self) -> Result<Next, Error> {
         let at = self.place.offset_bytes;
-        if at + HEADER_BYTES as u64 > self.file_bytes {
+        if at + HEADER_BYTES as u64 > self.limit_bytes() {
             return Ok(Next::End);
         }
         let header = match self.header_at(at)? {
@@ -144,10 +192,12 @@ impl<D: Disk> GroupReader<D> {
         let stored_bytes = header.stored_bytes() as usize;
         match frame::open_body(&header, self.bytes_at(at + HEADER_BYTES as u64, stored_bytes)?) {
             Body::Valid(body) => {
+                let records = record::decode(&body);
+                let records = records.ok_or_else(|| Error::unknown_layout(self.path(), VERSION))?;
                 self.durable_bytes = self.durable_bytes.max(header.durable_bytes);
                 self.place.previous = header.link;
                 self.place.offset_bytes = header.end_bytes();
-                Ok(Next::Group(Group { header, body }))
+                Ok(Next::Group(Group { header, records }))
             }
             Body::Torn => Ok(Next::End),
             Body::Damaged => Err(self.corrupt(at, "a group's checksum differs")),
@@ -161,8 +211,8 @@ impl<D: Disk> GroupReader<D> {
         let end = self.place.offset_bytes;
         let mut at = end;
         let mut remains = false;
-        while at < self.file_bytes {
-            let bytes = (self.file_bytes - at).min(BLOCK_BYTES as u64) as usize;
+        while at < self.limit_bytes() {
+            let bytes = (self.limit_bytes() - at).min(BLOCK_BYTES as u64) as usize;
             if frame::is_blank(self.bytes_at(at, bytes)?) {
                 at += bytes as u64;
                 continue;

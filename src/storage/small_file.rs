@@ -67,6 +67,16 @@ pub(super) fn with_checksum(body: &str) -> String {
     format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()))
 }
 
+/// The error for a file whose `text` cannot be parsed: damage, unless its checksum is right.
+pub(super) fn unreadable<D: Disk>(disk: &D, name: &str, text: &str, what: &str) -> Error {
+    match text.rfind("crc32c ") {
+        Some(end) if text == with_checksum(&text[..end]) => {
+            Error::unknown_layout(disk.path(name), VERSION)
+        }
+        Some(_) | None => Error::corrupt(disk.path(name), 0, what),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,7 @@ use crate::testpoints::{Mark, Mutant, mark, mutant};
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
 use super::identity::Identity;
-use super::record::{self, RecordReader};
+use super::record;
 
 /// The length of every chunk but the last.
 pub const CHUNK_BYTES: usize = 256 << 10;
@@ -355,11 +355,8 @@ fn read_header(
     let node_id = u64::from_le_bytes(header[24..32].try_into().expect("eight bytes"));
     let node_id = crate::raft::types::NodeId::new(node_id);
     let node_id = node_id.ok_or_else(|| damaged("the header names no node"))?;
-    let mut fields = RecordReader::new(Bytes::copy_from_slice(&header[FIXED_BYTES..]));
-    let meta = fields.meta().map_err(damaged)?;
-    if fields.at() != bytes - FIXED_BYTES {
-        return Err(damaged("the header is longer than its content"));
-    }
+    let meta = record::decode_meta(&Bytes::copy_from_slice(&header[FIXED_BYTES..]));
+    let meta = meta.ok_or_else(|| Error::unknown_layout(path.to_path_buf(), VERSION))?;
     Ok((meta, Identity { cluster_id, node_id }, header))
 }
 

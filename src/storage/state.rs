@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use crate::raft::types::{EntryId, HardState, Index, SnapshotMeta};
 
 use super::identity::Identity;
-use super::record::{LogRecord, Malformed, Start};
+use super::record::{LogRecord, Start};
 
 /// The state of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl LogState {
     }
 
     /// Follows `record`, which lies in `segment`.
-    pub(super) fn apply(&mut self, record: &LogRecord, segment: u64) -> Result<(), Malformed> {
+    pub(super) fn apply(&mut self, record: &LogRecord, segment: u64) -> Result<(), &'static str> {
         match record {
             LogRecord::Start(_) => return Err("a segment begins twice"),
             LogRecord::HardState(next) => {

@@ -27,7 +27,7 @@ use super::frame::{self, HEADER_BYTES, Place, SECTOR_BYTES};
 use super::identity::Identity;
 use super::options::Options;
 use super::record::{self, LogRecord, Start};
-use super::segment;
+use super::segment::{self, SEAL_BYTES, Unsealed};
 use super::spare::{SpareJob, SpareSegment, Zeros};
 use super::state::{LogState, Volume};
 
@@ -65,6 +65,15 @@ pub(super) struct Active<D: Disk> {
     pub content_bytes: u64,
     /// Syncs of this process. None if the segment was begun before its start.
     pub syncs: Option<u64>,
+    /// The segment before, until the first sync of this one.
+    pub predecessor: Option<Unsealed<D>>,
+}
+
+impl<D: Disk> Active<D> {
+    /// What is left for groups.
+    fn room_bytes(&self) -> u64 {
+        self.file_bytes.saturating_sub(self.place.offset_bytes + SEAL_BYTES)
+    }
 }
 
 /// A segment that is not written to any more.
@@ -157,7 +166,7 @@ impl<D: Disk> Wal<D> {
     /// Whether a group with `payload_bytes` of entries goes into the segment that is open, so that
     /// appending it makes no file.
     pub fn has_room_for(&self, payload_bytes: usize) -> bool {
-        let room = self.active.file_bytes.saturating_sub(self.active.place.offset_bytes);
+        let room = self.active.room_bytes();
         frame::group_bytes(2 * payload_bytes + HEADER_BYTES) <= room && !self.poisoned
     }
 
@@ -200,7 +209,7 @@ impl<D: Disk> Wal<D> {
         let active = &self.active;
         let marked = active.marked_bytes >= active.content_bytes;
         // A full segment needs none: the next one marks all of it as durable.
-        let room = active.place.offset_bytes + MARKER_BYTES <= active.file_bytes;
+        let room = MARKER_BYTES <= active.room_bytes();
         if marked || !room || active.durable_bytes < active.content_bytes {
             return Ok(());
         }
@@ -384,7 +393,7 @@ impl<D: Disk> Wal<D> {
     /// Writes the group in the buffer, in a new segment if this one is too full.
     fn write_group(&mut self) -> Result<u64, Error> {
         let group_bytes = frame::group_bytes(self.buffer.len() - HEADER_BYTES);
-        if self.active.place.offset_bytes + group_bytes > self.active.file_bytes {
+        if group_bytes > self.active.room_bytes() {
             self.roll(group_bytes)?;
         }
         let active = &mut self.active;
@@ -399,10 +408,11 @@ impl<D: Disk> Wal<D> {
         Ok(group_bytes)
     }
 
-    /// Seals the active segment, all of it durable, and begins the next.
+    /// Makes the active segment durable, and begins the next.
     fn roll(&mut self, group_bytes: u64) -> Result<(), Error> {
         let start = self.state.start(self.identity, self.active.place.offset_bytes);
-        let room_bytes = group_bytes + frame::group_bytes(start_group(&start).len() - HEADER_BYTES);
+        let start_bytes = frame::group_bytes(start_group(&start).len() - HEADER_BYTES);
+        let room_bytes = start_bytes + group_bytes + SEAL_BYTES;
         // First of all: if there is none, nothing has been written.
         let blank = self.next_segment(room_bytes)?;
         mark(Mark::SegmentRolled);
@@ -421,7 +431,9 @@ impl<D: Disk> Wal<D> {
             offset_bytes: 0,
             previous: self.active.place.previous,
         };
-        self.active = begin_segment(&self.disk, blank, place, start)?;
+        let next = begin_segment(&self.disk, blank, place, start)?;
+        let Active { file, file_bytes, place, .. } = std::mem::replace(&mut self.active, next);
+        self.active.predecessor = Some(Unsealed { number: place.segment, file, file_bytes });
         Ok(())
     }
 
@@ -463,7 +475,7 @@ impl<D: Disk> Wal<D> {
         synced.context("sync", || self.path())?;
         self.active.syncs = self.active.syncs.map(|syncs| syncs + 1);
         self.active.durable_bytes = self.active.place.offset_bytes;
-        Ok(())
+        self.active.predecessor.take().map_or(Ok(()), |full| full.seal(&self.disk))
     }
 
     /// Removes or recycles segments that the durable log does not need.
@@ -535,6 +547,7 @@ pub(super) fn begin_segment<D: Disk>(
         marked_bytes: 0,
         content_bytes: end_bytes,
         syncs: Some(0),
+        predecessor: None,
     })
 }
 

@@ -37,7 +37,7 @@ fn directory(out: &mut String, view: &DirectoryView) -> Written {
         writeln!(out, "  left cluster   {left} with its data, to continue alone")?;
     }
     if let Some(file) = &view.restored_from {
-        writeln!(out, "  restored from  a file whose SHA-256 begins with {file}")?;
+        writeln!(out, "  restored from  a backup with the fingerprint {file}")?;
     }
     let directory_id = or_unknown(view.directory_id.as_ref());
     writeln!(out, "  directory id   {directory_id}")?;
@@ -123,6 +123,7 @@ fn damages(out: &mut String, damages: &[DamageView]) -> Written {
     if damages.is_empty() {
         return writeln!(out, "\nno damage");
     }
-    writeln!(out, "\ndamage")?;
+    let is_unknown = damages.iter().all(|damage| damage.unknown_format);
+    writeln!(out, "\n{}", if is_unknown { "unknown format" } else { "damage" })?;
     damages.iter().try_for_each(|damage| writeln!(out, "  {}", damage.what))
 }

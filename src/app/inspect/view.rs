@@ -19,6 +19,9 @@ pub(super) struct DamageView {
     /// The offset in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) offset_bytes: Option<u64>,
+    /// The file is intact as far as can be seen, and another release wrote it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) unknown_format: bool,
 }
 
 impl DamageView {
@@ -27,7 +30,8 @@ impl DamageView {
             storage::Error::Corrupt { offset_bytes, .. } => Some(*offset_bytes),
             _ => None,
         };
-        Self { what: error.to_string(), offset_bytes }
+        let unknown_format = matches!(error, storage::Error::Version { .. });
+        Self { what: error.to_string(), offset_bytes, unknown_format }
     }
 }
 
@@ -174,7 +178,7 @@ pub(super) struct DirectoryView {
     pub(super) cluster_id: Option<String>,
     /// The clusters that it has left with its data (`RAFT_FORCE_NEW_CLUSTER`).
     pub(super) left_clusters: Vec<String>,
-    /// If the cluster began with a backup: the beginning of its SHA-256.
+    /// If the cluster began with a backup: the fingerprint of the file and of its bump.
     pub(super) restored_from: Option<String>,
     pub(super) starts: u64,
     /// The id of the directory, which the other members know. Scripts read it as `instance`.
@@ -245,10 +249,11 @@ impl BackupView {
         content: Result<Content, backup::Error>,
     ) -> Self {
         let path = path.display().to_string();
-        let damage = content
-            .as_ref()
-            .err()
-            .map(|error| DamageView { what: format!("{path}: {error}"), offset_bytes: None });
+        let damage = content.as_ref().err().map(|error| DamageView {
+            what: format!("{path}: {error}"),
+            offset_bytes: None,
+            unknown_format: false,
+        });
         let content = content.unwrap_or_default();
         Self {
             path,

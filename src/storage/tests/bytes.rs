@@ -1,15 +1,16 @@
-//! Checks `docs/wal.md` and `docs/snapshot.md`: the code writes the dumps in them byte for byte,
-//! and their tables match the dumps.
+//! The code writes the dumps in `testdata/dumps.md` byte for byte, and the tables in `docs/wal.md`
+//! and `docs/snapshot.md` match the dumps.
 
 use super::model::*;
 use crate::raft::types::{Configuration, Entry, Payload, SnapshotMeta};
 use crate::storage::testing::SimDisk;
 use crate::storage::{DataDir, Options, frame};
 
+const DUMPS: &str = include_str!("testdata/dumps.md");
 const WAL: &str = include_str!("../../../docs/wal.md");
 const SNAPSHOT: &str = include_str!("../../../docs/snapshot.md");
 
-/// The little log that the papers show.
+/// The little log that the dumps show.
 fn example() -> (SimDisk, DataDir<SimDisk>) {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 2048, ..Options::default() };
@@ -35,13 +36,13 @@ fn example_meta() -> SnapshotMeta {
 }
 
 #[test]
-fn the_segment_in_the_paper_is_what_is_written() {
+fn the_segment_in_the_dump_is_what_is_written() {
     let (disk, _dir) = example();
-    compare(WAL, "wal-0000000001", &disk);
+    compare("wal-0000000001", &disk);
 }
 
 #[test]
-fn the_release_and_the_received_snapshot_in_the_paper_are_what_is_written() {
+fn the_release_and_the_received_snapshot_in_the_dump_are_what_is_written() {
     let (disk, mut dir) = example();
     let end = used(&disk.content("wal-0000000001").unwrap());
     let info = write_snapshot(&dir.snapshots, &example_meta()).unwrap();
@@ -53,53 +54,61 @@ fn the_release_and_the_received_snapshot_in_the_paper_are_what_is_written() {
     dir.wal.sync().unwrap();
     dir.snapshots.adopt(info).unwrap();
     let content = disk.content("wal-0000000001").unwrap();
-    let shown = dump(WAL, "wal-0000000001, later");
+    let shown = dump("wal-0000000001, later");
     assert_eq!(shown[0].0, end, "the dump goes on where the other one ended");
     assert_bytes(&shown, &content);
 }
 
 #[test]
-fn the_masked_group_in_the_paper_is_what_is_written() {
+fn the_masked_group_in_the_dump_is_what_is_written() {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 4096, ..Options::default() };
     let (mut dir, _) = recover(&disk, options).unwrap();
     dir.wal.append(hard_state(1, 0, 0), None, &[command(1, 1, vec![0; 1000])]).unwrap();
     let content = disk.content("wal-0000000001").unwrap();
-    let shown = dump(WAL, "wal-0000000001, masked");
+    let shown = dump("wal-0000000001, masked");
     for (offset, bytes, _) in &shown {
         assert_eq!(&content[*offset..*offset + bytes.len()], bytes, "at byte {offset:#x}");
     }
 }
 
 #[test]
-fn the_identity_in_the_paper_is_what_is_written() {
+fn the_seal_in_the_dump_is_what_is_written() {
+    let (disk, mut dir) = example();
+    dir.wal.append(hard_state(2, 3, 3), None, &[command(4, 2, vec![7; 1500])]).unwrap();
+    dir.wal.sync().unwrap();
+    assert_bytes(&dump("wal-0000000001, sealed"), &disk.content("wal-0000000001").unwrap());
+}
+
+#[test]
+fn the_identity_in_the_dump_is_what_is_written() {
     let (disk, _dir) = example();
     for name in ["identity", "restarts"] {
         let text = String::from_utf8(disk.content(name).unwrap()).unwrap();
-        assert_eq!(block(WAL, &format!("```text {name}")), text);
+        assert_eq!(block(&format!("```text {name}")), text);
     }
 }
 
 #[test]
-fn the_snapshot_in_the_paper_is_what_is_written() {
+fn the_snapshot_in_the_dump_is_what_is_written() {
     let (disk, dir) = example();
     let mut writer = dir.snapshots.create(&example_meta()).unwrap();
     writer.write(b"the state of ").unwrap();
     writer.write(b"the machine").unwrap();
     writer.finish().unwrap();
-    compare(SNAPSHOT, "snapshot-00000000000000000002-0000000002", &disk);
+    compare("snapshot-00000000000000000002-0000000002", &disk);
 }
 
 /// The tables give every field's place and size; fields follow each other without a gap, and the
 /// dumps show the same sizes under the same names.
 #[test]
-fn the_tables_of_the_papers_agree_with_their_dumps() {
+fn the_tables_of_the_docs_agree_with_their_dumps() {
     let header = table(WAL, "The header of a group");
     assert_eq!(header.iter().map(|field| field.1).sum::<usize>(), frame::HEADER_BYTES);
     let fixed = table(SNAPSHOT, "The header");
     let dumps = [
-        (header, dump(WAL, "wal-0000000001")),
-        (fixed, dump(SNAPSHOT, "snapshot-00000000000000000002-0000000002")),
+        (header, dump("wal-0000000001")),
+        (fixed, dump("snapshot-00000000000000000002-0000000002")),
     ];
     for (fields, shown) in dumps {
         let mut at = 0;
@@ -112,9 +121,9 @@ fn the_tables_of_the_papers_agree_with_their_dumps() {
     }
 }
 
-fn compare(paper: &str, name: &str, disk: &SimDisk) {
+fn compare(name: &str, disk: &SimDisk) {
     let content = disk.content(name).unwrap();
-    let shown = dump(paper, name);
+    let shown = dump(name);
     assert_eq!(shown[0].0, 0);
     assert_bytes(&shown, &content);
 }
@@ -153,14 +162,14 @@ fn hex(from: usize, bytes: &[u8]) -> String {
 }
 
 /// The code block that opens with the line `fence`.
-fn block<'a>(paper: &'a str, fence: &str) -> &'a str {
-    let (_, rest) = paper.split_once(&format!("{fence}\n")).expect("the paper has the block");
+fn block(fence: &str) -> &'static str {
+    let (_, rest) = DUMPS.split_once(&format!("{fence}\n")).expect("there is such a block");
     rest.split_once("```").expect("a block is closed").0
 }
 
 /// Offset, bytes and name of each line of a dump.
-fn dump(paper: &str, name: &str) -> Vec<(usize, Vec<u8>, String)> {
-    let lines = block(paper, &format!("```hex {name}")).lines();
+fn dump(name: &str) -> Vec<(usize, Vec<u8>, String)> {
+    let lines = block(&format!("```hex {name}")).lines();
     let lines = lines.filter(|line| !line.trim().is_empty());
     lines
         .map(|line| {
@@ -173,8 +182,8 @@ fn dump(paper: &str, name: &str) -> Vec<(usize, Vec<u8>, String)> {
 }
 
 /// Offset, size and name of each row of the table under a heading.
-fn table(paper: &str, heading: &str) -> Vec<(usize, usize, String)> {
-    let (_, rest) = paper.split_once(&format!("# {heading}\n")).expect("the paper has the heading");
+fn table(page: &str, heading: &str) -> Vec<(usize, usize, String)> {
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).expect("the page has the heading");
     let rows = rest.lines().skip_while(|line| !line.starts_with('|'));
     let rows = rows.take_while(|line| line.starts_with('|')).skip(2);
     rows.map_while(|row| {

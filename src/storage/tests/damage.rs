@@ -59,7 +59,10 @@ fn any_flipped_bit_is_found_or_does_no_harm() {
                     continue;
                 }
                 let content = disk.content(&name).unwrap();
-                let used = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+                // A seal is no data: a start writes it again.
+                let is_sealed = name.starts_with("wal-") && name != newest(&disk);
+                let data = &content[..content.len() - if is_sealed { 64 } else { 0 }];
+                let used = data.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 let mut found = 0;
                 for bit in 0..content.len() * 8 {
                     // Far in the blank part one bit is like another.

@@ -81,10 +81,7 @@ fn a_missing_file_is_named() {
         without.lose_file(&name);
         let report = inspected(&without);
         let told: Vec<String> = report.all_damages().map(ToString::to_string).collect();
-        let needed = name.starts_with("wal-") || name.starts_with("snapshot-");
-        let last = disk.names().into_iter().rfind(|name| name.starts_with("wal-"));
-        // The log then ends earlier, and nothing says that it did not.
-        if needed && Some(&name) != last.as_ref() {
+        if ["wal-", "snapshot-", "identity"].iter().any(|kind| name.starts_with(kind)) {
             assert!(told.iter().any(|damage| damage.contains(&name)), "{name}: {told:?}");
         }
     }
