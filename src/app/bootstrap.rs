@@ -28,7 +28,7 @@ use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
 use super::error::StartError;
 use super::listeners::Listeners;
 use super::new_cluster;
-use super::restore::Restore;
+use super::restore::{Restore, etcd_directory};
 use super::security::Security;
 
 /// The time limit for the response of one member. It needs a leader and a quorum for that.
@@ -86,6 +86,7 @@ impl Bootstrap {
 
     /// The cluster. Joins it first, if necessary.
     pub(super) async fn find(config: &Config, security: &Security) -> Result<Self, StartError> {
+        etcd_directory::check(config)?;
         if let Some(bootstrap) = Self::known(config)? {
             return Ok(bootstrap);
         }

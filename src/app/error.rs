@@ -154,8 +154,8 @@ pub enum RestoreError {
     /// The first start with a file was interrupted, and the variable now names another file or
     /// none.
     #[error(
-        "the data directory was to begin with a file whose SHA-256 begins with {hash:016x}: set \
-         RAFT_RESTORE to it again, or empty the directory"
+        "the data directory was to begin with a backup ({hash:016x}): set RAFT_RESTORE to it \
+         again, with the same RAFT_RESTORE_BUMP_REVISION, or empty the directory"
     )]
     Unfinished {
         /// The hash of the file.

@@ -2,11 +2,13 @@
 //! saved.
 //!
 //! Every first member gets the same file, and its log begins with a snapshot of that data. The id
-//! of the cluster depends on the hash of the file, so a member with another file, or without one,
-//! is refused. The data directory stores the hash, because the variable and the file may be absent
-//! at later starts.
+//! of the cluster depends on the hash of the file and on the bump of its revision, so a member that
+//! begins with anything else is refused. The data directory stores a fingerprint of the two,
+//! because the variables and the file may be absent at later starts.
 
-use std::fs::File;
+pub(super) mod etcd_directory;
+
+use std::fs::{File, TryLockError};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -19,6 +21,9 @@ use crate::node::recovery::Recovered;
 use crate::storage::{self, RealDisk};
 
 use super::error::{RestoreError, StartError};
+
+/// Odd, so that different numbers have different products.
+const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A file on the disk.
 pub(super) struct OnDisk {
@@ -44,9 +49,25 @@ impl backup::Source for OnDisk {
     }
 }
 
-fn read(path: &Path) -> Result<Import, RestoreError> {
-    let open = || Import::read(&OnDisk::open(path)?);
+/// The content of the file at `path`, with the configured bump.
+fn read(path: &Path, config: &Config) -> Result<Import, RestoreError> {
+    let open = || {
+        let source = OnDisk::open(path)?;
+        // etcd locks its database. A hash would show that a file changes while it is read.
+        if !backup::has_hash(&source)
+            && matches!(source.file.try_lock_shared(), Err(TryLockError::WouldBlock))
+        {
+            let why = "etcd is using it; stop etcd, or use a file of `etcdctl snapshot save`";
+            return Err(std::io::Error::other(why).into());
+        }
+        Import::read(&source)?.bump(config.restore_bump_revision)
+    };
     open().map_err(|source| RestoreError::File { path: path.to_owned(), source })
+}
+
+/// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
+fn fingerprint(import: &Import, config: &Config) -> u64 {
+    import.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
 }
 
 /// The file that a member begins with, or has begun with.
@@ -63,7 +84,7 @@ impl Restore {
         let mut hash = storage::restored_from(disk)?;
         match &config.restore {
             Some(path) if is_empty => {
-                let own = read(path)?.hash();
+                let own = fingerprint(&read(path, config)?, config);
                 if hash != Some(own) {
                     storage::restore_from(disk, own)?;
                 }
@@ -79,7 +100,7 @@ impl Restore {
     pub(super) fn cluster_id(self, plain: u64) -> u64 {
         // Any mixture will do that depends on all bits of both.
         let mixed = plain ^ self.hash.rotate_left(32);
-        let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
         (mixed ^ (mixed >> 29)).max(1)
     }
 
@@ -98,8 +119,8 @@ impl Restore {
         }
         let unfinished = RestoreError::Unfinished { hash: self.hash };
         let Some(path) = config.restore.clone() else { return Err(unfinished.into()) };
-        let import = read(&path)?;
-        if import.hash() != self.hash {
+        let import = read(&path, config)?;
+        if fingerprint(&import, config) != self.hash {
             return Err(unfinished.into());
         }
         info!(
@@ -108,6 +129,7 @@ impl Restore {
             keys = import.keys(),
             "beginning with the data of another cluster"
         );
+        warn_of_risks(&path, config, &import);
         recovered
             .begin_with(|write| import.write(|chunk| write(&chunk).map_err(Written::Storage)))
             .map_err(|error| match error {
@@ -115,6 +137,24 @@ impl Restore {
                 Written::Content(source) => RestoreError::Content { path, source }.into(),
             })?;
         Ok(true)
+    }
+}
+
+fn warn_of_risks(path: &Path, config: &Config, import: &Import) {
+    if OnDisk::open(path).is_ok_and(|source| !backup::has_hash(&source)) {
+        warn!(
+            file = %path.display(),
+            "the file has no SHA-256, so only its structure was checked. If etcd did not stop \
+             cleanly, the file may lack the last writes"
+        );
+    }
+    if config.restore_bump_revision == 0 {
+        warn!(
+            revision = import.revision(),
+            "revisions continue from the backup's. A client that has seen a later one, such as \
+             Kubernetes, keeps a wrong cache without an error: restart all clients, or restore \
+             again with RAFT_RESTORE_BUMP_REVISION=1000000000"
+        );
     }
 }
 

@@ -1,9 +1,11 @@
 //! Checks whether a cluster can be started with a file. Reads the whole file, with the memory for a
 //! few pages.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
-use super::reader::{Error, Reader, Source};
+use super::reader::{self, Bucket, Error, Reader, Source};
 use super::schema;
 
 /// The content of a valid file.
@@ -22,12 +24,13 @@ pub struct Content {
 }
 
 impl Content {
-    /// Checks the hash, every page and every entry.
+    /// Checks the hash if there is one, every page and every entry.
     ///
     /// # Errors
     ///
     /// [`Error`] if the file is damaged, or in another format.
     pub fn check<S: Source + ?Sized>(source: &S) -> Result<Self, Error> {
+        reader::verify(source)?;
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let mut content = Self { revision: 1, ..Self::default() };
@@ -42,15 +45,7 @@ impl Content {
             content.changes += 1;
             Ok(())
         })?;
-        if let Some(meta) = buckets.get(schema::META.as_bytes()) {
-            reader.walk(meta, &mut |name, value| {
-                if schema::COMPACTIONS.contains(&name) {
-                    let (revision, ..) = schema::parse_revision(&value)?;
-                    content.revision = content.revision.max(revision);
-                }
-                Ok(())
-            })?;
-        }
+        content.revision = content.revision.max(compacted(&reader, &buckets)?);
         if let Some(leases) = buckets.get(schema::LEASES.as_bytes()) {
             reader.walk(leases, &mut |_, value| {
                 content.leases += 1;
@@ -72,4 +67,27 @@ impl Content {
         }
         Ok(content)
     }
+}
+
+/// The revision of a file that this program wrote. Reads a few pages, and checks only those.
+pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
+    let reader = Reader::open(source)?;
+    compacted(&reader, &reader.buckets()?)
+}
+
+/// The revision of the last compaction; 0 without one.
+pub(super) fn compacted<S: Source + ?Sized>(
+    reader: &Reader<'_, S>,
+    buckets: &BTreeMap<Vec<u8>, Bucket>,
+) -> Result<i64, Error> {
+    let mut revision = 0;
+    if let Some(meta) = buckets.get(schema::META.as_bytes()) {
+        reader.walk(meta, &mut |name, value| {
+            if schema::COMPACTIONS.contains(&name) {
+                revision = revision.max(schema::parse_revision(&value)?.0);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(revision)
 }

@@ -11,6 +11,8 @@ use super::tree::{Pages, Tree};
 /// The two meta pages and the list of free pages.
 const PAGES_IN_FRONT: u64 = 3;
 const FREELIST_PAGE: u64 = 2;
+/// The revision of a store before its first change.
+const EMPTY_REVISION: i64 = 1;
 
 /// Exports a store as a file, in steps.
 #[derive(Debug)]
@@ -23,6 +25,8 @@ pub struct Export {
     index: u64,
     term: u64,
     keys: Tree,
+    /// The revision of the last row of `keys`, or that of an empty store.
+    last_row: i64,
     pages: Pages,
     stage: Stage,
 }
@@ -48,6 +52,7 @@ impl Export {
             index,
             term,
             keys: Tree::default(),
+            last_row: EMPTY_REVISION,
             pages: Pages { next: PAGES_IN_FRONT, bytes: Vec::new() },
             stage: Stage::Measure,
         }
@@ -71,9 +76,10 @@ impl Export {
         if matches!(self.stage, Stage::Done(_)) {
             return Ok(None);
         }
-        let Self { scan, keys, pages, .. } = self;
+        let Self { scan, keys, last_row, pages, .. } = self;
         let scanned = scan.step(store, keys_max, |sub, kv| {
             let at = schema::revision(kv.mod_revision, sub);
+            *last_row = kv.mod_revision;
             keys.push(&at, schema::key_value(kv), 0, pages);
         })?;
         let end = if scanned { Some(self.finish()) } else { None };
@@ -98,6 +104,10 @@ impl Export {
     /// Writes the pages after the keys.
     fn finish(&mut self) -> Meta {
         let pages = &mut self.pages;
+        // `etcdutl` takes the revision of a file from its last row.
+        if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < self.scan.revision() {
+            self.keys.push(&schema::deletion(self.scan.revision()), Vec::new(), 0, pages);
+        }
         let keys = std::mem::take(&mut self.keys).finish(pages);
         let mut leases = Tree::default();
         for lease in &self.leases {

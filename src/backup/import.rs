@@ -12,11 +12,14 @@ use crate::kv::{
 };
 use crate::proto::mvccpb;
 
-use super::reader::{Error, Reader, Source};
-use super::schema;
+use super::reader::{self, Error, Reader, Source};
+use super::{check, schema};
 
 /// The approximate size of a chunk of the snapshot.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// The highest first revision of a cluster. It leaves room for any number of writes.
+const REVISION_MAX: i64 = 1 << 62;
 
 /// The content of a file.
 #[derive(Debug)]
@@ -29,12 +32,13 @@ pub struct Import {
 }
 
 impl Import {
-    /// Checks the hash of a file, and then reads all of it.
+    /// Checks the hash of a file if it has one, and then reads all of it.
     ///
     /// # Errors
     ///
     /// [`Error`] if the file is damaged, or in another format.
     pub fn read<S: Source + ?Sized>(source: &S) -> Result<Self, Error> {
+        let hash = *reader::verify(source)?.first_chunk().expect("a hash is longer");
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let bucket = |name: &str| buckets.get(name.as_bytes());
@@ -45,14 +49,7 @@ impl Import {
             revision = revision.max(main);
             take(&mut keys, (main, sub), deleted, value)
         })?;
-        if let Some(meta) = bucket(schema::META) {
-            reader.walk(meta, &mut |name, value| {
-                if schema::COMPACTIONS.contains(&name) {
-                    revision = revision.max(schema::parse_revision(&value)?.0);
-                }
-                Ok(())
-            })?;
-        }
+        revision = revision.max(check::compacted(&reader, &buckets)?);
         let mut leases = BTreeMap::new();
         if let Some(at) = bucket(schema::LEASES) {
             reader.walk(at, &mut |_, value| {
@@ -91,8 +88,16 @@ impl Import {
             })?;
         }
         let auth = Auth::of_another_cluster(enabled, auth_revision, roles, users);
-        let hash = *reader.hash().first_chunk().expect("a hash is longer");
         Ok(Self { revision, keys, leases, hash: u64::from_le_bytes(hash), auth })
+    }
+
+    /// Adds `revisions` to the last revision, like `etcdutl snapshot restore --bump-revision` with
+    /// `--mark-compacted`. Keys keep their revisions.
+    pub(crate) fn bump(self, revisions: u64) -> Result<Self, Error> {
+        let revision = self.revision.checked_add_unsigned(revisions);
+        let revision = revision.filter(|revision| *revision <= REVISION_MAX);
+        let revision = revision.ok_or(Error::Content("its revision is too high for the bump"))?;
+        Ok(Self { revision, ..self })
     }
 
     /// The last revision.

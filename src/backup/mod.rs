@@ -21,7 +21,9 @@ mod tests;
 mod tree;
 
 pub use check::Content;
+pub(crate) use check::revision;
 pub use export::Export;
 pub use import::Import;
+pub(crate) use reader::has_hash;
 pub use reader::{Error, Source};
 pub use schema::STORAGE_VERSION;

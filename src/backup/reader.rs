@@ -1,5 +1,6 @@
 //! Reads a bbolt file. Every byte is checked before it is used.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -20,6 +21,17 @@ const BLOCK_BYTES: u64 = 512;
 const DEPTH_MAX: usize = 32;
 /// The largest length of a page with its continuation. It is above the largest value of any etcd.
 const PAGE_BYTES_MAX: u64 = 1 << 30;
+
+/// Offset and magic number of the formats in which backups are often kept.
+const PACKED: [(usize, &[u8], &str); 7] = [
+    (0, b"\x1f\x8b", "it is compressed with gzip; unpack it first"),
+    (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; unpack it first"),
+    (0, b"\xfd7zXZ\0", "it is compressed with xz; unpack it first"),
+    (0, b"BZh", "it is compressed with bzip2; unpack it first"),
+    (0, b"\x04\x22\x4d\x18", "it is compressed with lz4; unpack it first"),
+    (0, b"PK\x03\x04", "it is a compressed zip archive; unpack it first"),
+    (257, b"ustar", "it is a tar archive; unpack it first"),
+];
 
 /// The bytes of a file.
 pub trait Source {
@@ -53,9 +65,10 @@ pub enum Error {
     /// The file cannot be read.
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// The file was not written by `snapshot save`.
+    /// The file has the length of no database, with or without a hash.
     #[error(
-        "it has {bytes} bytes, and no SHA-256 behind it: not a file of `etcdctl snapshot save`"
+        "it has {bytes} bytes, and no SHA-256 behind it: it is cut off, or neither a file of \
+         `etcdctl snapshot save` nor etcd's member/snap/db"
     )]
     NoHash {
         /// The length of the file.
@@ -77,41 +90,64 @@ pub enum Error {
     Content(&'static str),
 }
 
-/// A file with a valid hash.
+/// Whether the file ends with a SHA-256, as one of `snapshot save` does. etcd's own file
+/// `member/snap/db` has none.
+pub(crate) fn has_hash<S: Source + ?Sized>(source: &S) -> bool {
+    source.len_bytes() % BLOCK_BYTES == HASH_BYTES
+}
+
+/// The SHA-256 of the database, which is compared with the one behind it if there is one.
+pub(super) fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; HASH_BYTES as usize], Error> {
+    let end = database_bytes(source)?;
+    let mut sum = Sha256::new();
+    let mut block = vec![0; 256 << 10];
+    let mut at = 0;
+    while at < end {
+        let count = (end - at).min(block.len() as u64) as usize;
+        source.read_at(&mut block[..count], at)?;
+        sum.update(&block[..count]);
+        at += count as u64;
+    }
+    let hash: [u8; HASH_BYTES as usize] = sum.finalize().into();
+    if has_hash(source) {
+        let mut stored = [0; HASH_BYTES as usize];
+        source.read_at(&mut stored, end)?;
+        if stored != hash {
+            return Err(Error::HashDiffers);
+        }
+    }
+    Ok(hash)
+}
+
+/// The length of the file without its hash.
+fn database_bytes<S: Source + ?Sized>(source: &S) -> Result<u64, Error> {
+    let bytes = source.len_bytes();
+    let mut head = vec![0; bytes.min(BLOCK_BYTES) as usize];
+    source.read_at(&mut head, 0)?;
+    for (at, magic, what) in PACKED {
+        if head.get(at..).is_some_and(|rest| rest.starts_with(magic)) {
+            return Err(Error::Content(what));
+        }
+    }
+    match bytes % BLOCK_BYTES {
+        rest @ (0 | HASH_BYTES) => Ok(bytes - rest),
+        _ => Err(Error::NoHash { bytes }),
+    }
+}
+
+/// The trees of a file. Only [`verify`] finds damage within keys and values.
 pub(super) struct Reader<'s, S: Source + ?Sized> {
     source: &'s S,
     meta: Meta,
-    hash: [u8; HASH_BYTES as usize],
+    /// No page belongs to two trees or twice to one, which bounds the work for any file.
+    pages_left: Cell<u64>,
 }
 
 impl<'s, S: Source + ?Sized> Reader<'s, S> {
-    /// Checks the hash, and finds the root.
+    /// Finds the root.
     pub(super) fn open(source: &'s S) -> Result<Self, Error> {
-        let bytes = source.len_bytes();
-        if bytes % BLOCK_BYTES != HASH_BYTES {
-            return Err(Error::NoHash { bytes });
-        }
-        let mut sum = Sha256::new();
-        let mut block = vec![0; 256 << 10];
-        let (mut at, end) = (0, bytes - HASH_BYTES);
-        while at < end {
-            let count = (end - at).min(block.len() as u64) as usize;
-            source.read_at(&mut block[..count], at)?;
-            sum.update(&block[..count]);
-            at += count as u64;
-        }
-        let mut hash = [0; HASH_BYTES as usize];
-        source.read_at(&mut hash, end)?;
-        if sum.finalize()[..] != hash {
-            return Err(Error::HashDiffers);
-        }
-        let meta = find_meta(source, end)?;
-        Ok(Self { source, meta, hash })
-    }
-
-    /// The hash of the whole content.
-    pub(super) fn hash(&self) -> [u8; HASH_BYTES as usize] {
-        self.hash
+        let meta = find_meta(source, database_bytes(source)?)?;
+        Ok(Self { source, meta, pages_left: Cell::new(meta.end) })
     }
 
     /// The buckets, by name.
@@ -166,6 +202,9 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         let page = self.page(number)?;
         match flags(&page) {
             LEAF => leaf(number, &page, visit),
+            BRANCH if count(&page) == 0 || !is_packed(&page, BRANCH_ELEMENT_BYTES, 0) => {
+                Err(damaged("its count of elements is wrong"))
+            }
             BRANCH => {
                 for at in 0..count(&page) {
                     let element = HEADER_BYTES + at * BRANCH_ELEMENT_BYTES;
@@ -198,6 +237,8 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         if number + further >= self.meta.end || bytes > PAGE_BYTES_MAX {
             return Err(damaged("it continues outside of the file"));
         }
+        let left = self.pages_left.get().checked_sub(1 + further);
+        self.pages_left.set(left.ok_or_else(|| damaged("pages are used twice"))?);
         let mut page = vec![0; bytes as usize];
         self.source.read_at(&mut page, offset_bytes)?;
         Ok(page.into())
@@ -220,6 +261,9 @@ fn leaf(
     if page.len() < HEADER_BYTES || flags(page) != LEAF {
         return Err(damaged("it is no leaf"));
     }
+    if count(page) > 0 && !is_packed(page, LEAF_ELEMENT_BYTES, 4) {
+        return Err(damaged("its count of elements is wrong"));
+    }
     for at in 0..count(page) {
         let from = HEADER_BYTES + at * LEAF_ELEMENT_BYTES;
         if from + LEAF_ELEMENT_BYTES > page.len() {
@@ -238,6 +282,13 @@ fn leaf(
     Ok(())
 }
 
+/// Whether the first key follows the last element at once, as bbolt writes it. An element has the
+/// offset of its key at `offset_at`.
+fn is_packed(page: &[u8], element_bytes: usize, offset_at: usize) -> bool {
+    page.len() >= HEADER_BYTES + element_bytes
+        && word(page, HEADER_BYTES + offset_at) as usize == count(page) * element_bytes
+}
+
 /// The valid meta page. Of two undamaged ones, it is the later.
 fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Error> {
     let mut found: Option<Meta> = None;
@@ -246,17 +297,22 @@ fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Err
     offsets.extend((10..=16).map(|shift| 1_u64 << shift));
     for offset_bytes in offsets {
         let mut bytes = [0; META_PAGE_BYTES];
-        if source.read_at(&mut bytes, offset_bytes).is_err() {
-            continue;
+        if offset_bytes + META_PAGE_BYTES as u64 > end_bytes {
+            break;
         }
+        source.read_at(&mut bytes, offset_bytes)?;
         let Some(meta) = page::read_meta(&bytes) else { continue };
-        let fits = meta.end.checked_mul(u64::from(meta.page_bytes)).is_some_and(|b| b <= end_bytes);
         let placed = offset_bytes == 0 || offset_bytes == u64::from(meta.page_bytes);
-        if fits && placed && found.is_none_or(|found| found.transaction < meta.transaction) {
+        if placed && found.is_none_or(|found| found.transaction < meta.transaction) {
             found = Some(meta);
         }
     }
-    found.ok_or(Error::Damaged { page: 0, what: "neither meta page is whole" })
+    let meta = found.ok_or(Error::Damaged { page: 0, what: "neither meta page is whole" })?;
+    let pages = end_bytes / u64::from(meta.page_bytes);
+    if meta.end > pages {
+        return Err(Error::Damaged { page: pages, what: "the file is cut off before it" });
+    }
+    Ok(meta)
 }
 
 fn number_of(head: &[u8; HEADER_BYTES]) -> u64 {

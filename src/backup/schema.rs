@@ -1,5 +1,7 @@
 //! The buckets of etcd's database, and the encoding of their entries.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -46,6 +48,12 @@ pub(super) fn revision(main: i64, sub: u32) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
+/// The key of a deletion at revision `main`. With an empty value it deletes no key that a client
+/// can read or watch.
+pub(super) fn deletion(main: i64) -> Vec<u8> {
+    [revision(main, 0), vec![DELETED]].concat()
+}
+
 /// Decodes the revision in a key, and whether it is that of a deletion.
 pub(super) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
     let parse = || {
@@ -63,7 +71,7 @@ pub(super) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
 }
 
 /// Decodes a change of a key. None for a row that only marks a revision, as `etcdutl snapshot
-/// restore --bump-revision` writes it.
+/// restore --bump-revision` and [`Export`](super::Export) write it.
 pub(super) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Error> {
     if value.is_empty() {
         return Ok(None);
@@ -119,20 +127,24 @@ pub(super) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
     [(AUTH, facts), (ROLES, roles), (USERS, users)]
 }
 
-/// Decodes a role and its permissions.
+/// Decodes a role and its permissions. etcd may list a range twice, and then both entries count.
 pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Error> {
     let unreadable = Error::Content("a role is not encoded as one");
     let Ok(role) = authpb::Role::decode(value) else { return Err(unreadable) };
-    let permission = |message: authpb::Permission| {
+    let mut kinds = BTreeMap::new();
+    for message in role.key_permission {
         let kind = match message.perm_type() {
             Type::Read => PermissionKind::Read,
             Type::Write => PermissionKind::Write,
             Type::Readwrite => PermissionKind::ReadWrite,
         };
-        let (key, range_end) = (copy(&message.key), copy(&message.range_end));
-        Permission { kind, key, range_end }
-    };
-    Ok((text(&role.name)?, role.key_permission.into_iter().map(permission).collect()))
+        let known = kinds.entry((copy(&message.key), copy(&message.range_end))).or_insert(kind);
+        if *known != kind {
+            *known = PermissionKind::ReadWrite;
+        }
+    }
+    let permission = |((key, range_end), kind)| Permission { kind, key, range_end };
+    Ok((text(&role.name)?, kinds.into_iter().map(permission).collect()))
 }
 
 /// Decodes a user.

@@ -1,14 +1,17 @@
 //! Files that are written and read by this program, and files written by etcd.
 
+use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::page::PAGE_BYTES;
-use super::{Content, Error, Export, Import};
+use super::reader::Reader;
+use super::{Content, Error, Export, Import, schema};
 use crate::kv::{
     AuthRequest, Command, DeleteRangeRequest, KeyValue, LeaseGrantRequest, LeaseId, LogPosition,
     Machine, Permission, PermissionKind, PutRequest, RangeRequest, SnapshotError, SnapshotImport,
     Store,
 };
+use crate::proto::authpb;
 
 /// Saved by `etcdctl` from etcd 3.5.1, after writes, a compaction, a transaction with two puts, the
 /// grant of a lease, and finally a deletion.
@@ -189,11 +192,100 @@ fn a_damaged_file_is_refused() {
         assert!(matches!(imported(&damaged), Err(Error::HashDiffers)), "byte {at}");
         assert!(matches!(Content::check(&damaged[..]), Err(Error::HashDiffers)), "byte {at}");
     }
-    for bytes in [0, 31, 32, 4096, OF_ETCD.len() - 1, OF_ETCD.len() - 32] {
+    for bytes in [0, 31, 32, 4096, OF_ETCD.len() - 1, OF_ETCD.len() - 32 - 4096] {
         let cut = &OF_ETCD[..bytes];
         imported(cut).expect_err("cut off");
     }
     imported(&saved(vec![0; 8192])).expect_err("no meta page");
+}
+
+#[test]
+fn last_row_has_the_revision_after_deletions() {
+    let mut machine = filled(3);
+    for key in ["key/00001", "key/00000", "key/00002"] {
+        let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
+        apply(&mut machine, Command::DeleteRange(delete));
+        let file = saved(exported(&machine, 100));
+        let reader = Reader::open(&file[..]).expect("a sound file");
+        let keys = &reader.buckets().expect("buckets")[schema::KEYS.as_bytes()];
+        let mut last = 0;
+        let mut visit = |key: &[u8], _| schema::parse_revision(key).map(|row| last = row.0);
+        reader.walk(keys, &mut visit).expect("rows");
+        assert_eq!(last, machine.store().revision());
+        assert_eq!(super::revision(&file[..]).ok(), Some(last));
+    }
+}
+
+#[test]
+fn permissions_on_one_range_are_united() {
+    use authpb::permission::Type::{Read, Readwrite, Write};
+    for (kinds, united) in [
+        ([Read, Write], PermissionKind::ReadWrite),
+        ([Readwrite, Read], PermissionKind::ReadWrite),
+        ([Write, Write], PermissionKind::Write),
+    ] {
+        let permission =
+            |kind: authpb::permission::Type, range_end: &'static str| authpb::Permission {
+                perm_type: kind.into(),
+                key: "a".into(),
+                range_end: range_end.into(),
+            };
+        let key_permission =
+            vec![permission(kinds[0], "b"), permission(Read, ""), permission(kinds[1], "b")];
+        let role = authpb::Role { name: "r".into(), key_permission }.encode_to_vec();
+        let (_, found) = schema::parse_role(role.into()).expect("a role");
+        let found: Vec<_> = found.into_iter().map(|one| (one.range_end, one.kind)).collect();
+        assert_eq!(found, [("".into(), PermissionKind::Read), ("b".into(), united)]);
+    }
+}
+
+#[test]
+fn bump_raises_and_compacts_the_revision_and_keeps_the_keys() {
+    let read = || Import::read(OF_ETCD).expect("a sound file");
+    let mut store = SnapshotImport::new();
+    read().bump(1000).expect("room").write(|chunk| store.chunk(&chunk)).expect("a store");
+    let store = store.finish().expect("a store");
+    assert_eq!((store.revision(), store.compacted_revision()), (1008, 1008));
+    assert_eq!(all(&store), all(&imported(OF_ETCD).expect("a store")));
+    read().bump(u64::MAX).expect_err("no room");
+}
+
+#[test]
+fn database_without_a_hash_is_read_and_its_structure_checked() {
+    let database = &OF_ETCD[..OF_ETCD.len() - 32];
+    let keys = |file| imported(file).map(|store| all(&store)).expect("a store");
+    assert_eq!(keys(database), keys(OF_ETCD));
+    let hash = |file| Import::read(file).expect("a sound file").hash();
+    assert_eq!(hash(database), hash(OF_ETCD));
+
+    let database = exported(&filled(300), 100);
+    for end in (0..database.len()).step_by(PAGE_BYTES) {
+        imported(&database[..end]).expect_err("cut off");
+    }
+    let is_tree =
+        |at: &usize| database[at + 4..at + 10] == [0, 0, 0, 0, 2, 0] && database[at + 10] > 1;
+    let leaves: Vec<_> = (0..database.len()).step_by(PAGE_BYTES).filter(is_tree).collect();
+    assert!(leaves.len() > 10);
+    for at in leaves {
+        let (mut blank, mut shorter) = (database.clone(), database.clone());
+        blank[at..at + PAGE_BYTES].fill(0);
+        shorter[at + 10] -= 1;
+        for damaged in [blank, shorter] {
+            assert!(matches!(imported(&damaged), Err(Error::Damaged { .. })), "page at {at}");
+        }
+    }
+}
+
+#[test]
+fn compressed_file_is_named() {
+    let formats: [(&[u8], &str); 3] =
+        [(b"\x1f\x8b\x08", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip")];
+    for ((magic, name), bytes) in formats.into_iter().zip([77, 512 + 32, 4096]) {
+        let mut file = magic.to_vec();
+        file.resize(bytes, 1);
+        let error = imported(&file).expect_err("it is no database").to_string();
+        assert!(error.contains("compressed") && error.contains(name), "{error}");
+    }
 }
 
 /// A file may have been manipulated.

@@ -2,6 +2,9 @@
 //!
 //! A page is written once it is full, and its first key is added to the page above. So only one
 //! page of each level is in memory.
+//!
+//! bbolt panics when it rebalances below a branch with a single child. So a full branch passes its
+//! last child on to the next one, which has two from its beginning.
 
 use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,
@@ -82,13 +85,19 @@ impl Tree {
             self.levels.push(Level::default());
         }
         let bytes = element.bytes();
-        let level = &self.levels[at];
-        if !level.elements.is_empty() && HEADER_BYTES + level.bytes + bytes > PAGE_BYTES {
+        let level = &mut self.levels[at];
+        let (least, passed_on) = if at == 0 { (1, 0) } else { (2, 1) };
+        let is_full = HEADER_BYTES + level.bytes + bytes > PAGE_BYTES;
+        let mut next = Vec::new();
+        if is_full && level.elements.len() >= least + passed_on {
+            next = level.elements.split_off(level.elements.len() - passed_on);
             self.flush(at, pages);
         }
         let level = &mut self.levels[at];
-        level.bytes += bytes;
-        level.elements.push(element);
+        for element in next.into_iter().chain([element]) {
+            level.bytes += element.bytes();
+            level.elements.push(element);
+        }
     }
 
     /// Writes the page of a level, unless it is empty, and adds it to the level above.
@@ -144,4 +153,90 @@ fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
     }
     fill(out, from);
     number
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::proptest;
+
+    use super::*;
+
+    const FIRST_PAGE: usize = 3;
+
+    /// Reads pages as bbolt does, and asserts its invariants.
+    struct Walk<'a> {
+        bytes: &'a [u8],
+        pages: Vec<usize>,
+        rows: Vec<(&'a [u8], usize)>,
+    }
+
+    impl Walk<'_> {
+        /// The height of the tree below page `number`.
+        fn page(&mut self, number: usize, is_root: bool) -> usize {
+            let page = &self.bytes[(number - FIRST_PAGE) * PAGE_BYTES..];
+            let field = |at: usize, bytes: usize| {
+                page[at..at + bytes].iter().rfold(0, |sum, byte| sum << 8 | usize::from(*byte))
+            };
+            let (flags, count, further) = (field(8, 2), field(10, 2), field(12, 4));
+            assert_eq!(field(0, 8), number);
+            self.pages.extend(number..=number + further);
+            let page = &page[..(1 + further) * PAGE_BYTES];
+            let elements = (0..count).map(|at| HEADER_BYTES + at * 16);
+            if flags == usize::from(LEAF) {
+                assert!(count > 0 || is_root, "an empty leaf");
+                for at in elements {
+                    let (key, rest) = page[at + field(at + 4, 4)..].split_at(field(at + 8, 4));
+                    self.rows.push((key, rest[..field(at + 12, 4)].len()));
+                }
+                return 0;
+            }
+            assert_eq!(flags, usize::from(BRANCH));
+            assert!(count >= 2, "a branch with {count} children");
+            let mut heights = Vec::new();
+            for at in elements {
+                let first = self.rows.len();
+                heights.push(self.page(field(at + 8, 8), false));
+                assert_eq!(&page[at + field(at, 4)..][..field(at + 4, 4)], self.rows[first].0);
+            }
+            assert!(heights.iter().all(|height| *height == heights[0]), "{heights:?}");
+            heights[0] + 1
+        }
+    }
+
+    /// Writes rows with these lengths of key and value, and checks the tree.
+    fn check(sizes: &[(usize, usize)]) {
+        let key = |at: usize, bytes: usize| [&at.to_be_bytes()[..], &vec![0; bytes - 8]].concat();
+        let keys: Vec<_> = sizes.iter().enumerate().map(|(at, size)| key(at, size.0)).collect();
+        let rows: Vec<_> = keys.iter().zip(sizes).map(|(key, size)| (&key[..], size.1)).collect();
+        let (mut tree, mut pages) =
+            (Tree::default(), Pages { next: FIRST_PAGE as u64, bytes: Vec::new() });
+        for (key, value_bytes) in &rows {
+            tree.push(key, vec![0; *value_bytes], 0, &mut pages);
+        }
+        let root = tree.finish(&mut pages);
+        let mut walk = Walk { bytes: &pages.bytes, pages: Vec::new(), rows: Vec::new() };
+        walk.page(root as usize, true);
+        assert!(walk.rows == rows, "other rows than were written");
+        walk.pages.sort_unstable();
+        assert!(walk.pages.into_iter().eq(FIRST_PAGE..pages.next as usize), "each page once");
+    }
+
+    /// A branch holds 123 keys of 17 bytes, as revisions are, and 4 of 1000 bytes.
+    #[test]
+    fn invariants_hold_for_every_number_of_leaves() {
+        for leaves in (0..260).chain([15_006, 15_007, 15_008, 15_130]) {
+            check(&vec![(17, 4000); leaves]);
+        }
+        for leaves in 0..130 {
+            check(&vec![(1000, 3000); leaves]);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn invariants_hold_for_any_sizes(sizes in vec((8..5000_usize, 0..5000_usize), 0..40)) {
+            check(&sizes);
+        }
+    }
 }

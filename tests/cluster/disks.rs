@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use raft_node::proto::etcdserverpb::CompactionRequest;
 
+use super::inspections::inspected;
 use crate::common::http::gauge;
 use crate::common::{self, Cluster, Member, Options, within};
 
 const DISK: i32 = 74;
 const DISK_FULL: i32 = 75;
+const CONFIGURATION: i32 = 78;
 
 fn told(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -102,6 +104,67 @@ async fn a_log_damaged_in_the_middle_is_refused() {
         let value = value.unwrap_or_else(|| panic!("key {count} is lost"));
         assert!(value.starts_with(format!("value {count} x").as_bytes()));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_newest_segment_is_refused() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    // The first segment has 4 MiB.
+    for _ in 0..5 {
+        cluster.client(1).surely_put("large", vec![7; 1 << 20]).await;
+    }
+    cluster.kill(1);
+    let member = cluster.member(1);
+    let newest = member.data_dir.join("wal-0000000002");
+    fs::remove_file(&newest).expect("the log has two segments");
+    assert_eq!(inspected(&member.data_dir.display().to_string()).0, Some(DISK));
+    member.start();
+    assert_eq!(member.exit(common::PATIENCE).await.code(), Some(DISK));
+    assert!(member.log().contains(&format!("{} is damaged", newest.display())), "{}", member.log());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_etcd_is_refused_and_not_changed() {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let volume = cluster.root().join("volume");
+    let database = volume.join("default.etcd/member/snap/db");
+    fs::create_dir_all(database.parent().expect("a parent")).expect("create");
+    let saved = include_bytes!("../../src/backup/testdata/etcd-3.5.1.db");
+    fs::write(&database, &saved[..saved.len() - 32]).expect("write");
+    let before = fingerprint(&volume);
+    let member = cluster.member(1);
+    for directory in database.ancestors().skip(1).take(4) {
+        member.set("RAFT_DATA_DIR", &directory.display().to_string());
+        member.clear_log();
+        member.start();
+        assert_eq!(member.exit(common::PATIENCE).await.code(), Some(CONFIGURATION));
+        let log = member.log();
+        let named = database.display().to_string();
+        assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");
+        assert_eq!(fingerprint(&volume), before);
+    }
+    // The migration may use the same volume, and later starts need no variable.
+    member.set("RAFT_RESTORE", &database.display().to_string());
+    for _ in 0..2 {
+        cluster.restart(1);
+        cluster.settled().await;
+        assert_eq!(cluster.client(1).sure_value("t2").await, Some(b"v2".to_vec()));
+        cluster.kill(1);
+        cluster.member(1).unset("RAFT_RESTORE");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn file_system_without_sizes_takes_writes_and_backups() {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "0") else { return };
+    let member = cluster.member(1);
+    member.set("RAFT_DATA_DIR", &mount.path.join("data").display().to_string());
+    member.set("RAFT_BACKUP_DIR", &mount.path.join("backups").display().to_string());
+    member.start();
+    member.logged("backup written").await;
+    cluster.client(1).surely_put("key", "value").await;
+    assert_eq!(gauge(&cluster.member(1).client_addr, "raft_node_disk_full").await, 0);
 }
 
 /// Root may write wherever permissions forbid it, so the place is one where nobody can.
