@@ -23,16 +23,20 @@ use tracing::{info, warn};
 
 use crate::api::Snapshots;
 use crate::config::{self, Config};
+use crate::kv::Store;
 use crate::metrics::Metrics;
+use crate::node::Status;
 use crate::server::Server;
 
 use super::threads::off_loop;
-use file::{Error, Names, Writing};
+use file::{Ahead, Error, Names, Writing};
 
 /// How much is written and synced at a time. A sync of the log may have to wait for it.
 const PIECE_BYTES: usize = 256 << 10;
 /// The longest pause after a piece. Usually the pause is as long as writing the piece took.
 const REST_MAX: Duration = Duration::from_millis(20);
+/// The revision of a store before its first change.
+const EMPTY_REVISION: i64 = 1;
 /// The pause after a failure, and the longest time between two looks at the clock, which an
 /// operator may change.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_mins(1);
@@ -106,35 +110,68 @@ impl Backups {
 
     /// Writes a backup in each turn of this member. It does not end by itself.
     async fn run(self) {
-        let interval = Duration::from_millis(self.settings.interval_ms);
-        self.metrics.backups.interval_seconds.set(interval.as_secs_f64());
+        self.metrics.backups.interval_seconds.set(self.interval().as_secs_f64());
         let mut last_ms = self.latest().await;
         let began = Instant::now();
+        let Some(revision) = self.first_revision().await else { return };
+        while let Err(error) = self.keep_ahead(revision).await {
+            self.failed(&error).await;
+        }
         loop {
             let (now_ms, turns) = (now_ms(), self.turns());
             let is_due = last_ms.is_none_or(|last_ms| turns.at(last_ms) != turns.at(now_ms));
             let is_held = began.elapsed() < turns.catch_up_after();
-            if !is_due || is_held || !self.is_current() {
+            if !is_due || is_held || !is_current(&self.server.handle().status()) {
                 let longest = if is_due { Duration::from_secs(1) } else { LOOK_INTERVAL_MAX };
                 sleep(turns.until_next(now_ms).min(longest)).await;
                 continue;
             }
             match self.write(now_ms).await {
                 Ok(()) => last_ms = Some(now_ms),
-                Err(error) => {
-                    self.metrics.backups.failures.inc();
-                    let dir = self.settings.dir.display();
-                    warn!(%dir, why = %error, "no backup was written; it is tried again");
-                    sleep(interval.min(LOOK_INTERVAL_MAX)).await;
-                }
+                Err(error) => self.failed(&error).await,
             }
         }
     }
 
-    /// Whether this member's data are recent enough for a backup.
-    fn is_current(&self) -> bool {
-        let status = self.server.handle().status();
-        status.leader.is_some() && status.applied_at_start
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.settings.interval_ms)
+    }
+
+    /// Reports a failure, and waits for the next attempt.
+    async fn failed(&self, error: &Error) {
+        self.metrics.backups.failures.inc();
+        let dir = self.settings.dir.display();
+        warn!(%dir, why = %error, "no backup was written; it is tried again");
+        sleep(self.interval().min(LOOK_INTERVAL_MAX)).await;
+    }
+
+    /// The revision with which the member becomes ready. It includes all that was committed before,
+    /// so no backup of the same history is ahead of it. `None` if the member has ended.
+    async fn first_revision(&self) -> Option<i64> {
+        let handle = self.server.handle();
+        handle.watch_status().wait_for(|status| is_current(status)).await.ok()?;
+        Some(handle.with_store(Store::revision))
+    }
+
+    /// Protects the backups that are ahead of `revision` from retention, and warns of them.
+    async fn keep_ahead(&self, revision: i64) -> Result<(), Error> {
+        let (dir, names) = (self.settings.dir.clone(), self.names.clone());
+        let ahead = file::apart(move || match names.keep_ahead(&dir, revision)? {
+            // A cluster that was restored, or forced, has another id than the empty one.
+            None if revision == EMPTY_REVISION => Ok(names.ahead_in_any_cluster(&dir, revision)),
+            ahead => Ok(ahead),
+        });
+        if let Some(Ahead { revision: backup_revision, path }) = ahead.await? {
+            warn!(
+                file = %path.display(),
+                backup_revision,
+                store_revision = revision,
+                "a backup is ahead of the store, and is kept: the cluster began empty or with \
+                 older data. If that is a mistake, mount the volume with the data, or use \
+                 RAFT_RESTORE"
+            );
+        }
+        Ok(())
     }
 
     /// When the latest existing backup was begun.
@@ -202,6 +239,11 @@ impl Backups {
         }
         Ok(())
     }
+}
+
+/// Whether a member's data are recent enough for a backup.
+fn is_current(status: &Status) -> bool {
+    status.leader.is_some() && status.applied_at_start
 }
 
 fn now_ms() -> u64 {

@@ -1,14 +1,17 @@
-//! Scheduled backups: each member writes its own, a new cluster starts with one, and an unusable
-//! directory harms no member.
+//! Scheduled backups: each member writes its own, a new cluster or etcd starts with one, and an
+//! unusable directory harms no member.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raft_node::proto::etcdserverpb as pb;
+
 use super::disks::Mount;
 use super::inspections::inspected;
+use crate::common::etcd::Etcd;
 use crate::common::http::gauge;
-use crate::common::{Cluster, Options, eventually, within};
+use crate::common::{Client, Cluster, Options, eventually, within};
 
 const KEEP: usize = 2;
 
@@ -95,6 +98,94 @@ async fn every_member_keeps_its_latest_backups_and_a_cluster_begins_with_one() {
         let lead = again.settled().await;
         again.caught_up(id, lead.id).await;
         assert_all_there(&again, id).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_start_keeps_earlier_backups_and_warns() {
+    let (mut cluster, dir) = prepared(Options::single(), "backups").await;
+    let mut revision = 0;
+    for _ in 0..10 {
+        revision = cluster.client(1).put("precious", "v").await.expect("a write");
+    }
+    backed_up(&dir, 1, revision).await;
+    cluster.kill(1);
+    let precious = backups_of(&dir, 1).pop().expect("a backup");
+    fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
+    cluster.restart(1);
+    cluster.member(1).logged("a backup is ahead of the store").await;
+    for _ in 0..20 {
+        cluster.client(1).surely_put("other", "v").await;
+    }
+    let overtaking = backed_up(&dir, 1, 2 * revision - 1).await;
+    eventually("a later backup to be rotated away", async || {
+        if overtaking.exists() { Err("it is there".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    assert_eq!(inspected(&precious.display().to_string()).1["revision"], revision);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
+    const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/testdata/etcd-3.5.1.db");
+    let mut ids = Vec::new();
+    for bump in [0, 1000, 1001] {
+        let options = Options::single().env("RAFT_RESTORE", SAVED);
+        let options = options.env("RAFT_RESTORE_BUMP_REVISION", bump.to_string());
+        let mut cluster = Cluster::start(options).await;
+        if bump == 0 {
+            cluster.member(1).logged("revisions continue from the backup's").await;
+        }
+        // The directory remembers both.
+        cluster.kill(1);
+        cluster.member(1).unset("RAFT_RESTORE");
+        cluster.member(1).unset("RAFT_RESTORE_BUMP_REVISION");
+        cluster.restart(1);
+        cluster.settled().await;
+        let found = cluster.client(1).get("t2").await.expect("a read");
+        let header = found.header.expect("always");
+        assert_eq!((header.revision, found.kvs[0].mod_revision), (8 + bump, 7));
+        let before =
+            pb::RangeRequest { key: "t2".into(), revision: 7 + bump, ..Default::default() };
+        let refused = cluster.client(1).range(before).await.expect_err("it is compacted");
+        assert!(refused.message().contains("compacted"), "{refused:?}");
+        ids.push(header.cluster_id);
+    }
+    assert_eq!(ids[0], 0x4bf5_5a1c_a66c_aced, "without a bump, the id that release 0.1.0 gives");
+    assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
+}
+
+/// A branch page holds 123 leaves, and each large value fills a leaf.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_restores_and_compacts_backups_of_borderline_sizes() {
+    const BUMP: i64 = 100;
+    let (cluster, dir) = prepared(Options::single(), "backups").await;
+    let (client, file) = (cluster.client(1), cluster.root().join("kept.db"));
+    let mut large = 0;
+    for leaves in [123, 124, 125, 246, 247] {
+        while large < leaves - 1 {
+            client.surely_put(&format!("large {large}"), vec![7; 5000]).await;
+            large += 1;
+        }
+        for key in ["a", "b", "gone"] {
+            client.surely_put(key, "small").await;
+        }
+        let (revision, _) = client.delete("gone").await.expect("a deletion");
+        eventually("a backup to be copied before it is removed", async || {
+            fs::copy(backed_up(&dir, 1, revision).await, &file).map_err(|error| error.to_string())
+        })
+        .await;
+        let Some(etcd) = Etcd::restored(&file, BUMP).await else { return };
+        let restored = Client::new(1, &etcd.client_addr, &etcd.client_addr);
+        assert_eq!(restored.put("a", "new").await.expect("a write"), revision + BUMP + 1);
+        for key in ["b", "large 0", &format!("large {}", large - 1)] {
+            let (revision, _) = restored.delete(key).await.expect("a deletion");
+            let compaction = pb::CompactionRequest { revision, physical: true };
+            restored.kv().compact(compaction).await.expect("etcd survives");
+        }
+        let (key, range_end) = ("\0".into(), "\0".into());
+        let all = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
+        assert_eq!(restored.range(all).await.expect("a read").count, large - 1, "{leaves} leaves");
     }
 }
 

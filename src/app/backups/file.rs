@@ -1,22 +1,28 @@
 //! The files of scheduled backups. A file gets its final name only when it is complete and was read
 //! back.
+//!
+//! Within one history, revisions only grow. So a backup that is ahead of the store has data that
+//! the store has lost. It gets a marker, an empty file beside it, and retention leaves it alone
+//! from then on, whatever revision the store reaches.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise, statvfs};
 use time::{Date, Month, OffsetDateTime, Time};
 use tonic::Status;
 
 use crate::backup::{self, Content};
+use crate::platform::{self, Space};
 
 use super::super::restore::OnDisk;
 use super::super::threads::off_loop;
 
 const EXTENSION: &str = ".db";
 const TEMPORARY: &str = ".tmp";
+/// That of a marker, behind the whole name of its backup.
+const KEEP_EXTENSION: &str = "keep";
 
 /// If the data directory is on the same file system, a backup leaves free this part of it,
 const LEFT_PARTS: u64 = 10;
@@ -86,7 +92,15 @@ pub(super) async fn apart<T: Send + 'static>(
 /// order of the names is the order in time. Backups of other members or clusters are never touched.
 #[derive(Clone, Debug)]
 pub(super) struct Names {
+    node_name: String,
     prefix: String,
+}
+
+/// A backup with a higher revision than the store.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Ahead {
+    pub(super) revision: i64,
+    pub(super) path: PathBuf,
 }
 
 /// The latest existing backup.
@@ -99,7 +113,7 @@ pub(super) struct Latest {
 
 impl Names {
     pub(super) fn new(node_name: &str, cluster_id: u64) -> Self {
-        Self { prefix: format!("{node_name}-{cluster_id:016x}-") }
+        Self { node_name: node_name.to_owned(), prefix: format!("{node_name}-{cluster_id:016x}-") }
     }
 
     fn name(&self, unix_s: i64) -> String {
@@ -141,19 +155,70 @@ impl Names {
         Ok(Some(Latest { unix_s, bytes: fs::metadata(path)?.len() }))
     }
 
-    /// Removes all but the latest `keep` backups. The latest was begun at `latest_unix_s`: any with
-    /// a later time were written while the clock was wrong, and are removed first. If one cannot be
-    /// removed, the others are. Returns the first error.
+    /// Marks this member's backups that are ahead of `revision`, durably. Returns the one with the
+    /// highest revision.
+    pub(super) fn keep_ahead(&self, dir: &Path, revision: i64) -> Result<Option<Ahead>, Error> {
+        let found = match self.list(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            found => found.at(dir)?,
+        };
+        let ahead: Vec<_> =
+            found.into_iter().filter_map(|(_, path)| ahead(path, revision)).collect();
+        for marker in ahead.iter().map(|ahead| marker(&ahead.path)) {
+            if !marker.exists() {
+                File::create(&marker).at(&marker)?;
+                sync_dir(dir)?;
+            }
+        }
+        Ok(ahead.into_iter().max_by_key(|ahead| ahead.revision))
+    }
+
+    /// The backup with the highest revision above `revision` that this member wrote in any cluster.
+    pub(super) fn ahead_in_any_cluster(&self, dir: &Path, revision: i64) -> Option<Ahead> {
+        let own = |entry: io::Result<fs::DirEntry>| {
+            let name = entry.ok()?.file_name().into_string().ok()?;
+            let id = name.strip_prefix(&self.node_name)?.get(1..17)?;
+            Self::new(&self.node_name, u64::from_str_radix(id, 16).ok()?).parse(&name)?;
+            ahead(dir.join(name), revision)
+        };
+        fs::read_dir(dir).ok()?.filter_map(own).max_by_key(|ahead| ahead.revision)
+    }
+
+    /// Removes all but the latest `keep` backups without a marker. The latest was begun at
+    /// `latest_unix_s`: any with a later time were written while the clock was wrong, and are
+    /// removed first. If one cannot be removed, the others are. Returns the first error.
     fn retain(&self, dir: &Path, keep: usize, latest_unix_s: i64) -> Result<(), Error> {
         let mut found = self.list(dir).at(dir)?;
+        found.retain(|(_, path)| matches!(marker(path).try_exists(), Ok(false)));
         found.sort_by_key(|(unix_s, _)| (*unix_s <= latest_unix_s, *unix_s));
         let needless = found.len().saturating_sub(keep);
         let mut removed = Ok(());
         for (_, path) in &found[..needless] {
-            removed = removed.and(fs::remove_file(path).at(path));
+            removed = removed.and(match revision_of(path) {
+                // It may be ahead.
+                Err(backup::Error::Io(error)) => Err(error).at(path),
+                Ok(_) | Err(_) => fs::remove_file(path).at(path),
+            });
         }
         removed
     }
+}
+
+fn marker(backup: &Path) -> PathBuf {
+    backup.with_added_extension(KEEP_EXTENSION)
+}
+
+fn revision_of(path: &Path) -> Result<i64, backup::Error> {
+    backup::revision(&OnDisk::open(path)?)
+}
+
+fn ahead(path: PathBuf, store_revision: i64) -> Option<Ahead> {
+    let revision = revision_of(&path).ok()?;
+    (revision > store_revision).then_some(Ahead { revision, path })
+}
+
+fn sync_dir(dir: &Path) -> Result<(), Error> {
+    File::open(dir).and_then(|dir| dir.sync_all()).at(dir)
 }
 
 /// A backup that was read back.
@@ -185,7 +250,7 @@ impl Writing {
     pub(super) fn begin(
         dir: &Path,
         names: &Names,
-        unix_s: i64,
+        mut unix_s: i64,
         data_dir: &Path,
     ) -> Result<Self, Error> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir).at(dir)?;
@@ -195,6 +260,10 @@ impl Writing {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(&temporary).at(&temporary)?;
+        // A start within the same second must not replace a backup that is kept.
+        while marker(&dir.join(names.name(unix_s))).exists() {
+            unix_s += 1;
+        }
         let path = dir.join(names.name(unix_s));
         let left_bytes = left_bytes(dir, data_dir).at(dir)?;
         let dir = dir.to_owned();
@@ -203,8 +272,7 @@ impl Writing {
 
     /// Writes the next piece and syncs it.
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, Error> {
-        let stat = statvfs(&self.dir).map_err(io::Error::from).at(&self.dir)?;
-        let free_bytes = size_bytes(stat.f_bavail, stat.f_frsize);
+        let free_bytes = Space::of(&self.dir).at(&self.dir)?.free_bytes;
         let needed_bytes = self.left_bytes;
         if free_bytes < needed_bytes + piece.len() as u64 {
             return Err(Error::Room { left_bytes: free_bytes, needed_bytes });
@@ -218,15 +286,21 @@ impl Writing {
     pub(super) fn finish(mut self, names: &Names, keep: usize) -> Result<Written, Error> {
         self.file.sync_all().at(&self.temporary)?;
         // So that it is read from the disk and not from memory. Not every file system can do that.
-        let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
+        platform::forget_cached(&self.file);
         let source = OnDisk::open(&self.temporary).at(&self.temporary)?;
-        let content = Content::check(&source)
-            .map_err(|source| Error::Damaged { path: self.temporary.clone(), source })?;
         let bytes = self.file.metadata().at(&self.temporary)?.len();
+        let content = if backup::has_hash(&source) {
+            Content::check(&source)
+        } else {
+            Err(backup::Error::NoHash { bytes })
+        };
+        let content =
+            content.map_err(|source| Error::Damaged { path: self.temporary.clone(), source })?;
         fs::rename(&self.temporary, &self.path).at(&self.path)?;
         self.is_finished = true;
-        let synced = File::open(&self.dir).and_then(|dir| dir.sync_all()).at(&self.dir);
-        let cleanup = synced.and(names.retain(&self.dir, keep, self.unix_s));
+        let cleanup = sync_dir(&self.dir)
+            .and_then(|()| names.keep_ahead(&self.dir, content.revision))
+            .and_then(|_| names.retain(&self.dir, keep, self.unix_s));
         Ok(Written { path: self.path.clone(), bytes, content, cleanup })
     }
 }
@@ -245,24 +319,26 @@ fn left_bytes(dir: &Path, data_dir: &Path) -> io::Result<u64> {
     if fs::metadata(dir)?.dev() != fs::metadata(data_dir)?.dev() {
         return Ok(0);
     }
-    let stat = statvfs(dir)?;
-    Ok((size_bytes(stat.f_blocks, stat.f_frsize) / LEFT_PARTS).min(LEFT_BYTES_MAX))
-}
-
-/// The size of so many blocks. File systems on an object store may report any number of them.
-fn size_bytes(blocks: u64, block_bytes: u64) -> u64 {
-    blocks.saturating_mul(block_bytes)
+    Ok((Space::of(dir)?.total_bytes / LEFT_PARTS).min(LEFT_BYTES_MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::backup::Export;
-    use crate::kv::Machine;
+    use crate::kv::{Command, LogPosition, Machine, PutRequest};
     use sha2::{Digest, Sha256};
 
     fn whole() -> Vec<u8> {
-        let machine = Machine::new();
+        at_revision(1)
+    }
+
+    fn at_revision(revision: u64) -> Vec<u8> {
+        let mut machine = Machine::new();
+        for index in 1..revision {
+            let put = Command::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+            machine.apply(LogPosition { term: 1, index }, put).expect("an effect");
+        }
         let mut export = Export::new(machine.store(), 1, 1);
         let mut file = Vec::new();
         while let Some(piece) = export.step(machine.store(), 100).expect("not replaced") {
@@ -336,10 +412,45 @@ mod tests {
         assert_eq!(left.iter().map(|(unix_s, _)| *unix_s).collect::<Vec<_>>(), [5, 10]);
     }
 
+    fn write(dir: &Path, names: &Names, unix_s: i64, revision: u64) -> PathBuf {
+        let file = Writing::begin(dir, names, unix_s, dir).expect("begins");
+        let written = file.write(&at_revision(revision)).expect("room").finish(names, 2);
+        let Written { path, cleanup, .. } = written.expect("a sound file");
+        cleanup.expect("a sound directory");
+        path
+    }
+
+    fn revisions(dir: &Path, names: &Names) -> Vec<i64> {
+        let found = names.list(dir).expect("a directory");
+        found.iter().map(|(_, path)| revision_of(path).expect("a backup")).collect()
+    }
+
     #[test]
-    fn a_file_system_without_an_end_has_room() {
-        assert_eq!(size_bytes(3, 4096), 12_288);
-        assert_eq!(size_bytes(u64::MAX, 4096), u64::MAX);
+    fn backups_ahead_of_a_new_one_stay_after_they_are_overtaken() {
+        let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
+        for (unix_s, revision) in (1..).zip([7, 8, 9, 1, 2, 10, 11, 12]) {
+            write(root.path(), &names, unix_s, revision);
+        }
+        assert_eq!(revisions(root.path(), &names), [8, 9, 11, 12]);
+    }
+
+    #[test]
+    fn backups_ahead_at_the_start_stay_although_no_later_one_is_behind() {
+        let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
+        let dir = root.path();
+        assert_eq!(names.keep_ahead(&dir.join("missing"), 1).expect("no error"), None);
+        write(dir, &names, 1, 3);
+        let path = write(dir, &names, 2, 4);
+        assert_eq!(names.keep_ahead(dir, 4).expect("readable"), None);
+        let highest = Some(Ahead { revision: 4, path });
+        assert_eq!(names.keep_ahead(dir, 1).expect("readable"), highest);
+        assert_eq!(Names::new("a", 2).ahead_in_any_cluster(dir, 1), highest);
+        assert_eq!(Names::new("b", 1).ahead_in_any_cluster(dir, 1), None);
+        // The first has the time of one that is kept.
+        for (unix_s, revision) in [(2, 20), (5, 21), (6, 22)] {
+            write(dir, &names, unix_s, revision);
+        }
+        assert_eq!(revisions(dir, &names), [3, 4, 21, 22]);
     }
 
     #[test]
@@ -348,9 +459,11 @@ mod tests {
         let names = Names::new("a", 1);
         let begin = || Writing::begin(root.path(), &names, 10, root.path()).expect("begins");
         let file = whole();
-        let cut = begin().write(&file[..file.len() - 4096]).expect("room");
-        let error = cut.finish(&names, 2).expect_err("it is cut off");
-        assert!(matches!(error, Error::Damaged { .. }), "{error}");
+        for missing_bytes in [32, 4096] {
+            let cut = begin().write(&file[..file.len() - missing_bytes]).expect("room");
+            let error = cut.finish(&names, 2).expect_err("it is cut off");
+            assert!(matches!(error, Error::Damaged { .. }), "{error}");
+        }
         drop(begin().write(&file).expect("room"));
         assert_eq!(names_in(root.path()), [""; 0]);
     }
