@@ -162,16 +162,19 @@ impl<D: Disk> Recovery<D> {
         }
         let Replay { mut volume, .. } = replay;
         volume.release(self.state.base.last.index);
-        Ok(self.finish(sealed, &unsealed, volume)?)
+        let wal = self.finish(sealed, volume)?;
+        // Only now is the start of the newest segment known to be durable.
+        for Sealed { number, file_bytes, .. } in unsealed {
+            let name = segment::name(number);
+            let file =
+                wal.disk.open(&name, Access::Write).context("open", || wal.disk.path(&name))?;
+            Unsealed { number, file, file_bytes }.seal(&wal.disk)?;
+        }
+        Ok(wal)
     }
 
     /// Makes the log ready for appending.
-    fn finish(
-        self,
-        sealed: VecDeque<Sealed>,
-        unsealed: &[Sealed],
-        volume: Volume,
-    ) -> Result<Wal<D>, Error> {
+    fn finish(self, sealed: VecDeque<Sealed>, volume: Volume) -> Result<Wal<D>, Error> {
         let name = segment::name(self.end.segment);
         let path = || self.disk.path(&name);
         let file_bytes = self.starts[self.starts.len() - 1].segment_bytes;
@@ -190,12 +193,6 @@ impl<D: Disk> Recovery<D> {
             rewrite(&file, self.marked_bytes, end_bytes).context("rewrite", path)?;
         }
         file.sync_data().context("sync", path)?;
-        for &Sealed { number, file_bytes, .. } in unsealed {
-            let name = segment::name(number);
-            let file = self.disk.open(&name, Access::Write);
-            let file = file.context("open", || self.disk.path(&name))?;
-            Unsealed { number, file, file_bytes }.seal(&self.disk)?;
-        }
 
         let mut spares = SpareSegments {
             ready: None,
