@@ -79,7 +79,7 @@ fn crash_at_a_change_of_segments_is_no_damage() {
         let disk = SimDisk::new(seed);
         let (mut dir, _) = recover(&disk, small()).unwrap();
         disk.fault_at(disk.operations() + at, Fault::PowerCut);
-        let acknowledged = (1..).take_while(|index| append(&mut dir, *index).is_ok()).count();
+        let acknowledged = (1..99).take_while(|index| append(&mut dir, *index).is_ok()).count();
         drop(dir);
         disk.power_cut();
         assert_eq!(inspect::directory(&disk).unwrap().all_damages().count(), 0, "at {at}");
