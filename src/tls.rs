@@ -2,8 +2,9 @@
 //!
 //! Each port with TLS has a [`Port`], which loads the files that the operator configured. A
 //! [`Watcher`] reloads them while the node runs, so a certificate is renewed by replacing its
-//! files. `rustls` with `ring` does the cryptography; this module decides which certificates are
-//! accepted.
+//! files. `rustls` speaks the protocol. `trust` decides which certificates are accepted, by the
+//! rules of Go's library, so that those made for etcd work: see
+//! `docs/adr/0033-certificates-as-in-go.md`.
 //!
 //! The certificate of a member contains the ids that it is valid for: see
 //! [`Certificate::speaks_for`] and `docs/adr/0020-certificates-name-members.md`.
@@ -11,39 +12,41 @@
 //! Deliberately absent: session resumption. It would skip the check of the client's certificate,
 //! and so ignore revocations. Connections are long-lived, so handshakes are rare anyway.
 
+mod algorithms;
 mod certificate;
 mod client;
+mod der;
 mod files;
-mod outgoing;
+mod hello;
+mod keys;
+mod leaf;
 mod peer_connection;
 mod port;
+mod refusal;
+mod revocations;
 mod server;
+mod server_name;
 mod settings;
 #[cfg(test)]
 #[path = "../tests/common/certificates.rs"]
 mod testing;
 #[cfg(test)]
 mod tests;
+mod trust;
+mod verifier;
 mod x509;
 
-use std::sync::Arc;
-
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::kx_group;
+#[cfg(feature = "sim")]
+pub mod bare;
 
 pub use certificate::{Certificate, MEMBER_DOMAIN};
 pub use client::{Dialling, client_config};
 pub use files::{Fault, Faults};
+pub use keys::KeyError;
+pub(crate) use keys::{PublicKey, private_key};
 pub use peer_connection::{
     Impostor, MemberStream, MemberStreams, PeerConnection, PresentedCertificate, check_member,
 };
 pub use port::{Accepting, Port, Watcher};
-pub use server::explain;
-pub use settings::{ClientAuth, MinVersion, Role, Settings};
-
-#[expect(deprecated, reason = "the other provider is a second library in C to build and to trust")]
-fn provider() -> Arc<CryptoProvider> {
-    // The library would prefer P-384, which is by far the slowest.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
-}
+pub use refusal::explain;
+pub use settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};

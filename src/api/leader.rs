@@ -36,7 +36,10 @@ pub(super) fn check(
         (route.cluster, route.to) == (status.cluster_id, status.node_id.get())
     };
     match route.filter(meant) {
-        Some(route) => membership::check_caller(extensions, route.from),
+        Some(route) => {
+            let address = || membership::address_of(handle, route.from);
+            membership::check_caller(extensions, route.from, address)
+        }
         None => Err(Status::invalid_argument(format!("not meant for this member: {route:?}"))),
     }
 }

@@ -7,12 +7,12 @@ use tonic::{Extensions, Request, Response, Status};
 
 use crate::address::HostPort;
 use crate::dial::Dialer;
-use crate::node::RequestError;
+use crate::node::{Handle, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
 use crate::server::{self, LostDirectory, NotRegistered};
-use crate::tls::{self, PeerConnection};
+use crate::tls::PeerConnection;
 
 use super::error::to_status;
 
@@ -142,7 +142,7 @@ impl Membership for MembershipService {
     ) -> Result<Response<wire::JoinReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let wire::JoinRequest { id, address, replaces, directory_id, cluster, met } = request;
-        check_caller(&extensions, id)?;
+        check_caller(&extensions, id, || Some(address.clone()))?;
         let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
         let replaces = NodeId::new(replaces);
         if replaces == Some(id) {
@@ -176,9 +176,20 @@ impl Membership for MembershipService {
     }
 }
 
-/// Refuses a caller whose certificate is not that of the member `id`.
-pub(super) fn check_caller(extensions: &Extensions, id: u64) -> Result<(), Status> {
-    tls::check_member(extensions, id).map_err(|why| Status::permission_denied(why.to_string()))
+/// Refuses a caller whose certificate is not that of the member `id`, at its peer `address`.
+pub(super) fn check_caller(
+    extensions: &Extensions,
+    id: u64,
+    address: impl FnOnce() -> Option<String>,
+) -> Result<(), Status> {
+    let Some(connection) = extensions.get::<PeerConnection>() else { return Ok(()) };
+    let checked = connection.check_member_at(id, address);
+    checked.map_err(|why| Status::permission_denied(why.to_string()))
+}
+
+/// The peer address of the member `id`, if this one knows it.
+pub(super) fn address_of(handle: &Handle, id: u64) -> Option<String> {
+    handle.members().into_iter().find(|member| member.id.get() == id).map(|found| found.peer_addr)
 }
 
 /// Reads the address of a member in a request.

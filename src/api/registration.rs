@@ -51,7 +51,7 @@ impl NodeRegistration for Registration {
         let id = parse_id(&info.id).ok_or_else(|| {
             Status::invalid_argument(format!("id {:?} is not a positive integer", info.id))
         })?;
-        membership::check_caller(&extensions, id.get())?;
+        membership::check_caller(&extensions, id.get(), || Some(info.addr.clone()))?;
         let addr = membership::parse_address(&info.addr)?;
         let registered = self.membership.register(id, &addr, None);
         let message = match registered.await.map_err(membership::refusal)? {
@@ -90,7 +90,8 @@ impl NodeRegistration for Registration {
         let (_, extensions, args) = request.into_parts();
         let candidate = parse_id(&args.candidate_id);
         if let Some(candidate) = candidate {
-            membership::check_caller(&extensions, candidate.get())?;
+            let address = || membership::address_of(self.membership.handle(), candidate.get());
+            membership::check_caller(&extensions, candidate.get(), address)?;
         }
         let term = u64::try_from(args.candidate_term).ok().map(Term);
         let vote_granted = match (candidate, term) {

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::dial::Dialer;
-use crate::tls::{self, Dialling, Role, Watcher};
+use crate::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::transport::{self, PeerSecret};
 
 use super::authentication;
@@ -43,6 +43,7 @@ impl Security {
                     if let Some(why) = port.not_valid_yet() {
                         warn!(%why, "served; others refuse it until it is valid by their clocks");
                     }
+                    warn_of_files(&watcher);
                     watchers.push(watcher);
                     Some(port)
                 }
@@ -53,6 +54,18 @@ impl Security {
             };
         let clients = open(config.client_tls.as_ref(), Role::Clients);
         let peers = open(config.peer_tls.as_ref(), Role::Peers);
+        if let (Some(port), Some(settings)) = (&peers, &config.peer_tls)
+            && settings.identity == PeerIdentity::Host
+            && !port.is_valid_for(config.peer_advertise.host())
+        {
+            let why = format!(
+                "the certificate is not valid for {}, the host in RAFT_PEER_ADVERTISE: correct \
+                 one of them",
+                config.peer_advertise.host()
+            );
+            let fault = tls::Faults::of("RAFT_PEER_TLS_CERT_FILE", &settings.cert_file, why);
+            faults.push(fault.to_string());
+        }
         let secret = match config.peer_secret_file.as_deref().map(read_secret).transpose() {
             Ok(secret) => secret,
             Err(fault) => {
@@ -93,13 +106,22 @@ fn read_secret(file: &Path) -> Result<PeerSecret, tls::Faults> {
     PeerSecret::parse(&text).map_err(fault)
 }
 
+fn warn_of_files(watcher: &Watcher) {
+    for warning in watcher.warnings() {
+        warn!("{warning}");
+    }
+}
+
 /// Reloads the certificates of all ports. Ends when there is no port any more.
 fn follow(mut watchers: Vec<Watcher>) {
     while !watchers.is_empty() {
         thread::sleep(LOOK_EVERY);
         watchers.retain_mut(|watcher| {
             match watcher.look() {
-                Some(Ok(())) => info!("new TLS files are in use for new connections"),
+                Some(Ok(())) => {
+                    info!("new TLS files are in use for new connections");
+                    warn_of_files(watcher);
+                }
                 Some(Err(faults)) => {
                     let why = faults.to_string().replace('\n', "; ");
                     warn!(why, "new TLS files are not used: the old ones stay");

@@ -92,7 +92,8 @@ fn token_kind(raw: &str) -> Result<TokenKind, String> {
             "pub-key" => public_key = Some(value.into()),
             "priv-key" => private_key = Some(value.into()),
             "ttl" => {
-                let period = value::period(value).filter(|period| !period.is_zero());
+                let period = value::period(value).or_else(|| go_duration(value));
+                let period = period.filter(|period| !period.is_zero());
                 ttl = period.ok_or_else(fault)?;
             }
             _ => return Err(fault()),
@@ -100,4 +101,46 @@ fn token_kind(raw: &str) -> Result<TokenKind, String> {
     }
     let sign_method = sign_method.ok_or_else(|| format!("{expected}; sign-method is missing"))?;
     Ok(TokenKind::Jwt { sign_method, public_key, private_key, ttl })
+}
+
+/// A duration as Go writes it: numbers with units, such as `1.5h` or `1m30s500ms`.
+fn go_duration(raw: &str) -> Option<Duration> {
+    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
+    let (mut rest, mut total_s) = (raw.strip_prefix('+').unwrap_or(raw), 0.0);
+    while !rest.is_empty() {
+        let (number, behind) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
+        let (unit, behind) = behind.split_at(behind.find(is_numeric).unwrap_or(behind.len()));
+        let unit_s = match unit {
+            "h" => 3600.0,
+            "m" => 60.0,
+            "s" => 1.0,
+            "ms" => 1e-3,
+            "us" | "µs" | "μs" => 1e-6,
+            "ns" => 1e-9,
+            _ => return None,
+        };
+        total_s += number.parse::<f64>().ok()? * unit_s;
+        rest = behind;
+    }
+    Duration::try_from_secs_f64(total_s).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lifetime_of_a_token_is_a_duration_of_go() {
+        let ttl_ms = |ttl: &str| match token_kind(&format!("jwt,sign-method=HS256,ttl={ttl}")) {
+            Ok(TokenKind::Jwt { ttl, .. }) => Some(ttl.as_millis()),
+            _ => None,
+        };
+        for (ttl, ms) in [("1.5h", 5_400_000), ("30s1m", 90_000), ("2500ms", 2500), (".5m", 30_000)]
+        {
+            assert_eq!(ttl_ms(ttl), Some(ms), "{ttl}");
+        }
+        for wrong in ["", "0s", "-1h", "1.5", "h", "1..2s", "1d", "1e99h"] {
+            assert_eq!(ttl_ms(wrong), None, "{wrong}");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::Reader;
 use super::value;
-use crate::tls::{ClientAuth, Settings};
+use crate::tls::{ClientAuth, PeerIdentity, Settings};
 
 /// What is said about who may connect.
 pub(super) struct Security {
@@ -94,7 +94,16 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
     if settings.is_some() && !reader.is_set(PEERS.ca) {
         reader.fault(PEERS.ca, "the authority of all members' certificates");
     }
-    settings.map(|settings| Settings { member: id.map(NonZeroU64::get), ..settings })
+    let identity = reader.get("RAFT_PEER_TLS_IDENTITY", peer_identity)?;
+    settings.map(|settings| Settings { member: id.map(NonZeroU64::get), identity, ..settings })
+}
+
+fn peer_identity(raw: &str) -> Result<PeerIdentity, String> {
+    match raw.to_ascii_lowercase().as_str() {
+        "id" => Ok(PeerIdentity::Id),
+        "host" => Ok(PeerIdentity::Host),
+        _ => Err("id or host".to_owned()),
+    }
 }
 
 /// What both ports have in common; nothing without a certificate.
@@ -131,6 +140,7 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
         allowed_cn: allowed_cn.unwrap_or_default(),
         allowed_hostnames: allowed_hostnames.unwrap_or_default(),
         member: None,
+        identity: PeerIdentity::Id,
         min_version: min_version?,
     })
 }

@@ -12,9 +12,9 @@
 mod administration;
 mod claims;
 mod jwt;
+mod jwt_keys;
 mod passwords;
 mod renewals;
-mod ring_keys;
 mod signed_tokens;
 mod tokens;
 mod turns;

@@ -4,22 +4,22 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::algorithms::provider;
 use super::certificate::{Certificate, MEMBER_DOMAIN};
-use super::files;
-use super::outgoing::{H2, resolver};
 use super::port::Port;
-use super::provider;
-use super::server::{explain, versions};
-use super::settings::{MinVersion, Settings};
+use super::refusal::explain;
+use super::server::{PROBE, versions};
+use super::settings::{MinVersion, PeerIdentity, Settings};
+use super::verifier::Servers;
+use super::{files, keys};
 
 /// How outgoing connections are secured.
 #[derive(Clone, Debug)]
@@ -32,22 +32,12 @@ pub enum Dialling {
 }
 
 impl Dialling {
-    /// For `raft-node health`, which calls the node on this machine. It presents the node's own
-    /// certificate, if that can be read. It accepts any certificate, since the node's may not name
-    /// an address of this machine, and the call contains no secret.
+    /// For `raft-node health`, which calls the node on this machine. It reads no file, since the
+    /// node may be serving with others than those on the disk. It accepts any certificate: the
+    /// node's may not name an address of this machine, and the call contains no secret.
     pub fn itself(settings: &Settings) -> Self {
-        let read = files::read(settings)
-            .and_then(|contents| files::parse(settings, &contents, files::now_s()));
-        let builder = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(versions(settings.min_version))
-            .expect("the provider has suites for both versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyServer));
-        let mut config = match read {
-            Ok(material) => builder.with_client_cert_resolver(resolver(&material)),
-            Err(_) => builder.with_no_client_auth(),
-        };
-        config.alpn_protocols = vec![H2.to_vec()];
+        let mut config = config(settings.min_version, Servers::Any, None);
+        config.alpn_protocols.push(PROBE.to_vec());
         Self::Fixed(Arc::new(config))
     }
 
@@ -72,7 +62,9 @@ impl Dialling {
         };
         let connecting = TlsConnector::from(config).connect(name, stream);
         let secured = connecting.await.map_err(|error| io::Error::other(explain(&error)))?;
-        if let Some(member) = member {
+        // The handshake has checked the host.
+        let by_host = matches!(self, Self::Members(port) if port.identity() == PeerIdentity::Host);
+        if let Some(member) = member.filter(|_| !by_host) {
             let (_, session) = secured.get_ref();
             let shown = session.peer_certificates().and_then(<[_]>::first).map(Certificate::new);
             if !shown.is_some_and(|certificate| certificate.speaks_for(member)) {
@@ -94,72 +86,43 @@ pub fn client_config(
     ca_file: &Path,
     pair: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let wrong = |file: &Path, why: String| format!("{}: {why}", file.display());
-    let certificates = |file: &Path| {
-        let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
-        read.map_err(|error| wrong(file, error.to_string()))
-    };
-    let authorities: Vec<CertificateDer<'static>> = certificates(ca_file)?;
-    let mut roots = RootCertStore::empty();
-    let (added, _) = roots.add_parsable_certificates(authorities);
-    if added == 0 {
-        return Err(wrong(ca_file, "holds no authority in PEM".to_owned()));
-    }
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(versions(MinVersion::Tls12))
-        .expect("the provider has suites for both versions")
-        .with_root_certificates(roots);
-    let mut config = match pair {
-        None => builder.with_no_client_auth(),
+    let trust = load(ca_file, files::trust)?;
+    let pair = match pair {
+        None => None,
         Some((cert_file, key_file)) => {
-            let key = PrivateKeyDer::from_pem_file(key_file)
-                .map_err(|error| wrong(key_file, error.to_string()))?;
-            let chain = certificates(cert_file)?;
-            let shown = builder.with_client_auth_cert(chain, key);
-            shown.map_err(|error| wrong(cert_file, error.to_string()))?
+            let chain = load(cert_file, files::certificates)?;
+            let pair = load(key_file, |pem| {
+                let key = keys::private_key(pem).map_err(|error| error.to_string())?;
+                let other = || format!("is not the key of {}", cert_file.display());
+                files::pair(chain, key).ok_or_else(other)
+            })?;
+            Some(pair)
         }
     };
-    config.alpn_protocols = vec![H2.to_vec()];
-    Ok(Arc::new(config))
+    Ok(Arc::new(config(MinVersion::Tls12, Servers::Trusted(Arc::new(trust)), pair)))
 }
 
-/// Accepts any certificate, if the server has its key.
-#[derive(Debug)]
-struct AnyServer;
+fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, String> {
+    let bytes = std::fs::read(file).map_err(|error| error.to_string());
+    bytes.and_then(|bytes| parse(&bytes)).map_err(|why| format!("{}: {why}", file.display()))
+}
 
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
-        verify_tls12_signature(message, cert, signature, &algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
-        verify_tls13_signature(message, cert, signature, &algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
-    }
+/// The settings of `rustls` for HTTP/2 to `servers`, with the certificate in `pair`.
+pub(super) fn config(
+    min_version: MinVersion,
+    servers: Servers,
+    pair: Option<Arc<CertifiedKey>>,
+) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions(min_version))
+        .expect("the provider has suites for both versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(servers));
+    let mut config = match pair {
+        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.resumption = Resumption::disabled();
+    config
 }

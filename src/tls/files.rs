@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
-use rustls::{Error, RootCertStore};
+use rustls::sign::{CertifiedKey, SigningKey};
 
 use super::certificate::{Certificate, MEMBER_DOMAIN};
-use super::provider;
-use super::settings::Settings;
-use super::x509::Facts;
+use super::keys::{self, PublicKey};
+use super::settings::{PeerIdentity, Settings};
+use super::trust::Trust;
+use super::x509;
 
 /// A fault in one file, described for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,100 +64,116 @@ pub(super) struct Contents {
 /// The parsed content of a port's files.
 pub(super) struct Material {
     pub(super) pair: Arc<CertifiedKey>,
-    pub(super) roots: Option<Arc<RootCertStore>>,
-    pub(super) revoked: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) trust: Option<Arc<Trust>>,
+    /// The first and the last second in which the certificate is valid, since 1970.
+    pub(super) validity: (i64, i64),
+    /// What does not keep the port from serving, but will keep some clients out.
+    pub(super) warnings: Vec<Fault>,
 }
 
 /// Reads and parses files. It collects all faults, so that the operator can correct them at once.
 struct Reader<'a> {
     settings: &'a Settings,
     faults: Vec<Fault>,
+    warnings: Vec<Fault>,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn new(settings: &'a Settings) -> Self {
+        Self { settings, faults: Vec::new(), warnings: Vec::new() }
+    }
+
+    fn describe(&self, variable: &str, file: &Path, what: impl fmt::Display) -> Fault {
+        let variable = format!("{}{variable}", self.settings.variables);
+        Fault { variable, file: file.display().to_string(), what: what.to_string() }
+    }
+
     fn fault(&mut self, variable: &str, file: &Path, what: impl fmt::Display) {
-        let Faults(mut faults) =
-            Faults::of(format!("{}{variable}", self.settings.variables), file, what);
-        self.faults.append(&mut faults);
+        self.faults.push(self.describe(variable, file, what));
     }
 
-    fn bytes(&mut self, variable: &str, file: &Path) -> Option<Vec<u8>> {
-        let read = fs::read(file);
-        read.inspect_err(|error| self.fault(variable, file, format!("cannot be read: {error}")))
-            .ok()
-    }
-
-    /// The certificates in `pem`, at least one.
-    fn certificates(
+    /// The value of `result`. Its error is a fault of `file`.
+    fn take<T>(
         &mut self,
         variable: &str,
         file: &Path,
-        pem: &[u8],
-    ) -> Option<Vec<CertificateDer<'static>>> {
-        match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-            Ok(found) if !found.is_empty() => return Some(found),
-            Ok(_) => self.fault(variable, file, "holds no certificate in PEM"),
-            Err(error) => self.fault(variable, file, format!("is not PEM: {error}")),
-        }
-        None
+        result: Result<T, impl fmt::Display>,
+    ) -> Option<T> {
+        result.map_err(|what| self.fault(variable, file, what)).ok()
     }
 
-    fn pair(&mut self, contents: &Contents, now_s: i64) -> Option<Arc<CertifiedKey>> {
-        let Settings { cert_file, key_file, variables, .. } = self.settings;
-        let chain = self.certificates("CERT_FILE", cert_file, &contents.cert);
-        let key = PrivateKeyDer::from_pem_slice(&contents.key)
-            .inspect_err(|_| self.fault("KEY_FILE", key_file, "holds no private key in PEM"))
-            .ok();
-        let (chain, key) = (chain?, key?);
-        if let Some(why) = expired(&chain[0], now_s) {
+    fn bytes(&mut self, variable: &str, file: &Path) -> Option<Vec<u8>> {
+        self.take(variable, file, fs::read(file).map_err(|why| format!("cannot be read: {why}")))
+    }
+
+    /// The port's own chain, and the validity of its first certificate.
+    fn chain(&mut self, pem: &[u8], now_s: i64) -> Option<(Chain, (i64, i64))> {
+        let Settings { cert_file, member, identity, variables, .. } = self.settings;
+        let chain = self.take("CERT_FILE", cert_file, certificates(pem))?;
+        let leaf = x509::parse(&chain[0]).ok()?;
+        let validity = x509::validity(&leaf);
+        if let Some(why) = expired(validity.1, now_s) {
             self.fault("CERT_FILE", cert_file, why);
         }
-        if let Some(id) = self.settings.member
-            && !Certificate::new(&chain[0]).speaks_for(id)
+        if let (Some(id), PeerIdentity::Id) = (member, identity)
+            && !Certificate::new(&chain[0]).speaks_for(*id)
         {
             let why = format!(
                 "the certificate is not valid for {id}.{MEMBER_DOMAIN}, by which others know node \
-                 {id} (docs/security.md)"
+                 {id}: add that name, or set {variables}IDENTITY=host on every member \
+                 (docs/security.md)"
             );
             self.fault("CERT_FILE", cert_file, why);
         }
-        match CertifiedKey::from_der(chain, key, &provider()) {
-            Ok(pair) => return Some(Arc::new(pair)),
-            Err(Error::InconsistentKeys(_)) => {
-                let why = format!("is not the key of the certificate in {variables}CERT_FILE");
-                self.fault("KEY_FILE", key_file, why);
-            }
-            Err(error) => self.fault("KEY_FILE", key_file, format!("cannot be used: {error}")),
+        if let Err(flaw) = x509::check_algorithm(&leaf)
+            && leaf.subject() != leaf.issuer()
+        {
+            let why = format!("members and most clients refuse the certificate, which {flaw}");
+            self.warnings.push(self.describe("CERT_FILE", cert_file, why));
         }
-        None
+        Some((chain, validity))
     }
 
-    fn roots(&mut self, contents: &Contents) -> Option<Arc<RootCertStore>> {
+    fn trust(&mut self, contents: &Contents, chain: &Chain, now_s: i64) -> Option<Arc<Trust>> {
         let (file, pem) = (self.settings.ca_file.as_ref()?, contents.ca.as_ref()?);
-        let mut roots = RootCertStore::empty();
-        for authority in self.certificates("CA_FILE", file, pem)? {
-            if let Err(error) = roots.add(authority) {
-                self.fault("CA_FILE", file, format!("holds no authority: {error}"));
-                return None;
-            }
+        let mut trust = self.take("CA_FILE", file, trust(pem))?;
+        for why in trust.unusable(now_s) {
+            let why = format!("{why}; meanwhile it is not trusted");
+            self.warnings.push(self.describe("CA_FILE", file, why));
         }
-        Some(Arc::new(roots))
+        if let (Some(file), Some(lists)) = (&self.settings.crl_file, &contents.crl) {
+            self.take("CRL_FILE", file, trust.revoke(lists, chain.get(1..).unwrap_or_default()))?;
+        }
+        Some(Arc::new(trust))
     }
+}
 
-    fn revoked(&mut self, contents: &Contents) -> Vec<CertificateRevocationListDer<'static>> {
-        let (Some(file), Some(bytes)) = (&self.settings.crl_file, &contents.crl) else {
-            return Vec::new();
-        };
-        if !bytes.trim_ascii_start().starts_with(b"-----") {
-            return vec![CertificateRevocationListDer::from(bytes.clone())];
-        }
-        match CertificateRevocationListDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>() {
-            Ok(lists) if !lists.is_empty() => return lists,
-            Ok(_) => self.fault("CRL_FILE", file, "holds no revocation list"),
-            Err(error) => self.fault("CRL_FILE", file, format!("is not PEM: {error}")),
-        }
-        Vec::new()
+type Chain = Vec<CertificateDer<'static>>;
+
+/// The certificates in `pem`, at least one.
+pub(super) fn certificates(pem: &[u8]) -> Result<Chain, String> {
+    let found: Result<Chain, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let found = found.map_err(|_| "holds damaged PEM, or an encrypted key: write it again")?;
+    if found.is_empty() {
+        return Err(
+            "holds no certificate in PEM: convert DER with `openssl x509 -inform DER`".into()
+        );
     }
+    for (number, certificate) in (1..).zip(&found) {
+        x509::parse(certificate).map_err(|flaw| format!("its certificate {number} {flaw}"))?;
+    }
+    Ok(found)
+}
+
+/// Trusts the certificates in `pem`.
+pub(super) fn trust(pem: &[u8]) -> Result<Trust, String> {
+    Trust::new(certificates(pem)?).map_err(|flaw| format!("one of its certificates {flaw}"))
+}
+
+/// None if `key` is not that of the first certificate.
+pub(super) fn pair(chain: Chain, key: Arc<dyn SigningKey>) -> Option<Arc<CertifiedKey>> {
+    let fits = x509::key(&x509::parse(chain.first()?).ok()?) == PublicKey::of(&*key);
+    fits.then(|| Arc::new(CertifiedKey::new(chain, key)))
 }
 
 /// Seconds since 1970, by the clock of this host.
@@ -168,8 +184,7 @@ pub(super) fn now_s() -> i64 {
 
 /// Says when a certificate has expired, if it has. A certificate that is not valid yet is not a
 /// fault: it becomes valid, or the clock of this host is wrong.
-fn expired(certificate: &CertificateDer<'_>, now_s: i64) -> Option<String> {
-    let (_, until_s) = Facts::of(certificate).validity?;
+fn expired(until_s: i64, now_s: i64) -> Option<String> {
     let days = now_s.saturating_sub(until_s) / (24 * 60 * 60);
     (now_s > until_s).then(|| match days {
         0 | 1 => "the certificate has expired within the last two days".to_owned(),
@@ -185,7 +200,7 @@ pub(super) fn not_valid_yet(settings: &Settings) -> Faults {
 
 /// Reads the files of `settings`.
 pub(super) fn read(settings: &Settings) -> Result<Contents, Faults> {
-    let mut reader = Reader { settings, faults: Vec::new() };
+    let mut reader = Reader::new(settings);
     let cert = reader.bytes("CERT_FILE", &settings.cert_file);
     let key = reader.bytes("KEY_FILE", &settings.key_file);
     let ca = settings.ca_file.as_ref().and_then(|file| reader.bytes("CA_FILE", file));
@@ -202,12 +217,18 @@ pub(super) fn parse(
     contents: &Contents,
     now_s: i64,
 ) -> Result<Material, Faults> {
-    let mut reader = Reader { settings, faults: Vec::new() };
-    let pair = reader.pair(contents, now_s);
-    let roots = reader.roots(contents);
-    let revoked = reader.revoked(contents);
+    let mut reader = Reader::new(settings);
+    let Settings { key_file, variables, .. } = settings;
+    let (chain, validity) = reader.chain(&contents.cert, now_s).unwrap_or_default();
+    let key = reader.take("KEY_FILE", key_file, keys::private_key(&contents.key));
+    let pair = key.filter(|_| !chain.is_empty()).and_then(|key| {
+        let other = format!("is not the key of the certificate in {variables}CERT_FILE");
+        reader.take("KEY_FILE", key_file, pair(chain.clone(), key).ok_or(other))
+    });
+    let trust = reader.trust(contents, &chain, now_s);
+    let Reader { faults, warnings, .. } = reader;
     match pair {
-        Some(pair) if reader.faults.is_empty() => Ok(Material { pair, roots, revoked }),
-        _ => Err(Faults(reader.faults)),
+        Some(pair) if faults.is_empty() => Ok(Material { pair, trust, validity, warnings }),
+        _ => Err(Faults(faults)),
     }
 }

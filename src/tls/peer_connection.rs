@@ -2,22 +2,39 @@
 //! contains the member id that it uses.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use http::Extensions;
 
 use super::certificate::{Certificate, MEMBER_DOMAIN};
+use super::settings::PeerIdentity;
 
 /// The certificate that the other side of a connection has presented. It is empty until the
 /// handshake is over, and stays empty if there is none. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct PresentedCertificate(Arc<OnceLock<Certificate>>);
+pub struct PresentedCertificate(Arc<Presented>);
+
+#[derive(Debug, Default)]
+struct Presented {
+    certificate: OnceLock<Certificate>,
+    is_probe: AtomicBool,
+}
 
 impl PresentedCertificate {
     /// The certificate, if one was presented.
     pub fn get(&self) -> Option<&Certificate> {
-        self.0.get()
+        self.0.certificate.get()
+    }
+
+    /// Whether the other side is `raft-node health` on this host, which was not asked for a
+    /// certificate. It must be served nothing but the health check.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.0.is_probe.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_probe(&self) {
+        self.0.is_probe.store(true, Ordering::Release);
     }
 
     /// A certificate with this common name.
@@ -30,7 +47,7 @@ impl PresentedCertificate {
 
     pub(super) fn set(&self, certificate: Certificate) {
         // Set once, at the end of the handshake.
-        let _ = self.0.set(certificate);
+        let _ = self.0.certificate.set(certificate);
     }
 }
 
@@ -78,8 +95,8 @@ impl Drop for MemberStream {
 /// A caller says that it is a member, and its certificate is not valid for that one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the caller's certificate is not valid for {member}.{MEMBER_DOMAIN}, so it does not speak for \
-     node {member}"
+    "the caller's certificate is not valid for {member}.{MEMBER_DOMAIN} (or, with \
+     RAFT_PEER_TLS_IDENTITY=host, for that member's host), so it does not speak for node {member}"
 )]
 pub struct Impostor {
     /// The member that it says it is.
@@ -101,6 +118,25 @@ impl PeerConnection {
         let Some(presented) = &self.certificate else { return Ok(()) };
         let is_valid = presented.get().is_some_and(|certificate| certificate.speaks_for(id));
         if is_valid { Ok(()) } else { Err(Impostor { member: id }) }
+    }
+
+    /// The same, or with [`PeerIdentity::Host`], that it is valid for the host in the peer address
+    /// of `id`. A member that was down does not know the address of a leader that has joined since,
+    /// and must follow it: without an address, any host will do.
+    pub(crate) fn check_member_at(
+        &self,
+        id: u64,
+        address: impl FnOnce() -> Option<String>,
+    ) -> Result<(), Impostor> {
+        let certificate = self.certificate.as_ref().and_then(PresentedCertificate::get);
+        let by_host = certificate.filter(|one| one.identity() == PeerIdentity::Host);
+        let is_valid = by_host.is_some_and(|certificate| match address() {
+            Some(address) => {
+                address.rsplit_once(':').is_some_and(|(host, _)| certificate.is_valid_for(host))
+            }
+            None => certificate.names_a_host(),
+        });
+        if is_valid { Ok(()) } else { self.check_member(id) }
     }
 }
 

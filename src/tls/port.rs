@@ -3,19 +3,19 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-use rustls::{ClientConfig, ServerConfig};
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{Accept, TlsAcceptor};
 
 use super::certificate::Certificate;
-use super::files::{self, Contents, Faults};
+use super::client;
+use super::files::{self, Contents, Fault, Faults, Material};
 use super::peer_connection::PresentedCertificate;
-use super::settings::{Role, Settings};
-use super::x509::Facts;
-use super::{outgoing, server};
+use super::server::Server;
+use super::settings::{PeerIdentity, Role, Settings};
+use super::verifier::Servers;
 
 /// TLS on one port. Clones share everything.
 #[derive(Clone)]
@@ -29,11 +29,9 @@ struct Inner {
 
 /// The content of the files as they were last loaded.
 struct Loaded {
-    server: Arc<ServerConfig>,
+    server: Server,
     dialling: Arc<ClientConfig>,
-    own: Vec<u8>,
-    /// The first and the last second in which the certificate is valid, since 1970.
-    validity: Option<(i64, i64)>,
+    material: Material,
 }
 
 impl Loaded {
@@ -44,17 +42,16 @@ impl Loaded {
         now_s: i64,
     ) -> Result<Self, Faults> {
         let material = files::parse(settings, contents, now_s)?;
-        let own = material.pair.cert.first();
-        Ok(Self {
-            server: Arc::new(server::config(settings, role, &material)?),
-            dialling: Arc::new(outgoing::config(settings, &material)?),
-            validity: own.and_then(|cert| Facts::of(cert).validity),
-            own: own.map(|cert| cert.to_vec()).unwrap_or_default(),
-        })
+        // Without a CA file no member can be dialled.
+        let servers = Servers::Trusted(material.trust.clone().unwrap_or_default());
+        let pair = Some(Arc::clone(&material.pair));
+        let dialling = Arc::new(client::config(settings.min_version, servers, pair));
+        Ok(Self { server: Server::new(settings, role, &material), dialling, material })
     }
 
     fn is_valid(&self, now_s: i64) -> bool {
-        self.validity.is_none_or(|(from_s, until_s)| (from_s..=until_s).contains(&now_s))
+        let (from_s, until_s) = self.material.validity;
+        (from_s..=until_s).contains(&now_s)
     }
 }
 
@@ -98,14 +95,23 @@ impl Port {
 
     /// When the current certificate expires, in seconds since 1970.
     pub fn expires_s(&self) -> Option<i64> {
-        Some(self.0.current().validity?.1)
+        Some(self.0.current().material.validity.1)
     }
 
     /// A fault if the current certificate is not valid yet. Others refuse it until it is valid by
     /// their own clocks.
     pub fn not_valid_yet(&self) -> Option<Faults> {
-        let (from_s, _) = self.0.current().validity?;
+        let (from_s, _) = self.0.current().material.validity;
         (files::now_s() < from_s).then(|| files::not_valid_yet(&self.0.settings))
+    }
+
+    /// Whether the current certificate is valid for this host name or IP address.
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
+        Certificate::new(&self.0.current().material.pair.cert[0]).is_valid_for(host)
+    }
+
+    pub(super) fn identity(&self) -> PeerIdentity {
+        self.0.settings.identity
     }
 
     pub(super) fn dialling(&self) -> Arc<ClientConfig> {
@@ -116,32 +122,20 @@ impl Port {
     /// `presented`.
     pub fn accept(&self, stream: TcpStream, presented: PresentedCertificate) -> Accepting {
         let current = self.0.current();
-        let accept = TlsAcceptor::from(Arc::clone(&current.server)).accept(stream);
-        Accepting { accept, presented, current, role: self.0.role }
+        Accepting(Box::pin(async move { current.server.accept(stream, &presented).await }))
     }
 }
 
+type Accepted = std::io::Result<TlsStream<TcpStream>>;
+
 /// A handshake in progress.
-pub struct Accepting {
-    accept: Accept<TcpStream>,
-    presented: PresentedCertificate,
-    current: Arc<Loaded>,
-    role: Role,
-}
+pub struct Accepting(Pin<Box<dyn Future<Output = Accepted> + Send + Sync>>);
 
 impl Future for Accepting {
-    type Output = std::io::Result<TlsStream<TcpStream>>;
+    type Output = Accepted;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let stream = ready!(Pin::new(&mut self.accept).poll(cx))?;
-        let (_, session) = stream.get_ref();
-        let certificate = session.peer_certificates().and_then(<[_]>::first);
-        // Only the node itself presents the node's own certificate, which names no user.
-        let is_itself = |der: &[u8]| self.role == Role::Clients && der == self.current.own;
-        if let Some(certificate) = certificate.filter(|der| !is_itself(der)) {
-            self.presented.set(Certificate::new(certificate));
-        }
-        Poll::Ready(Ok(stream))
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Accepted> {
+        self.0.as_mut().poll(cx)
     }
 }
 
@@ -160,6 +154,11 @@ impl Watcher {
     /// Whether the port still exists.
     pub fn is_needed(&self) -> bool {
         self.port.strong_count() > 0
+    }
+
+    /// What is in the files in use that will keep some clients out.
+    pub(crate) fn warnings(&self) -> Vec<Fault> {
+        self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
     }
 
     /// Reads the files again. Returns `Ok` when new files are in use from now on, and the faults if

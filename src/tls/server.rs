@@ -1,22 +1,25 @@
-//! TLS for incoming connections: which client certificates are accepted, and why others are not.
+//! TLS for incoming connections.
 
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError,
-    ServerConfig, SignatureScheme, SupportedProtocolVersion,
-};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoClientAuth, NoServerSessionStorage};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, SupportedProtocolVersion};
+use tokio::net::TcpStream;
+use tokio_rustls::server::{StartHandshake, TlsStream};
 
+use super::algorithms::provider;
 use super::certificate::Certificate;
-use super::files::{Faults, Material};
-use super::provider;
-use super::settings::{ClientAuth, MinVersion, Role, Settings};
+use super::files::Material;
+use super::hello;
+use super::peer_connection::PresentedCertificate;
+use super::settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};
+use super::verifier::Clients;
+
+/// What `raft-node health` offers by ALPN, besides HTTP/2, to be let in without a certificate.
+pub(super) const PROBE: &[u8] = b"raft-node-health";
 
 const BOTH: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];
 const NEWEST: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
@@ -28,155 +31,70 @@ pub(super) fn versions(min: MinVersion) -> &'static [&'static SupportedProtocolV
     }
 }
 
-/// The settings of `rustls` for a port.
-pub(super) fn config(
-    settings: &Settings,
-    role: Role,
-    material: &Material,
-) -> Result<ServerConfig, Faults> {
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(versions(settings.min_version))
-        .expect("the provider has suites for both versions")
-        .with_client_cert_verifier(verifier(settings, role, material)?);
-    let pair = CertifiedKey::clone(&material.pair);
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
-    config.alpn_protocols = role.protocols();
-    // A resumed session would skip the check of the client's certificate.
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    Ok(config)
+/// Makes the handshakes of a port, with one state of its files.
+pub(super) struct Server {
+    config: Arc<ServerConfig>,
+    /// Asks for no certificate. None at the peer port.
+    for_probes: Option<Arc<ServerConfig>>,
+    verifier: Option<Arc<Clients>>,
+    identity: PeerIdentity,
 }
 
-fn verifier(
-    settings: &Settings,
-    role: Role,
-    material: &Material,
-) -> Result<Arc<dyn ClientCertVerifier>, Faults> {
-    let Some(roots) = &material.roots else { return Ok(WebPkiClientVerifier::no_client_auth()) };
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider())
-        .with_crls(material.revoked.iter().cloned())
-        .allow_unknown_revocation_status();
-    let builder = match settings.client_auth {
-        ClientAuth::None => return Ok(WebPkiClientVerifier::no_client_auth()),
-        ClientAuth::Optional => builder.allow_unauthenticated(),
-        ClientAuth::Required => builder,
-    };
-    let chain = builder.build().map_err(|error| {
-        // The authorities were checked before, so the fault is in the revocation list.
-        let file = settings.crl_file.as_deref().unwrap_or(&settings.cert_file);
-        Faults::of(format!("{}CRL_FILE", settings.variables), file, error)
-    })?;
-    let own = match role {
-        Role::Clients => material.pair.cert.first().cloned(),
-        Role::Peers => None,
-    };
-    let (names, hosts) = (settings.allowed_cn.clone(), settings.allowed_hostnames.clone());
-    Ok(Arc::new(Verifier { chain, own, names, hosts, variables: settings.variables }))
-}
-
-/// Accepts certificates of the configured authorities that satisfy the rules of the operator. At
-/// the client port it also accepts the node's own certificate, which `raft-node health` presents:
-/// a host that has that key can do more harm than any client.
-#[derive(Debug)]
-struct Verifier {
-    chain: Arc<dyn ClientCertVerifier>,
-    own: Option<CertificateDer<'static>>,
-    names: Vec<String>,
-    hosts: Vec<String>,
-    variables: &'static str,
-}
-
-/// A certificate that the operator's rules exclude.
-#[derive(Debug, thiserror::Error)]
-#[error("the certificate of {name} is excluded by {variables}{rule}")]
-struct Excluded {
-    name: String,
-    variables: &'static str,
-    rule: &'static str,
-}
-
-impl Verifier {
-    fn check_rules(&self, end_entity: &CertificateDer<'_>) -> Result<(), Excluded> {
-        if self.names.is_empty() && self.hosts.is_empty() {
-            return Ok(());
-        }
-        let certificate = Certificate::new(end_entity);
-        let name = certificate.common_name().map(ToString::to_string);
-        let excluded = |rule| Excluded {
-            name: name.as_ref().map_or_else(|| "nobody".to_owned(), |name| format!("{name:?}")),
-            variables: self.variables,
-            rule,
+impl Server {
+    pub(super) fn new(settings: &Settings, role: Role, material: &Material) -> Self {
+        let config = |verifier: Arc<dyn ClientCertVerifier>| {
+            let mut config = ServerConfig::builder_with_provider(provider())
+                .with_protocol_versions(versions(settings.min_version))
+                .expect("the provider has suites for both versions")
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.pair))));
+            config.alpn_protocols = role.protocols();
+            // A resumed session would skip the check of the client's certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            Arc::new(config)
         };
-        if !self.names.is_empty() && !name.as_ref().is_some_and(|name| self.names.contains(name)) {
-            return Err(excluded("ALLOWED_CN"));
+        let own = material.pair.cert.first().filter(|_| role == Role::Clients).cloned();
+        let trust = material.trust.clone().filter(|_| settings.client_auth != ClientAuth::None);
+        let verifier = trust.map(|trust| Arc::new(Clients::new(trust, settings, own)));
+        let open = config(Arc::new(NoClientAuth));
+        Self {
+            config: verifier.clone().map_or_else(|| Arc::clone(&open), |clients| config(clients)),
+            for_probes: (role == Role::Clients).then_some(open),
+            verifier,
+            identity: settings.identity,
         }
-        let is_valid =
-            self.hosts.is_empty() || self.hosts.iter().any(|host| certificate.is_valid_for(host));
-        if is_valid { Ok(()) } else { Err(excluded("ALLOWED_HOSTNAMES")) }
+    }
+
+    /// Makes a handshake, and puts what it shows of the client into `presented`.
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+        presented: &PresentedCertificate,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let hello = hello::read(&stream).await?;
+        let is_probe = hello.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == PROBE));
+        let config = match &self.for_probes {
+            Some(config) if is_probe && is_local(&stream) => {
+                presented.set_probe();
+                config
+            }
+            _ => &self.config,
+        };
+        let stream =
+            StartHandshake::from_parts(hello, stream).into_stream(Arc::clone(config)).await?;
+        if let (Some(verifier), Some(chain @ [leaf, ..])) =
+            (&self.verifier, stream.get_ref().1.peer_certificates())
+            && verifier.names_a_user(chain)
+        {
+            presented.set(Certificate::new(leaf).with_identity(self.identity));
+        }
+        Ok(stream)
     }
 }
 
-impl ClientCertVerifier for Verifier {
-    fn client_auth_mandatory(&self) -> bool {
-        self.chain.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        if self.own.as_ref().is_some_and(|own| own == end_entity) {
-            return Ok(ClientCertVerified::assertion());
-        }
-        let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
-        self.check_rules(end_entity).map_err(|excluded| {
-            Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(excluded))))
-        })?;
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, cert, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
-}
-
-/// Explains to the operator why a handshake failed. "It" is the other side.
-pub fn explain(error: &io::Error) -> String {
-    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-    match tls {
-        Some(Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) => {
-            why.to_string()
-        }
-        Some(Error::NoCertificatesPresented) => "it shows no certificate".to_owned(),
-        Some(Error::AlertReceived(alert)) => format!("it refuses the certificate: {alert:?}"),
-        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "it speaks no TLS".to_owned()
-        }
-        Some(error) => error.to_string(),
-        None => error.to_string(),
-    }
+/// Whether the other side is on this host, which sends to one of its addresses from that address.
+fn is_local(stream: &TcpStream) -> bool {
+    let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
+    other.ip() == own.ip() || other.ip().to_canonical().is_loopback()
 }

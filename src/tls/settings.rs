@@ -23,6 +23,16 @@ pub enum ClientAuth {
     Required,
 }
 
+/// What the certificate of a member must be valid for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PeerIdentity {
+    /// `<id>.raft-node.internal`.
+    #[default]
+    Id,
+    /// That name, or the host of the member's peer address.
+    Host,
+}
+
 /// The kind of a port, by those who connect to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -65,6 +75,8 @@ pub struct Settings {
     pub allowed_hostnames: Vec<String>,
     /// The member whose certificate this is, on the peer port.
     pub member: Option<u64>,
+    /// How a certificate names a member, on the peer port.
+    pub identity: PeerIdentity,
     /// The lowest version that is accepted.
     pub min_version: MinVersion,
 }

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -37,6 +39,7 @@ impl Fixture {
             allowed_cn: Vec::new(),
             allowed_hostnames: Vec::new(),
             member: None,
+            identity: PeerIdentity::Id,
             min_version: MinVersion::Tls12,
         };
         Self { folder, authority, settings }
@@ -122,7 +125,7 @@ async fn only_certificates_that_count_are_taken() {
     for (pair, why) in [
         (None, "shows no certificate"),
         (Some(revoked), "revoked"),
-        (Some(other), "BadSignature"),
+        (Some(other), "not signed by a CA"),
         (Some(of.issue_until("alice", &["client"], 2001)), "expired"),
         (Some(of.issue("mallory", &["client"])), "RAFT_TLS_ALLOWED_CN"),
         (Some(of.issue("alice", &["elsewhere"])), "RAFT_TLS_ALLOWED_HOSTNAMES"),
@@ -136,13 +139,85 @@ async fn only_certificates_that_count_are_taken() {
 }
 
 #[tokio::test]
-async fn the_node_may_ask_itself_and_is_no_client_of_some_name() {
-    let mut fixture = Fixture::new();
-    fixture.settings.allowed_cn = vec!["alice".to_owned()];
+async fn the_probe_needs_no_file_and_is_marked() {
+    let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
+    let (peers, _watcher) = fixture.open(Role::Peers);
+    fs::write(&fixture.settings.key_file, "broken").expect("write");
     let itself = Dialling::itself(&fixture.settings);
     let presented = meet(&port, &itself, None).await.expect("a connection");
-    assert!(presented.get().is_none());
+    assert!(presented.is_probe() && presented.get().is_none());
+    assert!(meet(&peers, &itself, None).await.is_err());
+}
+
+#[tokio::test]
+async fn the_own_certificate_names_a_user_only_if_it_is_valid_for_clients() {
+    let mut fixture = Fixture::new();
+    let pair = fixture.authority.issue("root", &["127.0.0.1"]);
+    pair.write(fixture.path(), "own");
+    let own = fixture.client(Some(&pair));
+    let user = async |fixture: &Fixture| {
+        meet(&fixture.open(Role::Clients).0, &own, None).await.map(|presented| name(&presented))
+    };
+    assert_eq!(user(&fixture).await, Ok(Some("root".into())));
+    fixture.settings.allowed_cn = vec!["alice".to_owned()];
+    assert_eq!(user(&fixture).await, Ok(None));
+    let list = fixture.authority.revoke(&[&pair]);
+    fixture.settings.crl_file = Some(write(fixture.path(), "crl.pem", &list));
+    assert_eq!(user(&fixture).await, Err("the certificate is revoked".to_owned()));
+}
+
+#[tokio::test]
+async fn a_host_names_a_member_only_where_that_is_configured() {
+    let mut fixture = Fixture::new();
+    let of_host = fixture.authority.issue("etcd", &["127.0.0.1", "::1", "a.example"]);
+    of_host.write(fixture.path(), "own");
+    let of_client = fixture.authority.issue("client", &[]);
+    for (identity, by_host) in [(PeerIdentity::Id, false), (PeerIdentity::Host, true)] {
+        fixture.settings.identity = identity;
+        let (port, _watcher) = fixture.open(Role::Peers);
+        assert_eq!(meet(&port, &Dialling::Members(port.clone()), Some(2)).await.is_ok(), by_host);
+        for (pair, address, is_its_host) in [
+            (&of_host, Some("a.example:2380"), true),
+            (&of_host, Some("[::1]:2380"), true),
+            (&of_host, Some("b.example:2380"), false),
+            (&of_host, None, true),
+            (&of_client, None, false),
+        ] {
+            let presented = meet(&port, &fixture.client(Some(pair)), None).await.expect("trusted");
+            let connection = PeerConnection { certificate: Some(presented), ..Default::default() };
+            let checked = connection.check_member_at(2, || address.map(str::to_owned));
+            assert_eq!(checked.is_ok(), by_host && is_its_host, "{identity:?} {address:?}");
+        }
+    }
+}
+
+/// `rustls` sends only DNS names, so the client here is `openssl`, where that is installed.
+#[tokio::test]
+async fn no_server_name_ends_a_handshake() {
+    let fixture = Fixture::new();
+    let (port, _watcher) = fixture.open(Role::Clients);
+    let (cert, key) = fixture.authority.issue("alice", &[]).write(fixture.path(), "alice");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let addr = listener.local_addr().expect("an address").to_string();
+    for version in ["-tls1_2", "-tls1_3"] {
+        for server_name in ["node:2379", "[::1]", "etcd.0", "a b", "node.example"] {
+            let mut command = Command::new("openssl");
+            command.args(["s_client", version, "-servername", server_name, "-connect", &addr]);
+            command.arg("-cert").arg(&cert).arg("-key").arg(&key);
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+            let Ok(mut client) = command.spawn() else {
+                return;
+            };
+            let accepted = tokio::time::timeout(Duration::from_mins(1), listener.accept()).await;
+            let (stream, _) = accepted.expect("in time").expect("a connection");
+            let presented = PresentedCertificate::default();
+            let served = port.accept(stream, presented.clone()).await;
+            drop(client.kill().and_then(|()| client.wait()));
+            served.unwrap_or_else(|why| panic!("{version} {server_name}: {why}"));
+            assert_eq!(name(&presented).as_deref(), Some("alice"));
+        }
+    }
 }
 
 #[tokio::test]

@@ -27,6 +27,7 @@ use crate::peer_claim::{Claim, ClaimCheck};
 use crate::proto::raft as wire;
 use crate::proto::raft::raft_server::Raft;
 use crate::raft::message::Message;
+use crate::raft::types::NodeId;
 use crate::tls::{MemberStream, PeerConnection};
 
 /// A stream without a first frame is closed after this time.
@@ -65,7 +66,8 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         }
         let refused = |error| refused(&self.peers, connection.address, error);
         if let Some(route) = route {
-            connection.check_member(route.from).map_err(|why| refused(why.into()))?;
+            let address = || Some(self.peers.peer(NodeId::new(route.from)?)?.addr()?.to_owned());
+            connection.check_member_at(route.from, address).map_err(|why| refused(why.into()))?;
         }
         let peer = self.peers.caller(route).map_err(refused)?;
         let check = self.inbox.verify_claim(&claim(connection, metadata, &peer));

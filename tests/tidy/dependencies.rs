@@ -48,6 +48,9 @@ const NODE_TIMES: Reach =
 /// What an operator can say about TLS, without the files that it names.
 const TLS_SETTINGS: Reach = Part { files: &["src/tls/settings.rs"], names: &[] };
 
+/// Keys, which also sign tokens.
+const TLS_KEYS: Reach = Part { files: &["src/tls/keys.rs"], names: &["PublicKey", "private_key"] };
+
 struct Dependencies {
     from: &'static str,
     to: &'static [(&'static str, Reach)],
@@ -62,7 +65,13 @@ const INSTRUMENTS: &str = "testpoints";
 const DEPENDENCIES: [Dependencies; 22] = [
     Dependencies {
         from: "server",
-        to: &[("node", NODE_HANDLE), ("raft", RAFT_REQUESTS), ("kv", Whole), ("address", Whole)],
+        to: &[
+            ("node", NODE_HANDLE),
+            ("raft", RAFT_REQUESTS),
+            ("kv", Whole),
+            ("address", Whole),
+            ("tls", TLS_KEYS),
+        ],
     },
     Dependencies {
         from: "api",

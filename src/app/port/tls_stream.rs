@@ -2,17 +2,15 @@
 //!
 //! A TLS handshake begins when the HTTP library first reads or writes, so the limits for new
 //! connections apply to it. It takes up to a millisecond of a processor. All handshakes of a port
-//! run on one thread of low priority: clients that connect again and again delay only each other.
+//! run on one thread of their own, so clients that connect again and again delay no request.
 
-use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use rustix::process::setpriority_process;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
@@ -37,10 +35,6 @@ const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/pla
 /// Failures of one sender for one reason are logged this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The priority of the threads for handshakes, as `nice` counts it. On a busy processor they get
-/// about a tenth of the usual share.
-const HANDSHAKES_NICE: i32 = 10;
-
 /// Accepts the TLS connections of one port.
 pub(super) struct TlsAcceptor {
     /// The name of the port in the log.
@@ -62,8 +56,6 @@ impl TlsAcceptor {
         let handshakes = runtime.handle().clone();
         let (end, ended) = oneshot::channel();
         start_thread("handshakes", move || {
-            // Without it handshakes work too, but a flood of them takes more time.
-            let _ = setpriority_process(None, HANDSHAKES_NICE);
             let _ = runtime.block_on(ended);
         })?;
         let failures = Mutex::new(LogLimit::new(1, LOG_INTERVAL));
@@ -116,7 +108,7 @@ impl ByteStream {
         acceptor: &Arc<TlsAcceptor>,
         certificate: PresentedCertificate,
     ) -> Self {
-        let sender = stream.peer_addr().ok().map(|sender| sender.ip());
+        let sender = stream.peer_addr().ok().map(|sender| sender.ip().to_canonical());
         let (state, acceptor) = (State::Silent(Some(stream)), Arc::clone(acceptor));
         Self::Tls(LazyTlsStream { state, certificate, sender, acceptor })
     }
@@ -156,7 +148,7 @@ impl LazyTlsStream {
                 if let Some(stream) = waiting.take() {
                     let accepting = self.acceptor.tls.accept(stream, self.certificate.clone());
                     let mut handshake = JoinSet::new();
-                    handshake.spawn_on(yielding(accepting), &self.acceptor.handshakes);
+                    handshake.spawn_on(accepting, &self.acceptor.handshakes);
                     self.state = State::Handshake(handshake);
                 }
             }
@@ -185,17 +177,6 @@ impl LazyTlsStream {
             debug!(port = self.acceptor.port, why, "a TLS handshake ended early");
         }
     }
-}
-
-/// Offers the processor to other threads before each step of `work`. With a low priority alone, a
-/// thread finishes its time slice of some milliseconds while they wait.
-async fn yielding<F: Future>(work: F) -> F::Output {
-    let mut work = pin!(work);
-    poll_fn(|cx| {
-        std::thread::yield_now();
-        work.as_mut().poll(cx)
-    })
-    .await
 }
 
 fn broken() -> io::Error {

@@ -1,7 +1,6 @@
 //! Logins, and the administration of users and roles.
 
 use std::net::IpAddr;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -143,7 +142,10 @@ impl Server {
             }
             let (credential, auth_revision) = (credential.revision, *auth_revision);
             let subject = TokenSubject { user: name, credential, auth_revision, secret };
-            let token = self.tokens.issue(&subject, SystemTime::now())?;
+            let (me, members) = (self.handle.status().node_id, self.handle.members());
+            let others = members.into_iter().filter(|member| member.id != me);
+            let others = others.map(|member| member.peer_addr).collect();
+            let token = self.tokens.issue(&subject, self.tokens.now(others).await)?;
             let term = self.handle.status().term;
             return Ok(Outcome { response: (*revision, token), term, reservation: None });
         }

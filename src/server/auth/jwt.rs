@@ -7,12 +7,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
-use serde::{Deserialize, Serialize};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Map, Value, json};
+
+use crate::tls::KeyError;
 
 use super::super::Error;
 use super::claims::Claims;
-use super::ring_keys;
+use super::jwt_keys::Keys;
 
 /// The configuration of JSON Web Tokens. Keys are the contents of files: PEM, or for HMAC the
 /// secret itself.
@@ -32,66 +35,38 @@ pub struct JwtOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// The algorithm is unknown.
-    #[error("sign-method is none of RS, PS, HS with 256, 384, 512, of ES256, ES384, EdDSA")]
+    #[error("sign-method is neither EdDSA nor one of RS, PS, ES, HS with 256, 384, 512")]
     Method,
     /// A key is missing.
-    #[error("a key is missing: priv-key for HS, else pub-key, priv-key or both")]
+    #[error("a key is missing or empty: priv-key for HS, else pub-key, priv-key or both")]
     NoKey,
     /// A key does not fit the algorithm.
-    #[error("{0} is no key in PEM for this sign-method")]
+    #[error("{0} has another kind of key, or another curve, than this sign-method needs")]
     Key(&'static str),
+    /// The file of this option has no key that can be used.
+    #[error("{0} {1}")]
+    Unusable(&'static str, KeyError),
     /// The two keys are not a pair.
     #[error("pub-key and priv-key do not belong together")]
     Pair,
 }
 
 /// Issues and verifies JSON Web Tokens.
-#[derive(Clone)]
 pub struct Jwt {
-    sign: Option<EncodingKey>,
-    check: DecodingKey,
-    validation: Validation,
-    algorithm: Algorithm,
+    keys: Keys,
+    method: String,
     ttl: Duration,
 }
 
 impl std::fmt::Debug for Jwt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Jwt").field("algorithm", &self.algorithm).finish_non_exhaustive()
+        f.debug_struct("Jwt").field("method", &self.method).finish_non_exhaustive()
     }
-}
-
-#[derive(Serialize)]
-struct IssuedClaims<'a> {
-    username: &'a str,
-    revision: u64,
-    exp: u64,
-}
-
-/// Without `exp`, which the library checks.
-#[derive(Deserialize)]
-struct JwtClaims {
-    username: String,
-    revision: u64,
 }
 
 impl Jwt {
     pub(super) fn new(options: &JwtOptions) -> Result<Self, JwtError> {
-        ring_keys::install();
-        let algorithm: Algorithm = options.method.parse().map_err(|_| JwtError::Method)?;
-        let (sign, check) = keys(algorithm, options)?;
-        let mut validation = Validation::new(algorithm);
-        validation.leeway = 0;
-        // As in etcd, a token without `exp` does not expire.
-        validation.required_spec_claims.clear();
-        validation.validate_aud = false;
-        let jwt = Self { sign, check, validation, algorithm, ttl: options.ttl };
-        if jwt.sign.is_some() {
-            let token = jwt.issue("", 0, SystemTime::now() + Duration::from_mins(1));
-            let token = token.map_err(|_| JwtError::Key("priv-key"))?;
-            jwt.read(&token).ok_or(JwtError::Pair)?;
-        }
-        Ok(jwt)
+        Ok(Self { keys: Keys::new(options)?, method: options.method.clone(), ttl: options.ttl })
     }
 
     pub(super) fn issue(
@@ -100,54 +75,53 @@ impl Jwt {
         revision: u64,
         now: SystemTime,
     ) -> Result<String, Error> {
-        let key = self.sign.as_ref().ok_or(Error::VerifyOnly)?;
-        let until = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default() + self.ttl;
-        let claims = IssuedClaims { username: user, revision, exp: until.as_secs() };
-        let token = jsonwebtoken::encode(&Header::new(self.algorithm), &claims, key);
-        token.map_err(|_| Error::VerifyOnly)
+        let until = since_epoch(now).saturating_add(self.ttl);
+        let header = json!({ "alg": self.method, "typ": "JWT" });
+        let claims = json!({ "username": user, "revision": revision, "exp": until.as_secs() });
+        let signed =
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = self.keys.sign(signed.as_bytes()).ok_or(Error::VerifyOnly)?;
+        Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
-    /// The claims of a valid token.
-    pub(super) fn read(&self, token: &str) -> Option<Claims> {
-        let read = jsonwebtoken::decode::<JwtClaims>(token, &self.check, &self.validation);
-        let JwtClaims { username, revision } = read.ok()?.claims;
-        Some(Claims { user: username.into(), revision: Some(revision), unverified: None })
+    /// The claims of a token that is valid `now`. Nothing in it is parsed before its signature is
+    /// verified, and its header never chooses the algorithm.
+    pub(super) fn read(&self, token: &str, now: SystemTime) -> Option<Claims> {
+        let (signed, signature) = token.rsplit_once('.')?;
+        if !self.keys.verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?) {
+            return None;
+        }
+        let (header, claims) = signed.split_once('.')?;
+        let (header, claims) = (object(header)?, object(claims)?);
+        let now_s = since_epoch(now).as_secs_f64();
+        // As in etcd, each of the times may be absent, and there is no leeway.
+        let holds = |name, rule: fn(&f64, &f64) -> bool| {
+            claims.get(name).is_none_or(|time| time.as_f64().is_some_and(|at| rule(&now_s, &at)))
+        };
+        let is_valid = *header.get("alg")? == *self.method
+            && !header.contains_key("crit")
+            && holds("exp", f64::lt)
+            && holds("nbf", f64::ge)
+            && holds("iat", f64::ge);
+        let (user, revision) = (claims.get("username")?.as_str()?, claims.get("revision")?);
+        // Some libraries write every number with a fraction.
+        let revision = revision.to_string().trim_end_matches(".0").parse().ok()?;
+        is_valid.then(|| Claims { user: user.into(), revision: Some(revision), unverified: None })
     }
 }
 
-/// The key that signs, if there is one, and the key that verifies.
-fn keys(
-    algorithm: Algorithm,
-    options: &JwtOptions,
-) -> Result<(Option<EncodingKey>, DecodingKey), JwtError> {
-    type Sign = fn(&[u8]) -> jsonwebtoken::errors::Result<EncodingKey>;
-    type Check = fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>;
-    let (sign, check): (Sign, Check) = match algorithm.family() {
-        AlgorithmFamily::Hmac => (EncodingKey::from_secret, DecodingKey::from_secret),
-        AlgorithmFamily::Rsa => (EncodingKey::from_rsa_pem, DecodingKey::from_rsa_pem),
-        AlgorithmFamily::Ec => (EncodingKey::from_ec_pem, DecodingKey::from_ec_pem),
-        AlgorithmFamily::Ed => (EncodingKey::from_ed_pem, DecodingKey::from_ed_pem),
-    };
-    let JwtOptions { public_key, private_key, .. } = options;
-    let signing = private_key.as_deref().map(sign).transpose();
-    let signing = signing.map_err(|_| JwtError::Key("priv-key"))?;
-    let checking = match (algorithm.family(), public_key, &signing) {
-        (AlgorithmFamily::Hmac, _, Some(key)) => check(key.as_bytes()),
-        (AlgorithmFamily::Hmac, _, None) | (_, None, None) => return Err(JwtError::NoKey),
-        (_, Some(public_key), _) => check(public_key),
-        (_, None, Some(key)) => {
-            let public_key = ring_keys::public_key(algorithm, key);
-            return Ok((signing, public_key.ok_or(JwtError::Key("priv-key"))?));
-        }
-    };
-    Ok((signing, checking.map_err(|_| JwtError::Key("pub-key"))?))
+fn object(part: &str) -> Option<Map<String, Value>> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+fn since_epoch(now: SystemTime) -> Duration {
+    now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::UNIX_EPOCH;
 
-    use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use ring::rand::SystemRandom;
     use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair};
@@ -180,7 +154,8 @@ mod tests {
     }
 
     fn user(jwt: &Jwt, token: &str) -> Option<(String, Option<u64>)> {
-        jwt.read(token).map(|claims| (claims.user.as_ref().to_owned(), claims.revision))
+        jwt.read(token, SystemTime::now())
+            .map(|claims| (claims.user.as_ref().to_owned(), claims.revision))
     }
 
     #[test]
@@ -220,7 +195,8 @@ mod tests {
         let (private, _) = ed25519();
         let (_, other) = ed25519();
         let fault = |options| Jwt::new(&options).err();
-        assert_eq!(fault(options("ES512", Some(&private), None)), Some(JwtError::Method));
+        assert_eq!(fault(options("ES512", Some(&private), None)), Some(JwtError::Key("priv-key")));
+        assert_eq!(fault(options("HS256", Some(b""), None)), Some(JwtError::NoKey));
         assert_eq!(fault(options("none", Some(&private), None)), Some(JwtError::Method));
         assert_eq!(fault(options("EdDSA", None, None)), Some(JwtError::NoKey));
         assert_eq!(fault(options("HS256", None, Some(b"x"))), Some(JwtError::NoKey));
@@ -230,7 +206,6 @@ mod tests {
 
     /// Signed by another program with the same secret.
     fn signed(header: &str, claims: &str) -> String {
-        use base64::engine::general_purpose::URL_SAFE_NO_PAD;
         let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"a secret");
         let signature = ring::hmac::sign(&key, message.as_bytes());
@@ -248,6 +223,12 @@ mod tests {
         assert!(read(header, &format!(r#","exp":{later}"#)));
         assert!(!read(header, r#","exp":1"#));
         assert!(!read(header, r#","exp":"never""#));
+        for start in ["nbf", "iat"] {
+            assert!(read(header, &format!(r#","{start}":1.5"#)));
+            assert!(!read(header, &format!(r#","{start}":{}"#, later + 3600)), "{start}");
+            assert!(!read(header, &format!(r#","{start}":"now""#)), "{start}");
+        }
+        assert!(!read(r#"{"alg":"HS256","crit":["b64"]}"#, ""));
         assert!(!read(r#"{"alg":"none"}"#, ""));
         assert!(!read(r#"{"alg":"HS512"}"#, ""));
         let unsigned = signed(r#"{"alg":"none"}"#, &claims(""));

@@ -3,12 +3,16 @@
 //! The number of tokens is bounded. Expired ones make room for others, and are found by their time,
 //! so no call searches all tokens.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims::Signature;
 
 /// Most tokens whose renewal is remembered. Others expire at the time that they contain.
 const TOKENS_MAX: usize = 16 * 1024;
+
+/// The first byte of saved renewals. A signature and a time follow for each token.
+const FORMAT: u8 = 1;
 
 /// The times of expiry of renewed tokens.
 #[derive(Debug, Default)]
@@ -30,7 +34,7 @@ impl Renewals {
     ) -> bool {
         self.forget_expired(now_ms);
         let known_ms = self.until_ms.get(&token).copied();
-        if now_ms >= known_ms.unwrap_or(until_ms) {
+        if now_ms >= known_ms.unwrap_or(0).max(until_ms) {
             return false;
         }
         // Never earlier than the token says: a forgotten one is judged by that.
@@ -47,6 +51,32 @@ impl Renewals {
         self.until_ms.insert(token, renewed_ms);
         self.by_time.insert((renewed_ms, token));
         true
+    }
+
+    pub(super) fn save(&self) -> Vec<u8> {
+        let mut saved = Vec::new();
+        for (token, until_ms) in &self.until_ms {
+            saved.extend_from_slice(token);
+            saved.extend_from_slice(&until_ms.to_be_bytes());
+        }
+        if saved.is_empty() { saved } else { [&[FORMAT], &saved[..]].concat() }
+    }
+
+    /// Adds `saved` renewals, which may be damaged: none of them lasts beyond `latest_ms`.
+    pub(super) fn load(&mut self, saved: &[u8], latest_ms: u64) {
+        let [FORMAT, rest @ ..] = saved else { return };
+        let mut rest = rest;
+        while self.until_ms.len() < TOKENS_MAX
+            && let Some((token, behind)) = rest.split_first_chunk()
+            && let Some((until_ms, behind)) = behind.split_first_chunk()
+        {
+            let until_ms = u64::from_be_bytes(*until_ms).min(latest_ms);
+            if let Entry::Vacant(place) = self.until_ms.entry(*token) {
+                place.insert(until_ms);
+                self.by_time.insert((until_ms, *token));
+            }
+            rest = behind;
+        }
     }
 
     fn forget_expired(&mut self, now_ms: u64) {

@@ -8,11 +8,12 @@
 //!
 //! As in etcd, each use renews a token, but only on the member that served the request.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::future::BoxFuture;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
@@ -28,17 +29,38 @@ const HEAD_BYTES: usize = 17;
 /// Longer tokens are invalid: names of users are much shorter.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
+type Clock = Box<dyn Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync>;
+
 /// Issues and verifies the tokens.
-#[derive(Debug)]
 pub struct SignedTokens {
     ttl_ms: u64,
-    renewals: Mutex<Renewals>,
+    renewals: Arc<Mutex<Renewals>>,
+    /// See [`Tokens::dated_by`](super::Tokens::dated_by).
+    pub(super) clock: Option<Clock>,
+}
+
+impl std::fmt::Debug for SignedTokens {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SignedTokens").field("ttl_ms", &self.ttl_ms).finish_non_exhaustive()
+    }
 }
 
 impl SignedTokens {
     /// Tokens that expire `ttl` after their last use.
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { ttl_ms: millis(ttl), renewals: Mutex::default() }
+        Self { ttl_ms: millis(ttl), renewals: Arc::default(), clock: None }
+    }
+
+    /// See [`Tokens::resume`](super::Tokens::resume).
+    pub(super) fn resume(
+        &self,
+        saved: &[u8],
+        now: SystemTime,
+    ) -> impl Fn() -> Option<Vec<u8>> + use<> {
+        let latest_ms = since_epoch_ms(now).saturating_add(self.ttl_ms);
+        self.renewals.lock().unwrap_or_else(PoisonError::into_inner).load(saved, latest_ms);
+        let renewals = Arc::downgrade(&self.renewals);
+        move || Some(renewals.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).save())
     }
 
     pub(super) fn issue(&self, subject: &TokenSubject<'_>, now: SystemTime) -> String {

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
+
 use super::super::Error;
 use super::claims::{Claims, TokenSubject};
 use super::jwt::{Jwt, JwtError, JwtOptions};
@@ -31,6 +33,33 @@ impl Tokens {
         Jwt::new(options).map(|jwt| Self::Jwt(Box::new(jwt)))
     }
 
+    /// Dates the cluster's own tokens by `clock`, which gets the peer addresses of the other
+    /// members. JSON Web Tokens are also read by other services, and keep the time of this host.
+    pub(crate) fn dated_by(
+        mut self,
+        clock: impl Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync + 'static,
+    ) -> Self {
+        if let Self::Signed(tokens) = &mut self {
+            tokens.clock = Some(Box::new(clock));
+        }
+        self
+    }
+
+    /// The time of a token that is issued now.
+    pub(super) async fn now(&self, others: Vec<String>) -> SystemTime {
+        match self {
+            Self::Signed(SignedTokens { clock: Some(clock), .. }) => clock(others).await,
+            Self::Signed(_) | Self::Jwt(_) => SystemTime::now(),
+        }
+    }
+
+    /// Takes over the renewals that an earlier process has `saved`. Returns what gives the bytes
+    /// to save from now on, and none once the tokens are dropped. None for JSON Web Tokens.
+    pub(crate) fn resume(&self, saved: &[u8]) -> Option<impl Fn() -> Option<Vec<u8>> + use<>> {
+        let Self::Signed(tokens) = self else { return None };
+        Some(tokens.resume(saved, SystemTime::now()))
+    }
+
     /// A new token for `subject`.
     pub(super) fn issue(
         &self,
@@ -47,7 +76,7 @@ impl Tokens {
     pub(super) fn read(&self, token: &str) -> Option<Claims> {
         match self {
             Self::Signed(_) => signed_tokens::read(token),
-            Self::Jwt(jwt) => jwt.read(token),
+            Self::Jwt(jwt) => jwt.read(token, SystemTime::now()),
         }
     }
 
@@ -95,6 +124,22 @@ mod tests {
         assert!(!is_valid(&one, &token, b"secret", 7, 300), "it was renewed elsewhere");
         assert!(is_valid(&other, &token, b"secret", 7, 598), "each use renews it");
         assert!(!is_valid(&other, &token, b"secret", 7, 598 + 300));
+    }
+
+    #[test]
+    fn renewals_outlast_a_restart_and_revive_no_token() {
+        let [before, after] = [TTL; 2].map(Tokens::signed);
+        let issue = |user| before.issue(&subject(user, b"secret"), at(0)).expect("signed");
+        let (used, idle) = (issue("ann"), issue("bob"));
+        assert!(is_valid(&before, &idle, b"secret", 7, 1));
+        assert!(is_valid(&before, &used, b"secret", 7, 299));
+        let save = before.resume(&[]).expect("the cluster's own tokens");
+        let Tokens::Signed(restarted) = &after else { panic!("they are signed") };
+        drop(restarted.resume(&save().expect("they exist"), at(400)));
+        assert!(is_valid(&after, &used, b"secret", 7, 400));
+        assert!(!is_valid(&after, &idle, b"secret", 7, 400));
+        drop(before);
+        assert_eq!(save(), None);
     }
 
     #[test]

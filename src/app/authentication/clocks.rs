@@ -1,0 +1,140 @@
+//! The time by which this member dates the tokens that it issues.
+//!
+//! Every member judges a token by its own clock, so one from a member whose clock is behind would
+//! be void at the others. So tokens are dated by the clock that is furthest ahead. It is read from
+//! the `date` header of the other members' responses, and only while clients log in.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use futures_util::future::join_all;
+use tokio::sync::OnceCell;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+use tracing::warn;
+
+use crate::address::HostPort;
+use crate::dial::Dialer;
+
+/// The longest that the first logins wait for a member that does not answer.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+const ASK_EVERY: Duration = Duration::from_mins(1);
+
+/// The header counts whole seconds, so less cannot be measured.
+const SKEW_MIN: Duration = Duration::from_secs(2);
+
+/// A clock that is ahead makes tokens last longer on the other members. This bounds that.
+const SKEW_MAX: Duration = Duration::from_hours(1);
+
+/// The clocks of the other members.
+pub(super) struct Clocks {
+    dialer: Dialer,
+    first: OnceCell<()>,
+    /// When they were last asked, and the latest of their times then.
+    last: Mutex<(Instant, Option<SystemTime>)>,
+}
+
+impl Clocks {
+    pub(super) fn new(dialer: Dialer) -> Arc<Self> {
+        Arc::new(Self { dialer, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
+    }
+
+    /// The latest of the times here and at the peer addresses `others`. Only the first calls wait.
+    pub(super) async fn latest(self: Arc<Self>, others: Vec<String>) -> SystemTime {
+        self.first.get_or_init(|| self.ask(&others)).await;
+        let mut last = self.last();
+        let (age, theirs) = (last.0.elapsed(), last.1.map(|then| then + last.0.elapsed()));
+        if age > ASK_EVERY {
+            *last = (Instant::now(), theirs);
+            let clocks = Arc::clone(&self);
+            tokio::spawn(async move { clocks.ask(&others).await });
+        }
+        let own = SystemTime::now();
+        own + theirs.and_then(|theirs| lead(theirs, own)).unwrap_or_default().min(SKEW_MAX)
+    }
+
+    async fn ask(&self, others: &[String]) {
+        let answers = others.iter().map(async |address| {
+            let time = tokio::time::timeout(ASK_TIMEOUT, self.time_at(address)).await.ok()??;
+            if let Some(ahead) = lead(time, SystemTime::now()) {
+                warn!(
+                    member = address,
+                    ahead_s = ahead.as_secs(),
+                    "that member's clock is ahead of this one's: synchronize them. Tokens are \
+                     dated by it, up to an hour ahead; beyond that it may refuse new tokens"
+                );
+            }
+            Some(time)
+        });
+        let latest = join_all(answers).await.into_iter().flatten().max();
+        *self.last() = (Instant::now(), latest);
+    }
+
+    async fn time_at(&self, address: &str) -> Option<SystemTime> {
+        let endpoint = self.dialer.endpoint(&address.parse::<HostPort>().ok()?, ASK_TIMEOUT);
+        let channel = self.dialer.connect(&endpoint, ASK_TIMEOUT).await.ok()?;
+        let metadata = match HealthClient::new(channel).check(HealthCheckRequest::default()).await {
+            Ok(response) => response.into_parts().0,
+            Err(refusal) => refusal.metadata().clone(),
+        };
+        httpdate::parse_http_date(metadata.get("date")?.to_str().ok()?).ok()
+    }
+
+    fn last(&self) -> MutexGuard<'_, (Instant, Option<SystemTime>)> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// By how much `theirs` is measurably ahead of `own`.
+fn lead(theirs: SystemTime, own: SystemTime) -> Option<Duration> {
+    theirs.duration_since(own).ok().filter(|lead| *lead >= SKEW_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use hyper::server::conn::http2;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// The address of a member whose clock shows `time`, and which refuses every call.
+    async fn member(time: SystemTime) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let refuse = service_fn(move |_| async move {
+            let mut response = tonic::Status::unauthenticated("").into_http::<String>();
+            let date = httpdate::fmt_http_date(time).try_into().expect("ASCII");
+            response.headers_mut().insert("date", date);
+            Ok::<_, Infallible>(response)
+        });
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let server = http2::Builder::new(TokioExecutor::new());
+                drop(server.serve_connection(TokioIo::new(stream), refuse).await);
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn tokens_are_dated_by_the_clock_that_is_ahead_up_to_a_bound() {
+        let minutes = Duration::from_mins;
+        for (theirs_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
+            let own = SystemTime::now();
+            let others = vec![member(own + minutes(theirs_min) - minutes(10)).await];
+            let mut seen = Vec::new();
+            // On a stalled machine an answer may be late.
+            while seen.len() < 5 && seen.last() != Some(&lead_min) {
+                let latest = Clocks::new(Dialer::plain()).latest(others.clone()).await;
+                let lead = latest.duration_since(own).expect("never behind this host");
+                seen.push((lead.as_secs() + 30) / 60);
+            }
+            assert_eq!(seen.last(), Some(&lead_min), "{theirs_min}: {seen:?}");
+        }
+    }
+}

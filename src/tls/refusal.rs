@@ -1,0 +1,132 @@
+//! Why a certificate is refused or a handshake fails, in the operator's words.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage, OtherError};
+
+use super::keys::KeyError;
+
+/// Why a certificate is not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    /// A flaw of the certificate itself.
+    #[error("the certificate {0}")]
+    Leaf(Flaw),
+    /// A flaw of a certificate above it, which has this subject.
+    #[error("the certificate's issuer {0:?} {1}")]
+    Issuer(String, Flaw),
+    /// The variable whose rule excludes it, and its common name.
+    #[error("the certificate of {name} is excluded by {variable}")]
+    Excluded { name: String, variable: String },
+}
+
+/// What is wrong with one certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Flaw {
+    #[error("is not well-formed X.509: issue it again")]
+    Malformed,
+    #[error("has expired: renew it")]
+    Expired,
+    #[error("is not valid yet by the clock of this host")]
+    NotValidYet,
+    #[error("is revoked")]
+    Revoked,
+    #[error("is not signed by a CA in the CA file, or an intermediate certificate is missing")]
+    UnknownIssuer,
+    #[error("is no CA: only a certificate with CA:TRUE and keyCertSign may sign others")]
+    NoCa,
+    #[error("allows fewer CAs below itself (pathlen) than the chain has")]
+    PathTooLong,
+    #[error("has a name that the name constraints of its CA exclude")]
+    NameConstraint,
+    #[error("lacks the extended key usage {0}: issue it with that")]
+    Usage(&'static str),
+    #[error("has a critical extension that is not known here: issue it without")]
+    CriticalExtension,
+    #[error(
+        "is signed with SHA-1 or another algorithm that is not accepted: sign it with SHA-256, \
+         SHA-384 or SHA-512"
+    )]
+    Signature,
+    #[error("{0}")]
+    Key(KeyError),
+}
+
+impl From<Flaw> for Refusal {
+    fn from(flaw: Flaw) -> Self {
+        Self::Leaf(flaw)
+    }
+}
+
+impl From<webpki::Error> for Flaw {
+    fn from(error: webpki::Error) -> Self {
+        use webpki::Error as Pki;
+        match error {
+            Pki::CertExpired { .. } => Self::Expired,
+            Pki::CertNotValidYet { .. } => Self::NotValidYet,
+            Pki::EndEntityUsedAsCa => Self::NoCa,
+            Pki::PathLenConstraintViolated => Self::PathTooLong,
+            Pki::NameConstraintViolation => Self::NameConstraint,
+            Pki::UnsupportedCriticalExtension => Self::CriticalExtension,
+            Pki::BadDer | Pki::BadDerTime | Pki::TrailingData(_) | Pki::ExtensionValueInvalid => {
+                Self::Malformed
+            }
+            _ => Self::UnknownIssuer,
+        }
+    }
+}
+
+/// The other side learns the reason from the alert, where TLS has one for it.
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::InvalidCertificate(match refusal {
+            Refusal::Leaf(Flaw::Expired) => CertificateError::Expired,
+            Refusal::Leaf(Flaw::Revoked) => CertificateError::Revoked,
+            Refusal::Leaf(Flaw::UnknownIssuer) => CertificateError::UnknownIssuer,
+            other => CertificateError::Other(OtherError(Arc::new(other))),
+        })
+    }
+}
+
+/// Explains to the operator why a handshake failed. "It" is the other side.
+pub fn explain(error: &io::Error) -> String {
+    let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
+        return error.to_string();
+    };
+    match tls {
+        Error::InvalidCertificate(error) => match error {
+            CertificateError::Other(OtherError(why)) => why.to_string(),
+            CertificateError::Expired => Refusal::Leaf(Flaw::Expired).to_string(),
+            CertificateError::Revoked => Refusal::Leaf(Flaw::Revoked).to_string(),
+            CertificateError::UnknownIssuer => Refusal::Leaf(Flaw::UnknownIssuer).to_string(),
+            CertificateError::NotValidForNameContext { expected, .. } => format!(
+                "the certificate is not valid for {}: add that to its subject alternative names",
+                expected.to_str()
+            ),
+            _ => "its signature does not fit the key of its certificate".to_owned(),
+        },
+        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::AlertReceived(alert) => of_alert(*alert),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "it speaks no TLS".to_owned(),
+        Error::PeerIncompatible(_) => "it shares no version of TLS, cipher or kind of signature \
+                                       with this member: allow TLS 1.3, or 1.2 with ECDHE and GCM"
+            .to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn of_alert(alert: Alert) -> String {
+    let why = match alert {
+        Alert::UnknownCA => "it does not trust the CA",
+        Alert::CertificateExpired => "that has expired, or is not valid yet",
+        Alert::CertificateRevoked => "that is revoked",
+        Alert::CertificateRequired => "it needs one, and got none",
+        Alert::BadCertificate
+        | Alert::CertificateUnknown
+        | Alert::UnsupportedCertificate
+        | Alert::DecryptError => "its log says why",
+        other => return format!("it ends the handshake with TLS alert {}", u8::from(other)),
+    };
+    format!("it refuses the certificate: {why}")
+}
