@@ -1,10 +1,13 @@
 //! TLS between members and with clients, and connections that are refused.
 
+mod kinds;
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use raft_node::config::Config;
 use raft_node::dial::Dialer;
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::leader_client::LeaderClient;
@@ -121,7 +124,6 @@ async fn the_client_port_serves_tools_over_tls() {
     let addr = cluster.member(1).client_addr.clone();
     let path = |name: &str| files.path(name).display().to_string();
 
-    // Its own health, with the pair that it serves by.
     let mut health = cluster.member(1).command();
     assert_eq!(run(health.arg("health")), (true, "SERVING\n".to_owned()));
 
@@ -157,6 +159,66 @@ async fn the_client_port_serves_tools_over_tls() {
     assert!(listed && members.contains(&format!("https://{addr}")), "{members}");
     let (healthy, text) = etcdctl(&["endpoint", "health", "--cluster"]);
     assert!(healthy, "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_connection_of_a_probe_serves_health_checks_only() {
+    let files = Files::new();
+    let mut cluster = started(files.cluster(Options::single()).await).await;
+    let (client_addr, peer_addr) = addresses(&mut cluster);
+    let config = Config::from_pairs(files.variables(1)).expect("the member's settings");
+    let dialer = Dialer::secured(Dialling::itself(&config.client_tls.expect("TLS")));
+    let probe = Client::dialling(&dialer, 1, &client_addr, &peer_addr);
+    assert!(probe.serves("ready").await);
+    for refused in [probe.put("k", "v").await.map(drop), probe.get("k").await.map(drop)] {
+        assert_eq!(refused.map_err(|status| status.code()), Err(Code::PermissionDenied));
+    }
+}
+
+/// As kubeadm makes them: each is valid for a host, and says nothing of an id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_are_known_by_their_hosts_where_that_is_configured() {
+    let files = Files::new();
+    let pair =
+        |name: &str, host| files.authority.issue(name, &[host]).write(files.folder.path(), name);
+    let [cert, key] =
+        <[_; 2]>::from(pair("peer", "127.0.0.1")).map(|file| file.display().to_string());
+    let by_host = [
+        ("RAFT_PEER_TLS_CERT_FILE", &*cert),
+        ("RAFT_PEER_TLS_KEY_FILE", &key),
+        ("RAFT_PEER_TLS_IDENTITY", "Host"),
+    ];
+    let mut cluster = files.cluster(Options::default().patient()).await;
+    for id in cluster.ids() {
+        for (variable, value) in by_host {
+            cluster.member(id).set(variable, value);
+        }
+    }
+    let mut cluster = started(cluster).await;
+    let lead = cluster.settled().await;
+    let others = files.variables(4);
+    let others = others.iter().map(|(variable, value)| (*variable, value.as_str()));
+    cluster.join(4, &[lead.id], &others.chain(by_host).collect::<Vec<_>>());
+    cluster.voters(&[1, 2, 3, 4], lead.id).await;
+
+    let header = cluster.client(1).status().await.expect("the status").header.expect("always");
+    let (cert, key) = pair("elsewhere", "elsewhere.example");
+    let config = client_config(&files.path("ca.pem"), Some((&cert, &key)));
+    let dialer = Dialer::secured(Dialling::Fixed(config.expect("a client")));
+    let (client_addr, peer_addr) = addresses(&mut cluster);
+    let port = Client::dialling(&dialer, 1, &client_addr, &peer_addr).peer_channel();
+    let route = Some(wire::Route { cluster: header.cluster_id, from: 2, to: 1 });
+    let vote = wire::VoteRequest { route, ..Default::default() };
+    let leases = wire::LeaseTimesRequest { route, ..Default::default() };
+    let join = wire::JoinRequest { id: 5, address: "127.0.0.1:1".into(), ..Default::default() };
+    for refused in [
+        RaftClient::new(port.clone()).request_vote(vote).await.map(drop),
+        LeaderClient::new(port.clone()).lease_times(leases).await.map(drop),
+        MembershipClient::new(port).join(join).await.map(drop),
+    ] {
+        let refused = refused.expect_err("it is another host");
+        assert!(refused.message().contains("does not speak for node"), "{refused}");
+    }
 }
 
 /// CVE-2026-73500.
@@ -216,6 +278,7 @@ async fn certificates_are_renewed_while_a_member_runs() {
     swap(&broken);
     logs(&mut cluster, 1, "the old ones stay").await;
     assert!(serves("ca.pem").await);
+    assert_eq!(run(cluster.member(1).command().arg("health")), (true, "SERVING\n".to_owned()));
     swap(&new);
     within(Duration::from_secs(20), "the new certificate to be served", async || {
         if serves("renewed-ca.pem").await { Ok(()) } else { Err("it is not".to_owned()) }

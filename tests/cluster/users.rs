@@ -1,8 +1,14 @@
 //! Users on a real cluster: a login is valid on every member and after crashes and restarts, and a
 //! change applies to all later requests. The cluster's own commands need no user.
 
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use raft_node::proto::etcdserverpb::AuthenticateRequest;
+use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+
 use crate::common::http::{Answer, Exchange};
-use crate::common::{Cluster, Options, eventually};
+use crate::common::{Cluster, Options, despite_stalls, eventually};
 
 /// A call in JSON, with a token or none.
 async fn call(cluster: &mut Cluster, id: u64, path: &str, token: &str, body: &str) -> Answer {
@@ -147,6 +153,47 @@ async fn leases_end_by_themselves_while_authentication_is_on() {
     eventually("the key to go with its lease", async || {
         let answer = call(&mut cluster, 1, "kv/range", &ann, PUT).await;
         if answer.body.contains("kvs") { Err(answer.body) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_thousand_clients_that_start_together_all_get_in() {
+    let (mut cluster, _) = with_users(Options::single()).await;
+    let connections: Vec<_> = (0..50).map(|_| cluster.new_client(1).channel()).collect();
+    let logins = connections.iter().cycle().take(1000).map(async |channel| {
+        let login = AuthenticateRequest { name: "ann".into(), password: "ann".into() };
+        AuthClient::new(channel.clone()).authenticate(login).await
+    });
+    for login in join_all(logins).await {
+        login.expect("it has waited for its turn");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_in_use_outlasts_its_lifetime_and_a_crash() {
+    const TTL: Duration = Duration::from_secs(6);
+    let options = Options::single().env("RAFT_AUTH_TOKEN_TTL_MS", TTL.as_millis().to_string());
+    let (mut cluster, _) = with_users(options).await;
+    despite_stalls(async || {
+        let (used, idle) =
+            (login(&mut cluster, 1, "ann").await, login(&mut cluster, 1, "root").await);
+        let began = Instant::now();
+        while began.elapsed() <= TTL {
+            call(&mut cluster, 1, "kv/put", &used, PUT).await;
+            tokio::time::sleep(TTL / 30).await;
+        }
+        cluster.kill(1);
+        cluster.restart(1);
+        let answer = eventually("the member to answer", async || {
+            let addr = cluster.member(1).client_addr.clone();
+            let ready = crate::common::http::request(&addr, "GET", "/readyz").await;
+            ready.ok().filter(|ready| ready.status == 200).ok_or("it is not ready")?;
+            Ok(call(&mut cluster, 1, "kv/put", &used, PUT).await)
+        })
+        .await;
+        refused(&mut cluster, 1, "kv/put", &idle, 401).await;
+        if answer.status == 200 { Ok(()) } else { Err(answer.body) }
     })
     .await;
 }

@@ -261,3 +261,27 @@ fn the_environment_may_be_anything() {
     let environments = [lines.collect::<String>(), few.to_owned(), times.to_owned()];
     throw(&environments.map(String::into_bytes), targets::environment);
 }
+
+#[test]
+fn no_changed_certificate_is_accepted() {
+    throw(&*targets::CHAINS, targets::certificate);
+}
+
+#[test]
+fn files_for_tls_and_the_first_record_may_be_anything() {
+    let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pki/files/ca.pem");
+    let config = raft_node::tls::client_config(ca.as_ref(), None).expect("a CA");
+    let client = rustls::ClientConnection::new(config, "node".try_into().expect("a name"));
+    let mut hello = Vec::new();
+    client.expect("a client").write_tls(&mut hello).expect("memory");
+    assert!(raft_node::tls::bare::transcript(&hello).is_some(), "it has a server name");
+    let files: [&[u8]; 6] = [
+        include_bytes!("../pki/files/ca.pem"),
+        include_bytes!("../pki/files/chain.crl"),
+        include_bytes!("../pki/files/cfssl-base64.crl"),
+        include_bytes!("../pki/files/plain-old.key"),
+        include_bytes!("../pki/files/rsa.pub"),
+        &hello,
+    ];
+    throw(&files.map(<[u8]>::to_vec), targets::tls_input);
+}

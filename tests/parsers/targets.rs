@@ -27,7 +27,10 @@ use raft_node::raft::types::{
 use raft_node::storage::disk::{Access, Disk, DiskFile};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, DataDir, Error, Identity, Options, Record};
+use raft_node::tls::bare as tls;
 use raft_node::transport::bare::{self as transport, Call, Decoder, Frame};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 const CLUSTER: u64 = 0xc1;
 const OPTIONS: Options = Options {
@@ -387,5 +390,51 @@ pub fn environment(bytes: &[u8]) {
             assert!(faults.iter().count() > 0, "a refusal has a reason");
             assert!(!faults.to_string().is_empty());
         }
+    }
+}
+
+/// A time at which the files of `tests/pki` are valid: the year 2064.
+const PKI_NOW_S: u64 = 3_000_000_000;
+const CA: &[u8] = include_bytes!("../pki/files/ca.pem");
+
+/// Certificates of the CA in DER, of the forms that need a stand-in, and one with its intermediate.
+pub static CHAINS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
+    [
+        include_str!("../pki/files/version-1.pem"),
+        include_str!("../pki/files/leaf-ca.pem"),
+        include_str!("../pki/files/policy.pem"),
+        include_str!("../pki/files/of-middle.pem"),
+    ]
+    .map(|pem| {
+        let chain = CertificateDer::pem_slice_iter(pem.as_bytes());
+        chain.flat_map(|der| der.expect("PEM").to_vec()).collect()
+    })
+});
+
+/// A client presents any bytes as its chain. It gets in only with all that the CA has signed for
+/// one of the known certificates.
+pub fn certificate(bytes: &[u8]) {
+    let is_accepted = tls::accepts(CA, None, bytes, PKI_NOW_S).is_ok();
+    assert!(is_accepted || !CHAINS.iter().any(|chain| chain == bytes), "a valid chain is refused");
+    let has_signed_part = |chain: &Vec<u8>| {
+        // The signed part follows a header of 4 bytes. ECDSA has two signatures for it.
+        let length = match chain[5] {
+            0x81 => 3 + usize::from(chain[6]),
+            _ => 4 + usize::from(u16::from_be_bytes([chain[6], chain[7]])),
+        };
+        bytes.windows(length).any(|window| *window == chain[4..4 + length])
+    };
+    assert!(!is_accepted || CHAINS.iter().any(has_signed_part), "a forgery is accepted");
+}
+
+/// Any bytes are a file of revocation lists, of CAs or with a key, or the first record of a
+/// connection.
+pub fn tls_input(bytes: &[u8]) {
+    let _ = tls::accepts(CA, Some(bytes), &CHAINS[0], PKI_NOW_S);
+    let _ = tls::accepts(bytes, None, &CHAINS[0], PKI_NOW_S);
+    tls::keys(bytes);
+    // A client that uses the type of the hidden name itself only spoils its own handshake.
+    if !bytes.windows(2).any(|window| window == [0xff, 0xd7]) {
+        assert!(tls::transcript(bytes).is_none_or(|transcript| transcript == bytes[5..]));
     }
 }
