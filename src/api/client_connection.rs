@@ -69,6 +69,11 @@ impl ClientConnection {
         Some(certificate.common_name().cloned().unwrap_or_default())
     }
 
+    /// Whether it belongs to `raft-node health`, which was let in without a certificate.
+    pub(super) fn is_probe(&self) -> bool {
+        self.certificate.as_ref().is_some_and(PresentedCertificate::is_probe)
+    }
+
     /// A number that no other open connection has.
     pub(super) fn id(&self) -> ConnectionId {
         ConnectionId(Arc::as_ptr(&self.requests).addr())

@@ -120,6 +120,12 @@ impl ClientService {
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
     {
         let refused = |refusal| ClientServiceFuture::Refused(Some(refusal));
+        if connection.is_some_and(ClientConnection::is_probe)
+            && request.uri().path() != "/grpc.health.v1.Health/Check"
+        {
+            let status = Status::permission_denied("this connection serves health checks only");
+            return refused(Box::new(status.into_http()));
+        }
         let protocol = match admission::classify(&request, &self.names) {
             Ok(protocol) => protocol,
             Err(refusal) => return refused(refusal),

@@ -202,8 +202,10 @@ impl Clients {
         let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
-        let (tokens, passwords) =
-            (authentication::tokens(config)?, authentication::passwords(config)?);
+        let (tokens, passwords) = (
+            authentication::tokens(config, security.dialer())?,
+            authentication::passwords(config)?,
+        );
         let operations = operations.with_authentication(tokens, passwords);
         runtime.spawn(operations.leases().clone().run());
         runtime.spawn(operations.watches().clone().run());
