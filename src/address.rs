@@ -49,6 +49,11 @@ impl HostPort {
         let (host, _) = self.0.rsplit_once(':').expect("checked when it was made");
         host
     }
+
+    /// The port.
+    pub fn port(&self) -> u16 {
+        self.0[self.host().len() + 1..].parse().expect("checked when it was made")
+    }
 }
 
 impl FromStr for HostPort {

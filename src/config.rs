@@ -9,14 +9,17 @@
 //! which the functions in [`value`] parse. figment's own environment provider would guess types (it
 //! read a cluster token of `00123` as a number) and stop at the first error.
 //!
-//! Deliberately absent: flags that configure, configuration files, reading files, and resolving
-//! names. Errors in a file that a variable names are reported by the module that reads it.
+//! Deliberately absent: flags that configure, configuration files, and resolving names. Errors in a
+//! file that a variable names are reported by the module that reads it.
 
 mod auth;
 mod backups;
+mod cgroup;
 mod check;
 mod clients;
+mod environment;
 mod fault;
+mod memory;
 mod names;
 mod recovery;
 mod security;
@@ -37,10 +40,13 @@ use figment::{Figment, Metadata, Profile, Provider};
 use crate::address::HostPort;
 use crate::tls;
 
+use environment::Environment;
+
 pub use auth::{AuditLog, Authentication, TokenKind};
 pub use backups::Backups;
 pub use clients::ClientLimits;
 pub use fault::{Fault, Faults};
+pub use memory::MemoryLimit;
 pub use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
 pub use traces::Traces;
 pub use usage::{USAGE, help};
@@ -111,6 +117,10 @@ pub struct Config {
     pub election_timeout_min_ms: u64,
     /// Most milliseconds of silence before a pre-vote (`RAFT_ELECTION_TIMEOUT_MAX_MS`).
     pub election_timeout_max_ms: u64,
+    /// Whether this member asks for leadership (`RAFT_PREFERRED_LEADER`).
+    pub preferred_leader: bool,
+    /// What the defaults of the quota and of all budgets follow (`RAFT_MEMORY_LIMIT_BYTES`).
+    pub memory_limit: MemoryLimit,
     /// Data size in bytes past which writes are refused (`RAFT_QUOTA_BYTES`).
     pub quota_bytes: u64,
     /// Log kept in memory in bytes, for followers that lag (`RAFT_LOG_CACHE_BYTES`).
@@ -144,12 +154,15 @@ pub struct Config {
     pub slow_request_ms: u64,
     /// Where traces of requests go, if they are made (`RAFT_TRACING_*`).
     pub traces: Option<Traces>,
+    /// What is valid in the environment but probably not meant, one line each for the log.
+    pub warnings: Vec<String>,
 }
 
 impl Config {
-    /// The configuration in this process's environment.
+    /// The configuration in this process's environment, under the memory limit of its cgroup.
     pub fn from_env() -> Result<Self, Faults> {
-        Self::from_os_pairs(std::env::vars_os())
+        let memory_limit = cgroup::memory_limit(|path| std::fs::read_to_string(path).ok());
+        Self::from_os_pairs(std::env::vars_os(), memory_limit)
     }
 
     /// The configuration in `pairs` of name and value, as if they were the whole environment.
@@ -158,7 +171,10 @@ impl Config {
         N: Into<OsString>,
         V: Into<OsString>,
     {
-        Self::from_os_pairs(pairs.into_iter().map(|(name, value)| (name.into(), value.into())))
+        Self::from_os_pairs(
+            pairs.into_iter().map(|(name, value)| (name.into(), value.into())),
+            None,
+        )
     }
 
     /// The variables that exist, in the order in which they are documented.
@@ -166,11 +182,12 @@ impl Config {
         &VARIABLES
     }
 
-    fn from_os_pairs(pairs: impl Iterator<Item = (OsString, OsString)>) -> Result<Self, Faults> {
-        let mut faults = Vec::new();
-        let environment = Environment::collect(pairs, &mut faults);
-        let mut reader = Reader::new(environment, faults);
-        let read = check::read(&mut reader);
+    fn from_os_pairs(
+        pairs: impl Iterator<Item = (OsString, OsString)>,
+        cgroup_limit: Option<u64>,
+    ) -> Result<Self, Faults> {
+        let mut reader = Reader::new(Environment::collect(pairs));
+        let read = check::read(&mut reader, cgroup_limit);
         if reader.faults.is_empty() {
             Ok(read.expect("a value that cannot be had leaves a fault"))
         } else {
@@ -256,48 +273,6 @@ impl Fnv1a {
     }
 }
 
-/// The known variables that are set, as raw strings.
-struct Environment(BTreeMap<&'static str, String>);
-
-impl Environment {
-    /// Sorts `pairs` into what we know, what is a fault and what is none of our business.
-    fn collect(pairs: impl Iterator<Item = (OsString, OsString)>, faults: &mut Vec<Fault>) -> Self {
-        let ours: BTreeMap<String, OsString> = pairs
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
-            .filter(|(name, value)| name.starts_with(PREFIX) && !value.is_empty())
-            .collect();
-        let mut known = BTreeMap::new();
-        for (name, value) in ours {
-            let variable = VARIABLES.iter().find(|variable| variable.name == name);
-            match (variable, value.into_string()) {
-                (Some(variable), Ok(value)) => {
-                    known.insert(variable.name, value);
-                }
-                (Some(_), Err(value)) => {
-                    faults.push(Fault::new(&name, &value.to_string_lossy(), "UTF-8 text"));
-                }
-                (None, Ok(value)) if names::injected_for_a_service(&name, &value) => {}
-                (None, value) => {
-                    let value = value.unwrap_or_else(|raw| raw.to_string_lossy().into_owned());
-                    faults.push(Fault::new(&name, &value, names::hint(&name)));
-                }
-            }
-        }
-        Self(known)
-    }
-}
-
-impl Provider for Environment {
-    fn metadata(&self) -> Metadata {
-        Metadata::named("environment")
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        let values = self.0.iter().map(|(name, raw)| ((*name).to_owned(), raw.clone().into()));
-        Ok(Profile::Default.collect(values.collect::<Dict>()))
-    }
-}
-
 /// The fixed defaults of [`VARIABLES`]: written as a user would write them, read by the same code.
 struct Defaults;
 
@@ -319,12 +294,14 @@ struct Reader {
     figment: Figment,
     set: BTreeMap<&'static str, String>,
     faults: Vec<Fault>,
+    warnings: Vec<String>,
 }
 
 impl Reader {
-    fn new(environment: Environment, faults: Vec<Fault>) -> Self {
-        let set = environment.0.clone();
-        Self { figment: Figment::from(Defaults).merge(environment), set, faults }
+    fn new(environment: Environment) -> Self {
+        let figment = Figment::from(Defaults).merge(&environment);
+        let Environment { set, faults, warnings } = environment;
+        Self { figment, set, faults, warnings }
     }
 
     /// The value of `name` by `parse`; `None` when it is neither set nor has a fixed default, or
@@ -353,6 +330,12 @@ impl Reader {
         self.set.contains_key(name)
     }
 
+    /// Whether an address in `name` is a URL with this scheme.
+    fn has_scheme(&self, name: &str, scheme: &str) -> bool {
+        let start = format!("{scheme}://");
+        self.set.get(name).is_some_and(|raw| raw.to_ascii_lowercase().contains(&start))
+    }
+
     /// Notes that `name`, as it stands, is not what was `expected`.
     fn fault(&mut self, name: &str, expected: impl Into<String>) {
         let raw = self.raw(name).unwrap_or_default();
@@ -361,5 +344,7 @@ impl Reader {
     }
 }
 
+#[cfg(test)]
+mod spelling_tests;
 #[cfg(test)]
 mod tests;

@@ -13,15 +13,16 @@ use raft_node::config::{self, Config};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments = std::env::args_os().skip(1);
+    let arguments: Vec<String> = arguments.map(|word| word.to_string_lossy().into()).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
         [] => configured(run),
         ["health"] => configured(|config| app::health(config, "ready")),
         ["health", service] => configured(|config| app::health(config, service)),
         ["inspect", arguments @ ..] => app::inspect(arguments),
-        ["--version"] => print(&app::version()),
-        ["--help"] => print(&config::help()),
+        ["--version" | "-V" | "version"] => print(&app::version()),
+        ["--help" | "-h" | "help"] => print(&config::help()),
         _ => refuse(exit::CONFIGURATION, config::USAGE),
     }
 }

@@ -25,9 +25,8 @@ pub struct Backups {
 
 /// None without a directory.
 pub(super) fn read(reader: &mut Reader) -> Option<Backups> {
-    let interval_ms = reader.get(INTERVAL, |raw| {
-        value::integer(INTERVAL_MS_MIN..=INTERVAL_MS_MAX, "milliseconds", raw)
-    });
+    let interval_ms =
+        reader.get(INTERVAL, |raw| value::milliseconds(INTERVAL_MS_MIN..=INTERVAL_MS_MAX, raw));
     let keep = reader.get(KEEP, |raw| value::integer(1..=KEEP_MAX, "backups", raw));
     let Some(dir) = reader.raw(DIR) else {
         for name in [INTERVAL, KEEP] {

@@ -1,14 +1,15 @@
 //! Reads all variables, derives missing values, and checks the combination.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use crate::address::HostPort;
 
 use super::{
-    AutoCompaction, Config, Peer, Reader, auth, backups, clients, reachable, recovery, security,
-    traces, value,
+    AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, memory, reachable,
+    recovery, security, traces, value,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -19,32 +20,32 @@ const SLOW_REQUEST_MS_MAX: u64 = 60 * MINUTE_MS;
 const CORRUPT_CHECK_MS_MAX: u64 = 30 * 24 * 60 * MINUTE_MS;
 /// Leaves most of the range of revisions for later writes.
 const BUMP_REVISION_MAX: u64 = 1 << 60;
-const QUOTA_BYTES_MIN: u64 = 1 << 20;
-const QUOTA_BYTES_MAX: u64 = 1 << 40;
-const LOG_CACHE_BYTES_MIN: u64 = 1 << 20;
-const LOG_CACHE_BYTES_MAX: u64 = 16 << 30;
+const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 40;
+const LOG_CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// An entry with such a request must fit a frame of the transport.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
-const RESPONSE_MEMORY_BYTES_MIN: u64 = 4 << 20;
-const RESPONSE_MEMORY_BYTES_MAX: u64 = 64 << 30;
+const RESPONSE_MEMORY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 30;
+const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
 /// The whole configuration; `None` only if a fault was noted.
-pub(super) fn read(reader: &mut Reader) -> Option<Config> {
+pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Config> {
     // Each of these notes its own faults; only then may the first missing one end the reading.
     let identity = identity(reader);
     let addresses = addresses(reader);
     let timing = timing(reader);
-    let limits = limits(reader);
-    let client_limits = clients::read(reader);
+    let preferred_leader = reader.get("RAFT_PREFERRED_LEADER", value::switch);
+    let memory_limit = memory::read(reader, cgroup_limit);
+    let limits = limits(reader, memory_limit);
+    let largest_request = limits.as_ref().map_or(0, |limits| limits.max_request_bytes as u64);
+    let client_limits = clients::read(reader, memory_limit, largest_request);
     let auto_compaction = auto_compaction(reader);
     let authentication = auth::read(reader);
     let cluster_token = reader.get("RAFT_CLUSTER_TOKEN", value::cluster_token);
     let log_filter = reader.get("RAFT_LOG", value::log_filter);
     let log_format = reader.get("RAFT_LOG_FORMAT", value::log_format);
-    let slow_request_ms = reader.get("RAFT_SLOW_REQUEST_MS", |raw| {
-        value::integer(0..=SLOW_REQUEST_MS_MAX, "milliseconds", raw)
-    });
+    let slow_request_ms =
+        reader.get("RAFT_SLOW_REQUEST_MS", |raw| value::milliseconds(0..=SLOW_REQUEST_MS_MAX, raw));
     let allowed_hosts = reader.get("RAFT_ALLOWED_HOSTS", value::hosts);
     let data_dir = reader.raw("RAFT_DATA_DIR").map(PathBuf::from);
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
@@ -57,9 +58,11 @@ pub(super) fn read(reader: &mut Reader) -> Option<Config> {
     let traces = traces::read(reader);
     let members = members(reader, identity.as_ref(), addresses.as_ref());
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id));
+    schemes(reader);
 
     let (identity, addresses, timing, limits) = (identity?, addresses?, timing?, limits?);
     let members = members?;
+    warn_of_unreachable_peer_port(reader, addresses.peer_listen, &members);
     Some(Config {
         node_id: identity.id,
         data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),
@@ -85,6 +88,8 @@ pub(super) fn read(reader: &mut Reader) -> Option<Config> {
         heartbeat_interval_ms: timing.heartbeat_ms,
         election_timeout_min_ms: timing.election_min_ms,
         election_timeout_max_ms: timing.election_max_ms,
+        preferred_leader: preferred_leader?,
+        memory_limit,
         quota_bytes: limits.quota_bytes,
         response_memory_bytes: limits.response_memory_bytes,
         watch_progress_interval_ms: limits.watch_progress_interval_ms,
@@ -100,6 +105,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Config> {
         log_format: log_format?,
         slow_request_ms: slow_request_ms?,
         traces,
+        warnings: std::mem::take(&mut reader.warnings),
     })
 }
 
@@ -132,6 +138,50 @@ fn addresses(reader: &mut Reader) -> Option<Addresses> {
         reader.fault(name, format!("another port than RAFT_PEER_LISTEN={peer_listen}"));
     }
     Some(Addresses { peer_listen, client_listen })
+}
+
+/// A URL must not promise TLS to a port without it, nor the reverse.
+fn schemes(reader: &mut Reader) {
+    let of_clients = ["RAFT_CLIENT_LISTEN", "RAFT_CLIENT_ADVERTISE"];
+    let of_peers = [
+        "RAFT_PEER_LISTEN",
+        "RAFT_PEER_ADVERTISE",
+        "RAFT_PEERS",
+        "RAFT_JOIN",
+        "RAFT_PEER_OVERRIDES",
+    ];
+    let ports = [(&of_clients[..], "RAFT_TLS_CERT_FILE"), (&of_peers, "RAFT_PEER_TLS_CERT_FILE")];
+    for (names, certificate) in ports {
+        let (wrong, expected) = if reader.is_set(certificate) {
+            ("http", format!("https:// or no scheme: {certificate} turns TLS on"))
+        } else {
+            ("https", format!("{certificate} beside it: https:// alone does not turn TLS on"))
+        };
+        for name in names {
+            if reader.has_scheme(name, wrong) {
+                reader.fault(name, &expected);
+            }
+        }
+    }
+}
+
+/// Warns if the peer port is probably not where the others dial. A proxy may stand between the two,
+/// so that is no error.
+fn warn_of_unreachable_peer_port(reader: &mut Reader, listen: SocketAddr, members: &Members) {
+    let dialled = &members.peer_advertise;
+    let host = dialled.host().trim_matches(['[', ']']);
+    let is_local = host.eq_ignore_ascii_case("localhost")
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let is_hidden = listen.ip().is_loopback() && !is_local;
+    let is_forgotten = !reader.is_set("RAFT_PEER_LISTEN") && listen.port() != dialled.port();
+    if is_hidden || is_forgotten {
+        let right =
+            format!("{}:{}", if is_local { dialled.host() } else { "0.0.0.0" }, dialled.port());
+        reader.warnings.push(format!(
+            "other members dial {dialled}, but this one listens on {listen}: unless something \
+             forwards their connections, set RAFT_PEER_LISTEN={right}"
+        ));
+    }
 }
 
 struct Members {
@@ -168,7 +218,7 @@ fn members(
     if joins {
         joining(reader, addresses);
     } else if reader.is_set("RAFT_REPLACES") {
-        let expected = "it together with RAFT_JOIN, and on a machine that is no first member";
+        let expected = "it together with RAFT_JOIN, and on a machine that is no initial member";
         reader.fault("RAFT_REPLACES", expected);
     }
     if replaces == Some(id) {
@@ -219,12 +269,18 @@ struct Timing {
 }
 
 fn timing(reader: &mut Reader) -> Option<Timing> {
-    let bounded = |raw: &str| value::integer(1..=MINUTE_MS, "milliseconds", raw);
+    let bounded = |raw: &str| value::milliseconds(1..=MINUTE_MS, raw);
     let heartbeat_ms = reader.get("RAFT_HEARTBEAT_INTERVAL_MS", bounded);
     let election_min_ms = reader.get("RAFT_ELECTION_TIMEOUT_MIN_MS", bounded);
     let election_max_ms = reader.get("RAFT_ELECTION_TIMEOUT_MAX_MS", bounded);
-    let (heartbeat_ms, election_min_ms, election_max_ms) =
-        (heartbeat_ms?, election_min_ms?, election_max_ms?);
+    let (heartbeat_ms, election_min_ms) = (heartbeat_ms?, election_min_ms?);
+    let election_max_ms = if reader.is_set("RAFT_ELECTION_TIMEOUT_MAX_MS") {
+        election_max_ms?
+    } else if election_min_ms + heartbeat_ms <= ELECTION_TIMEOUT_MAX_MS {
+        ELECTION_TIMEOUT_MAX_MS
+    } else {
+        election_min_ms + election_min_ms.max(heartbeat_ms)
+    };
     // One late heartbeat must not cost a healthy leader its office.
     let least = 2 * heartbeat_ms;
     if election_min_ms < least {
@@ -258,33 +314,37 @@ struct Limits {
     scrub_interval_ms: u64,
 }
 
-fn limits(reader: &mut Reader) -> Option<Limits> {
-    let quota_bytes =
-        reader.get("RAFT_QUOTA_BYTES", |raw| value::size(QUOTA_BYTES_MIN..=QUOTA_BYTES_MAX, raw));
-    let log_cache_bytes = reader.get("RAFT_LOG_CACHE_BYTES", |raw| {
-        value::size(LOG_CACHE_BYTES_MIN..=LOG_CACHE_BYTES_MAX, raw)
-    });
+fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     let max_request_bytes = reader.get("RAFT_MAX_REQUEST_BYTES", |raw| {
         value::size(REQUEST_BYTES_MIN..=REQUEST_BYTES_MAX, raw)
     });
-    let response_memory_bytes = reader.get("RAFT_RESPONSE_MEMORY_BYTES", |raw| {
-        value::size(RESPONSE_MEMORY_BYTES_MIN..=RESPONSE_MEMORY_BYTES_MAX, raw)
-    });
-    let shutdown_grace_ms = reader.get("RAFT_SHUTDOWN_GRACE_MS", |raw| {
-        value::integer(0..=SHUTDOWN_GRACE_MS_MAX, "milliseconds", raw)
-    });
+    let four_requests = 4 * max_request_bytes.unwrap_or(0);
+    let mut budget = |name, least: u64, bounds: RangeInclusive<u64>| {
+        memory.budget(reader, name, least.max(*bounds.start()), |raw| value::size(bounds, raw))
+    };
+    let quota_bytes = budget("RAFT_QUOTA_BYTES", four_requests, QUOTA_BYTES);
+    let log_cache_bytes = budget("RAFT_LOG_CACHE_BYTES", 0, LOG_CACHE_BYTES);
+    let response_memory_bytes =
+        budget("RAFT_RESPONSE_MEMORY_BYTES", four_requests, RESPONSE_MEMORY_BYTES);
+    let shutdown_grace_ms = reader
+        .get("RAFT_SHUTDOWN_GRACE_MS", |raw| value::milliseconds(0..=SHUTDOWN_GRACE_MS_MAX, raw));
     let watch_progress_interval_ms = reader.get("RAFT_WATCH_PROGRESS_INTERVAL_MS", |raw| {
-        value::integer(WATCH_PROGRESS_MS_MIN..=WATCH_PROGRESS_MS_MAX, "milliseconds", raw)
+        value::milliseconds(WATCH_PROGRESS_MS_MIN..=WATCH_PROGRESS_MS_MAX, raw)
     });
     let corrupt_check_interval_ms = reader.get("RAFT_CORRUPT_CHECK_INTERVAL_MS", |raw| {
-        value::integer(0..=CORRUPT_CHECK_MS_MAX, "milliseconds", raw)
+        value::milliseconds(0..=CORRUPT_CHECK_MS_MAX, raw)
     });
-    let scrub_interval_ms = reader.get("RAFT_SCRUB_INTERVAL_MS", |raw| {
-        value::integer(0..=CORRUPT_CHECK_MS_MAX, "milliseconds", raw)
-    });
+    let scrub_interval_ms = reader
+        .get("RAFT_SCRUB_INTERVAL_MS", |raw| value::milliseconds(0..=CORRUPT_CHECK_MS_MAX, raw));
     let (quota_bytes, max_request_bytes) = (quota_bytes?, max_request_bytes?);
     if max_request_bytes > quota_bytes {
         reader.fault("RAFT_MAX_REQUEST_BYTES", format!("at most RAFT_QUOTA_BYTES={quota_bytes}"));
+    }
+    if let Some(limit) = memory.bytes().filter(|limit| quota_bytes > limit / 2) {
+        reader.warnings.push(format!(
+            "RAFT_QUOTA_BYTES={quota_bytes} is more than half of the memory limit of {limit} \
+             bytes: the system may kill this member before it refuses writes"
+        ));
     }
     let response_memory_bytes = response_memory_bytes?;
     // A response takes half at most, and a value must be readable with room around it.

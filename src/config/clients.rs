@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Reader, value};
+use super::{MemoryLimit, Reader, value};
 
 const CONNECTIONS: RangeInclusive<u64> = 1..=1_000_000;
 const CONNECTIONS_PER_S: RangeInclusive<u64> = 1..=100_000;
 const REQUESTS: RangeInclusive<u64> = 100..=1_000_000;
-/// At least four of the largest requests that `RAFT_MAX_REQUEST_BYTES` can allow.
-const MEMORY_BYTES: RangeInclusive<u64> = 64 << 20..=64 << 30;
+const CONNECTIONS_LEAST: u64 = 256;
+const MEMORY_BYTES_MAX: u64 = 64 << 30;
 const TIMEOUT_MS: RangeInclusive<u64> = 1000..=60 * 60 * 1000;
 
 /// The limits of the client port.
@@ -35,23 +35,33 @@ pub struct ClientLimits {
     pub unread_timeout_ms: u64,
 }
 
-pub(super) fn read(reader: &mut Reader) -> Option<ClientLimits> {
+/// `largest_bytes` is the largest request.
+pub(super) fn read(
+    reader: &mut Reader,
+    limit: MemoryLimit,
+    largest_bytes: u64,
+) -> Option<ClientLimits> {
+    let connections =
+        limit.budget(reader, "RAFT_CLIENT_CONNECTIONS_MAX", CONNECTIONS_LEAST, |raw| {
+            value::integer(CONNECTIONS, "connections", raw)
+        });
+    let connections = connections.map(|count| u32::try_from(count).expect("bounded by a million"));
     let mut count = |name, range: RangeInclusive<u64>, unit: &str| {
         let count = reader.get(name, |raw| value::integer(range, unit, raw));
         count.map(|count| u32::try_from(count).expect("bounded by a million"))
     };
-    let connections = count("RAFT_CLIENT_CONNECTIONS_MAX", CONNECTIONS, "connections");
     let connections_per_address =
         count("RAFT_CLIENT_CONNECTIONS_PER_ADDRESS", CONNECTIONS, "connections");
     let connections_per_s =
         count("RAFT_CLIENT_CONNECTIONS_PER_S", CONNECTIONS_PER_S, "connections");
     let requests_per_connection =
         count("RAFT_CLIENT_REQUESTS_PER_CONNECTION", REQUESTS, "requests");
-    let mut memory = |name| reader.get(name, |raw| value::size(MEMORY_BYTES, raw));
+    let least = (4 * largest_bytes).max(4 << 20);
+    let mut memory =
+        |name| limit.budget(reader, name, least, |raw| value::size(least..=MEMORY_BYTES_MAX, raw));
     let request_memory_bytes = memory("RAFT_REQUEST_MEMORY_BYTES");
     let watch_memory_bytes = memory("RAFT_WATCH_MEMORY_BYTES");
-    let mut timeout =
-        |name| reader.get(name, |raw| value::integer(TIMEOUT_MS, "milliseconds", raw));
+    let mut timeout = |name| reader.get(name, |raw| value::milliseconds(TIMEOUT_MS, raw));
     let opening_timeout_ms = timeout("RAFT_CLIENT_OPENING_TIMEOUT_MS");
     let unread_timeout_ms = timeout("RAFT_CLIENT_UNREAD_TIMEOUT_MS");
     Some(ClientLimits {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::tls::ClientAuth;
 
-fn config(pairs: &[(&str, &str)]) -> Config {
+pub(super) fn config(pairs: &[(&str, &str)]) -> Config {
     Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
 }
 
@@ -18,7 +18,7 @@ fn faults(pairs: &[(&str, &str)]) -> Vec<String> {
 }
 
 /// The only fault of `pairs`, which must name the variable and its value.
-fn fault(pairs: &[(&str, &str)], variable: &str) -> String {
+pub(super) fn fault(pairs: &[(&str, &str)], variable: &str) -> String {
     let lines = faults(pairs);
     assert_eq!(lines.len(), 1, "{lines:#?}");
     assert!(lines[0].starts_with(variable), "{} is not about {variable}", lines[0]);
@@ -183,7 +183,7 @@ fn empty_is_unset() {
 fn every_fault_is_told_at_once() {
     let lines = faults(&[
         ("RAFT_NODE_ID", "0"),
-        ("RAFT_PEER_LISTEN", "localhost:5001"),
+        ("RAFT_PEER_LISTEN", "node1:5001"),
         ("RAFT_HEARTBEAT_INTERVAL_MS", "fast"),
         ("RAFT_QUOTA_BYTES", "2 gigabytes"),
         ("RAFT_LOG_FORMAT", "xml"),
@@ -211,7 +211,7 @@ fn values_out_of_their_range() {
         ("RAFT_CLIENT_LISTEN", "0.0.0.0:5001"),
         ("RAFT_PEER_ADVERTISE", "node1"),
         ("RAFT_PEER_ADVERTISE", "0.0.0.0:5001"),
-        ("RAFT_CLIENT_ADVERTISE", "http://node1:2379"),
+        ("RAFT_CLIENT_ADVERTISE", "http://node1:2379/v3"),
         ("RAFT_CLIENT_ADVERTISE", "10.0.0.300:2379"),
         ("RAFT_CLIENT_ADVERTISE", "fd00::1:2379"),
         ("RAFT_CLUSTER_TOKEN", "a b"),
@@ -224,7 +224,7 @@ fn values_out_of_their_range() {
         ("RAFT_MAX_REQUEST_BYTES", "17MiB"),
         ("RAFT_RESPONSE_MEMORY_BYTES", "5MiB"),
         ("RAFT_RESPONSE_MEMORY_BYTES", "65GiB"),
-        ("RAFT_REQUEST_MEMORY_BYTES", "63MiB"),
+        ("RAFT_REQUEST_MEMORY_BYTES", "5MiB"),
         ("RAFT_WATCH_MEMORY_BYTES", "65GiB"),
         ("RAFT_CLIENT_CONNECTIONS_MAX", "0"),
         ("RAFT_CLIENT_CONNECTIONS_PER_ADDRESS", "1000001"),
@@ -232,13 +232,14 @@ fn values_out_of_their_range() {
         ("RAFT_CLIENT_REQUESTS_PER_CONNECTION", "99"),
         ("RAFT_CLIENT_OPENING_TIMEOUT_MS", "999"),
         ("RAFT_CLIENT_UNREAD_TIMEOUT_MS", "3600001"),
-        ("RAFT_SHUTDOWN_GRACE_MS", "5s"),
+        ("RAFT_SHUTDOWN_GRACE_MS", "11m"),
         ("RAFT_AUTO_COMPACTION_MODE", "hourly"),
         ("RAFT_AUTO_COMPACTION_RETENTION", "-1"),
         ("RAFT_AUTO_COMPACTION_RETENTION", "-1h"),
-        ("RAFT_AUTO_COMPACTION_RETENTION", "30m1h"),
-        ("RAFT_AUTO_COMPACTION_RETENTION", "1.5h"),
-        ("RAFT_AUTO_COMPACTION_RETENTION", "0s"),
+        ("RAFT_AUTO_COMPACTION_RETENTION", "1h30"),
+        ("RAFT_AUTO_COMPACTION_RETENTION", "500ms"),
+        ("RAFT_MEMORY_LIMIT_BYTES", "256"),
+        ("RAFT_PREFERRED_LEADER", "node1"),
         ("RAFT_AUTO_COMPACTION_RETENTION", "5124095576030431h"),
         ("RAFT_LOG", "inof"),
         ("RAFT_LOG", "raft_node=loud"),
@@ -264,7 +265,7 @@ fn traces_are_made_where_a_collector_is_named() {
     assert_eq!(traces(&[address]).samples_per_million, 0);
     assert_eq!(traces(&[address, samples]).samples_per_million, 1_000_000);
     fault(&[samples], "RAFT_TRACING_SAMPLES_PER_MILLION");
-    fault(&[("RAFT_TRACING_ADDRESS", "http://collector:4317"), samples], "RAFT_TRACING_ADDRESS");
+    fault(&[("RAFT_TRACING_ADDRESS", "https://collector:4317"), samples], "RAFT_TRACING_ADDRESS");
     let too_many = ("RAFT_TRACING_SAMPLES_PER_MILLION", "1000001");
     fault(&[address, too_many], "RAFT_TRACING_SAMPLES_PER_MILLION");
 }
@@ -321,7 +322,7 @@ fn members_that_do_not_add_up() {
         "1=node1:5001,2=NODE1:5001",
         "2=node2:5001",
         "node1:5001",
-        "1=node1:5001,",
+        "1=node1:5001,,2=node2:5001",
         "0=node0:5001,1=node1:5001",
         "1=node1",
     ] {
@@ -349,7 +350,7 @@ fn whoever_joins_says_who_it_is() {
     fault(&[JOIN, THREE], "RAFT_NODE_ID");
     fault(&[JOIN, ID, ("RAFT_REPLACES", "4")], "RAFT_REPLACES");
     fault(&[JOIN, ID, ("RAFT_PEER_LISTEN", "0.0.0.0:5001")], "RAFT_PEER_ADVERTISE");
-    for wrong in ["node1", "node1:5001,", "http://node1:5001", "1=node1:5001"] {
+    for wrong in ["node1", ",", "unix://node1:5001", "1=node1:5001"] {
         fault(&[("RAFT_JOIN", wrong), ID], "RAFT_JOIN");
     }
 }
@@ -368,8 +369,34 @@ fn one_template_makes_first_members_and_those_who_join() {
 
 #[test]
 fn a_default_that_clashes_says_that_it_is_one() {
-    let line = fault(&[("RAFT_ELECTION_TIMEOUT_MIN_MS", "1000")], "RAFT_ELECTION_TIMEOUT_MAX_MS");
-    assert!(line.contains(r#"="300" (the default): expected at least 1050"#), "{line}");
+    let line = fault(&[("RAFT_HEARTBEAT_INTERVAL_MS", "500")], "RAFT_ELECTION_TIMEOUT_MIN_MS");
+    assert!(line.contains(r#"="150" (the default): expected at least 1000"#), "{line}");
+}
+
+#[test]
+fn defaults_follow_the_memory_limit() {
+    let under = |limit: u64, pairs: &[(&str, &str)]| {
+        let pairs = pairs.iter().map(|(name, value)| (name.into(), value.into()));
+        Config::from_os_pairs(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}"))
+    };
+    let mebibytes = |config: &Config| {
+        let ClientLimits { request_memory_bytes, watch_memory_bytes, .. } = config.client_limits;
+        let (log, watches) = (config.log_cache_bytes as u64, watch_memory_bytes as u64);
+        [config.quota_bytes, log, config.response_memory_bytes, request_memory_bytes, watches]
+            .map(|bytes| bytes >> 20)
+    };
+    let full = [2048, 64, 512, 256, 768];
+    assert_eq!(mebibytes(&under(256 << 20, &[])), [64, 2, 16, 8, 24]);
+    assert_eq!(mebibytes(&under(128 << 20, &[])), [32, 1, 8, 6, 12]);
+    assert_eq!(under(128 << 20, &[]).client_limits.connections, 1024);
+    assert_eq!(mebibytes(&under(1 << 40, &[])), full);
+    assert_eq!(mebibytes(&under(128 << 20, &[("RAFT_MEMORY_LIMIT_BYTES", "0")])), full);
+    assert_eq!(config(&[("RAFT_MEMORY_LIMIT_BYTES", "1Gi")]).quota_bytes, 256 << 20);
+    let large_requests = under(128 << 20, &[("RAFT_MAX_REQUEST_BYTES", "16MiB")]);
+    assert_eq!(mebibytes(&large_requests), [64, 1, 64, 64, 64]);
+    let set = under(128 << 20, &[("RAFT_QUOTA_BYTES", "2GiB"), ("RAFT_LOG_CACHE_BYTES", "3Mi")]);
+    assert_eq!(mebibytes(&set), [2048, 3, 8, 6, 12]);
+    assert!(set.warnings[0].contains("more than half of the memory limit"), "{:?}", set.warnings);
 }
 
 #[test]

@@ -25,8 +25,10 @@ pub struct Traces {
 /// None without a collector.
 pub(super) fn read(reader: &mut Reader) -> Option<Traces> {
     let expected = "host:port of a collector, such as localhost:4317";
-    let address =
-        reader.get(ADDRESS, |raw| raw.parse::<HostPort>().map_err(|_| expected.to_owned()));
+    let address = reader.get(ADDRESS, |raw| value::advertise(raw).map_err(|_| expected.to_owned()));
+    if reader.has_scheme(ADDRESS, "https") {
+        reader.fault(ADDRESS, "a collector without TLS: traces are not sent over https");
+    }
     let samples = reader.get(SAMPLES, |raw| value::integer(0..=MILLION, "requests", raw));
     let service_name = reader.get(SERVICE_NAME, value::node_name);
     if !reader.is_set(ADDRESS) {

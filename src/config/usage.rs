@@ -10,8 +10,8 @@ usage: raft-node                     runs a node
        raft-node health [service]    asks the node that runs with this environment
        raft-node inspect [PATH] [--json]
                                      tells what is in a data directory or a file
-       raft-node --version           prints the version
-       raft-node --help              prints the variables and the exit codes
+       raft-node --version, -V       prints the version
+       raft-node --help, -h          prints the variables and the exit codes
 A node is configured by RAFT_* environment variables and by no flag.";
 
 /// What `--help` prints: the usage, every variable with its default, and the exit codes.

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 use crate::address::{HostPort, is_host};
@@ -20,6 +21,8 @@ const TOKEN_CHARS_MAX: usize = 128;
 
 const COMPACTION_PERIOD_MIN: Duration = Duration::from_secs(1);
 const COMPACTION_PERIOD_MAX: Duration = Duration::from_hours(10 * 365 * 24);
+
+const CRATE: &str = "raft_node";
 
 const UNITS: [(&str, u64); 4] =
     [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
@@ -52,7 +55,7 @@ pub(super) enum CompactionMode {
 }
 
 pub(super) fn compaction_mode(raw: &str) -> Result<CompactionMode, String> {
-    match raw {
+    match raw.to_ascii_lowercase().as_str() {
         "periodic" => Ok(CompactionMode::Periodic),
         "revision" => Ok(CompactionMode::Revision),
         _ => Err("periodic or revision".to_owned()),
@@ -64,14 +67,16 @@ pub(super) fn compaction_retention(
     raw: &str,
 ) -> Result<AutoCompaction, String> {
     match mode {
-        _ if raw == "0" => Ok(AutoCompaction::Off),
+        _ if switch(raw) == Ok(false) || period(raw) == Some(Duration::ZERO) => {
+            Ok(AutoCompaction::Off)
+        }
         CompactionMode::Revision => digits(raw)
             .filter(|kept| *kept > 0)
             .map(AutoCompaction::Revisions)
             .ok_or_else(|| "a number of revisions, 0 for all".to_owned()),
         CompactionMode::Periodic => {
             let bounds = COMPACTION_PERIOD_MIN..=COMPACTION_PERIOD_MAX;
-            let expected = "hours, or a time such as 90s, 30m or 1h30m, from 1s to 10 years; 0 for \
+            let expected = "hours, or a time such as 90s, 1h30m or 7d, from 1s to 10 years; 0 for \
                             all of it";
             period(raw)
                 .filter(|period| bounds.contains(period))
@@ -81,23 +86,43 @@ pub(super) fn compaction_retention(
     }
 }
 
-/// A time in hours, minutes and seconds (`1h30m`), or plain in hours.
+/// A time with units (`1h30m`), or plain in hours.
 pub(super) fn period(raw: &str) -> Option<Duration> {
-    if let Some(hours) = digits(raw) {
-        return hours.checked_mul(3600).map(Duration::from_secs);
+    match digits(raw) {
+        Some(hours) => hours.checked_mul(3600).map(Duration::from_secs),
+        None => duration(raw).ok(),
     }
-    let mut total_s: u64 = 0;
-    let mut rest = raw;
-    for (unit, unit_s) in [('h', 3600), ('m', 60), ('s', 1)] {
-        let Some((number, behind)) = rest.split_once(unit) else { continue };
-        total_s = total_s.checked_add(digits(number)?.checked_mul(unit_s)?)?;
-        rest = behind;
+}
+
+/// A time with units in any letter case. The error is the end of a message.
+fn duration(raw: &str) -> Result<Duration, &'static str> {
+    if raw.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("; M may be minutes or months: write m, or days");
     }
-    rest.is_empty().then_some(Duration::from_secs(total_s))
+    humantime::parse_duration(&raw.to_ascii_lowercase()).map_err(|_| "")
+}
+
+/// Milliseconds: plain, or a time with units.
+pub(super) fn milliseconds(range: RangeInclusive<u64>, raw: &str) -> Result<u64, String> {
+    let (least, most) = (range.start(), range.end());
+    let expected = |cause: &str| {
+        format!(
+            "a whole number of milliseconds from {least} to {most}, plain or as a time such as \
+             500ms, 1s or 1h{cause}"
+        )
+    };
+    let time = match digits(raw) {
+        Some(ms) => Duration::from_millis(ms),
+        None if switch(raw) == Ok(false) => Duration::ZERO,
+        None => duration(raw).map_err(expected)?,
+    };
+    let is_whole = time.subsec_nanos().is_multiple_of(1_000_000);
+    let ms = u64::try_from(time.as_millis()).ok();
+    ms.filter(|ms| is_whole && range.contains(ms)).ok_or_else(|| expected(""))
 }
 
 pub(super) fn log_format(raw: &str) -> Result<LogFormat, String> {
-    match raw {
+    match raw.to_ascii_lowercase().as_str() {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
         _ => Err("text or json".to_owned()),
@@ -105,7 +130,7 @@ pub(super) fn log_format(raw: &str) -> Result<LogFormat, String> {
 }
 
 /// A tracing filter. A bare word must be a level: tracing would take a misspelt one for the name
-/// of a module, and log nothing.
+/// of a module, and log nothing. A filter for other crates alone leaves this one at `info`.
 pub(super) fn log_filter(raw: &str) -> Result<String, String> {
     let expected = "a level (error, warn, info, debug, trace, off) or directives such as \
                     warn,raft_node::raft=debug";
@@ -116,9 +141,38 @@ pub(super) fn log_filter(raw: &str) -> Result<String, String> {
     for word in directives.iter().filter(|one| !one.contains('=')) {
         word.parse::<LevelFilter>().map_err(|_| format!("{expected}; {word:?} is no level"))?;
     }
+    let mut directives: Vec<String> = directives.into_iter().map(directive).collect();
+    let is_foreign = |one: &String| {
+        let module = one.split_once('=').map(|(module, _)| module);
+        module.is_some_and(|module| !module.starts_with(CRATE) && !CRATE.starts_with(module))
+    };
+    if directives.iter().all(is_foreign) {
+        directives.insert(0, "info".to_owned());
+    }
     let filter = directives.join(",");
     filter.parse::<Targets>().map_err(|error| format!("{expected} ({error})"))?;
     Ok(filter)
+}
+
+/// `module=level` with the module as Rust spells it: the package `raft-node` is `raft_node`.
+fn directive(raw: &str) -> String {
+    match raw.split_once('=') {
+        Some((module, level)) => format!("{}={}", module.trim().replace('-', "_"), level.trim()),
+        None => raw.to_owned(),
+    }
+}
+
+pub(super) fn switch(raw: &str) -> Result<bool, String> {
+    match raw.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("true or false".to_owned()),
+    }
+}
+
+/// The items between commas. A last comma adds none.
+fn items(raw: &str) -> impl Iterator<Item = &str> {
+    raw.strip_suffix(',').unwrap_or(raw).split(',').map(str::trim)
 }
 
 /// Decimal digits and nothing else: no sign, no blanks.
@@ -139,22 +193,18 @@ pub(super) fn integer(range: RangeInclusive<u64>, unit: &str, raw: &str) -> Resu
     })
 }
 
-/// A number of bytes, plain or with a binary unit: `2147483648`, `2GiB`.
+/// A number of bytes, plain or with a unit. As in Kubernetes, `2G` is decimal and `2Gi` binary.
 pub(super) fn size(range: RangeInclusive<u64>, raw: &str) -> Result<u64, String> {
-    let (number, unit) = UNITS
-        .iter()
-        .find_map(|(suffix, unit)| Some((raw.strip_suffix(suffix)?, *unit)))
-        .unwrap_or((raw, 1));
-    digits(number.trim_end())
-        .and_then(|number| number.checked_mul(unit))
-        .filter(|bytes| range.contains(bytes))
-        .ok_or_else(|| {
-            format!(
-                "a number of bytes from {} to {}, plain or with KiB, MiB, GiB or TiB",
-                shown(*range.start()),
-                shown(*range.end())
-            )
-        })
+    let bytes = raw.parse::<ByteSize>().ok().map(|size| size.as_u64());
+    bytes.filter(|bytes| range.contains(bytes)).ok_or_else(|| {
+        let (least, most) = (shown(*range.start()), shown(*range.end()));
+        let cause = match bytes {
+            Some(bytes) => format!("; this is {bytes} bytes"),
+            None if raw.contains(',') => "; a comma may be a decimal point or group digits".into(),
+            None => String::new(),
+        };
+        format!("a number of bytes from {least} to {most}, such as 512MiB, 2Gi or 1.5GB{cause}")
+    })
 }
 
 /// `bytes` in the largest unit that divides it.
@@ -185,19 +235,35 @@ pub(super) fn cluster_token(raw: &str) -> Result<String, String> {
     }
 }
 
-/// An address to bind: no name, since a bind must not depend on a resolver.
+/// An address to bind. Its only name is `localhost`, since a bind must not depend on a resolver.
 pub(super) fn listen(raw: &str) -> Result<SocketAddr, String> {
-    raw.parse::<SocketAddr>().ok().filter(|addr| addr.port() != 0).ok_or_else(|| {
-        "an IP address and a port from 1, such as 127.0.0.1:5001, 0.0.0.0:5001 or [::]:5001"
-            .to_owned()
-    })
+    let expected = "an IP address and a port from 1, such as 127.0.0.1:5001, 0.0.0.0:5001 or \
+                    [::]:5001";
+    let address = without_url(raw);
+    if address.contains(',') {
+        return Err(format!("{expected}; a port has one address, and 0.0.0.0 stands for all"));
+    }
+    let address = match address.rsplit_once(':') {
+        Some(("", port)) => format!("0.0.0.0:{port}"),
+        Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
+        Some(_) | None => address.to_owned(),
+    };
+    address.parse().ok().filter(|addr: &SocketAddr| addr.port() != 0).ok_or(expected.to_owned())
+}
+
+/// The `host:port` of a URL as `member list` prints it. `check` compares the scheme with TLS.
+fn without_url(raw: &str) -> &str {
+    let is_web = |scheme: &str| ["http", "https"].contains(&scheme.to_ascii_lowercase().as_str());
+    let url = raw.strip_suffix(',').unwrap_or(raw);
+    let rest = url.split_once("://").filter(|(scheme, _)| is_web(scheme)).map_or(url, |url| url.1);
+    rest.strip_suffix('/').unwrap_or(rest)
 }
 
 /// An address to dial.
 pub(super) fn advertise(raw: &str) -> Result<HostPort, String> {
     let expected =
         "host:port that others can reach, such as node1:5001, 10.0.0.1:5001 or [fd00::1]:5001";
-    raw.parse().map_err(|_| expected.to_owned())
+    without_url(raw).parse().map_err(|why| format!("{expected}; this {why}"))
 }
 
 /// Members and where they are, ascending by id: `1=node1:5001,2=node2:5001`. The message of an
@@ -205,9 +271,9 @@ pub(super) fn advertise(raw: &str) -> Result<HostPort, String> {
 pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
     let expected = "id=host:port for each member, such as 1=node1:5001,2=node2:5001";
     let mut peers = Vec::new();
-    for entry in raw.split(',').map(str::trim) {
+    for entry in items(raw) {
         let parsed = entry.split_once('=').and_then(|(id, addr)| {
-            Some(Peer { id: node_id(id).ok()?, addr: advertise(addr).ok()? })
+            Some(Peer { id: node_id(id.trim()).ok()?, addr: advertise(addr.trim()).ok()? })
         });
         peers.push(parsed.ok_or_else(|| format!("{expected}; {entry:?} is not of that form"))?);
     }
@@ -230,7 +296,7 @@ pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
 
 /// Peer addresses of a cluster to join, to be asked in this order.
 pub(super) fn join(raw: &str) -> Result<Vec<HostPort>, String> {
-    let addrs: Vec<&str> = raw.split(',').map(str::trim).collect();
+    let addrs: Vec<&str> = items(raw).collect();
     if addrs.len() > FIRST_MEMBERS_MAX {
         return Err(format!("at most {FIRST_MEMBERS_MAX} addresses; these are {}", addrs.len()));
     }
@@ -246,11 +312,11 @@ pub(super) fn hosts(raw: &str) -> Result<Vec<String>, String> {
         host if host == "*" || is_host(host) => Ok(host.to_owned()),
         host => Err(format!("{expected}; {host:?} is not of that form")),
     };
-    raw.split(',').map(str::trim).map(host).collect()
+    items(raw).map(host).collect()
 }
 
 pub(super) fn client_auth(raw: &str) -> Result<ClientAuth, String> {
-    match raw {
+    match raw.to_ascii_lowercase().as_str() {
         "none" => Ok(ClientAuth::None),
         "optional" => Ok(ClientAuth::Optional),
         "required" => Ok(ClientAuth::Required),
@@ -259,7 +325,7 @@ pub(super) fn client_auth(raw: &str) -> Result<ClientAuth, String> {
 }
 
 pub(super) fn tls_version(raw: &str) -> Result<MinVersion, String> {
-    match raw {
+    match raw.to_ascii_lowercase().trim_start_matches("tls").trim_start_matches('v') {
         "1.2" => Ok(MinVersion::Tls12),
         "1.3" => Ok(MinVersion::Tls13),
         _ => Err("1.2 or 1.3".to_owned()),
@@ -268,7 +334,7 @@ pub(super) fn tls_version(raw: &str) -> Result<MinVersion, String> {
 
 /// Common names of certificates, which may hold anything but a comma.
 pub(super) fn common_names(raw: &str) -> Result<Vec<String>, String> {
-    let names: Vec<&str> = raw.split(',').map(str::trim).collect();
+    let names: Vec<&str> = items(raw).collect();
     if names.iter().any(|name| name.is_empty()) {
         return Err("common names, separated by commas, such as alice,backup".to_owned());
     }
@@ -283,5 +349,5 @@ pub(super) fn host_list(raw: &str) -> Result<Vec<String>, String> {
         let fits = is_name || host.parse::<IpAddr>().is_ok();
         if fits { Ok(host.to_owned()) } else { Err(format!("{expected}; {host:?} is none")) }
     };
-    raw.split(',').map(str::trim).map(host).collect()
+    items(raw).map(host).collect()
 }

@@ -9,26 +9,50 @@ pub struct Variable {
     pub default: &'static str,
     /// The default as it would be set, where it does not depend on other variables.
     pub(super) fixed: Option<&'static str>,
+    pub(super) kind: Kind,
     /// What it means, with its unit.
     pub meaning: &'static str,
 }
 
+/// What is removed from a value before it is parsed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    /// Blanks and matching quotes around it.
+    Text,
+    /// The same, and every word for "off" counts as unset.
+    Switch,
+    /// Blanks only: quotes are valid in it.
+    Literal,
+    /// Blanks and quotes, unless the path exists with them.
+    Path,
+}
+
+impl Variable {
+    const fn of_kind(self, kind: Kind) -> Self {
+        Self { kind, ..self }
+    }
+}
+
 const fn fixed(name: &'static str, default: &'static str, meaning: &'static str) -> Variable {
-    Variable { name, default, fixed: Some(default), meaning }
+    Variable { name, default, fixed: Some(default), kind: Kind::Text, meaning }
 }
 
 const fn derived(name: &'static str, default: &'static str, meaning: &'static str) -> Variable {
-    Variable { name, default, fixed: None, meaning }
+    Variable { name, default, fixed: None, kind: Kind::Text, meaning }
+}
+
+const fn path(name: &'static str, default: &'static str, meaning: &'static str) -> Variable {
+    derived(name, default, meaning).of_kind(Kind::Path)
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 68] = [
+pub static VARIABLES: [Variable; 70] = [
     fixed("RAFT_NODE_ID", "1", "the id of this member: a positive integer, never reused"),
     derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows"),
     derived(
         "RAFT_PEERS",
         "itself alone",
-        "the first members, with the same ids on all of them: \
+        "the initial members, with the same ids on all of them: \
          `1=node1:5001,2=node2:5001,3=node3:5001`",
     ),
     derived(
@@ -64,26 +88,23 @@ pub static VARIABLES: [Variable; 68] = [
         "further host names under which browsers may call the client port: `etcd.example.com`, or \
          `*`",
     ),
-    derived(
-        "RAFT_DATA_DIR",
-        "data/<name>",
-        "the directory for the log, the votes and the snapshots",
-    ),
+    path("RAFT_DATA_DIR", "data/<name>", "the directory for the log, the votes and the snapshots"),
     fixed(
         "RAFT_CLUSTER_TOKEN",
         "raft",
         "a name that distinguishes clusters; part of the cluster id",
-    ),
+    )
+    .of_kind(Kind::Literal),
     fixed(
         "RAFT_BOOTSTRAP",
         "majority",
         "when empty initial members form a new cluster: once a `majority` or `all` of them have \
          answered that they are empty, or `never`",
     ),
-    derived(
+    path(
         "RAFT_RESTORE",
         "unset",
-        "a backup with which a new cluster starts, on all first members: a file of `etcdctl \
+        "a backup with which a new cluster starts, on all initial members: a file of `etcdctl \
          snapshot save`",
     ),
     fixed(
@@ -97,8 +118,9 @@ pub static VARIABLES: [Variable; 68] = [
         "unset",
         "after the loss of a majority: this member continues alone; `true` only prints the value \
          that confirms it",
-    ),
-    derived("RAFT_BACKUP_DIR", "unset", "the directory for scheduled backups"),
+    )
+    .of_kind(Kind::Switch),
+    path("RAFT_BACKUP_DIR", "unset", "the directory for scheduled backups"),
     fixed("RAFT_BACKUP_INTERVAL_MS", "3600000", "milliseconds between the backups of this member"),
     fixed("RAFT_BACKUP_KEEP", "24", "how many backups of this member are kept"),
     fixed("RAFT_HEARTBEAT_INTERVAL_MS", "50", "milliseconds between a leader's heartbeats"),
@@ -107,16 +129,24 @@ pub static VARIABLES: [Variable; 68] = [
         "150",
         "the shortest election timeout, in milliseconds: at least two heartbeat intervals",
     ),
-    fixed(
+    derived(
         "RAFT_ELECTION_TIMEOUT_MAX_MS",
-        "300",
+        "`300`, or twice the shortest if that needs more",
         "the longest election timeout: at least a heartbeat interval more than the shortest",
     ),
     fixed(
-        "RAFT_QUOTA_BYTES",
-        "2GiB",
-        "the size of the data at which writes are refused: bytes, or with KiB, MiB, GiB, TiB",
+        "RAFT_PREFERRED_LEADER",
+        "false",
+        "this member asks for leadership after its start, and when it regains contact",
+    )
+    .of_kind(Kind::Switch),
+    derived(
+        "RAFT_MEMORY_LIMIT_BYTES",
+        "the limit of the cgroup",
+        "the memory that this member has; below 8GiB, the defaults of the quota and of all \
+         budgets shrink with it; `0`: no limit",
     ),
+    fixed("RAFT_QUOTA_BYTES", "2GiB", "the size of the data at which writes are refused"),
     fixed(
         "RAFT_LOG_CACHE_BYTES",
         "64MiB",
@@ -204,7 +234,7 @@ pub static VARIABLES: [Variable; 68] = [
         "RAFT_LOG",
         "info",
         "the log level, for all modules or for single ones: `info`, or \
-         `warn,raft_node::raft=debug`",
+         `warn,raft_node::raft=debug`; if unset, RUST_LOG counts",
     ),
     fixed("RAFT_LOG_FORMAT", "text", "`text` or `json`"),
     fixed(
@@ -235,18 +265,14 @@ pub static VARIABLES: [Variable; 68] = [
         "milliseconds for which a simple token is valid after its last use",
     ),
     fixed("RAFT_BCRYPT_COST", "10", "the cost of hashing a password; each step doubles the time"),
-    derived(
+    path(
         "RAFT_AUDIT_LOG",
         "unset",
         "the file for the audit log of administrative calls; `-`: standard output",
     ),
-    derived(
-        "RAFT_TLS_CERT_FILE",
-        "unset",
-        "the certificate of the client port, in PEM; turns TLS on",
-    ),
-    derived("RAFT_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
-    derived("RAFT_TLS_CA_FILE", "unset", "the authorities that sign clients' certificates, in PEM"),
+    path("RAFT_TLS_CERT_FILE", "unset", "the certificate of the client port, in PEM; turns TLS on"),
+    path("RAFT_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    path("RAFT_TLS_CA_FILE", "unset", "the CAs that sign clients' certificates, in PEM"),
     derived(
         "RAFT_TLS_CLIENT_AUTH",
         "`required` with RAFT_TLS_CA_FILE, else `none`",
@@ -256,33 +282,31 @@ pub static VARIABLES: [Variable; 68] = [
         "RAFT_TLS_ALLOWED_CN",
         "any",
         "accepted common names; a client's certificate must have one of them",
-    ),
+    )
+    .of_kind(Kind::Literal),
     derived(
         "RAFT_TLS_ALLOWED_HOSTNAMES",
         "any",
         "accepted host names or addresses; a client's certificate must be valid for one of them",
     ),
-    derived("RAFT_TLS_CRL_FILE", "unset", "revoked certificates of clients, in PEM or DER"),
+    path("RAFT_TLS_CRL_FILE", "unset", "revoked certificates of clients, in PEM or DER"),
     fixed("RAFT_TLS_MIN_VERSION", "1.2", "the lowest version of TLS for clients: `1.2` or `1.3`"),
-    derived(
+    path(
         "RAFT_PEER_TLS_CERT_FILE",
         "unset",
         "this member's certificate for the peer port, valid for its host and for \
          `<ID>.raft-node.internal`; turns TLS on",
     ),
-    derived("RAFT_PEER_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
-    derived(
-        "RAFT_PEER_TLS_CA_FILE",
-        "unset",
-        "the authorities that sign all members' certificates, in PEM",
-    ),
-    derived("RAFT_PEER_TLS_ALLOWED_CN", "any", "the same as RAFT_TLS_ALLOWED_CN, for members"),
+    path("RAFT_PEER_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    path("RAFT_PEER_TLS_CA_FILE", "unset", "the CAs that sign all members' certificates, in PEM"),
+    derived("RAFT_PEER_TLS_ALLOWED_CN", "any", "the same as RAFT_TLS_ALLOWED_CN, for members")
+        .of_kind(Kind::Literal),
     derived(
         "RAFT_PEER_TLS_ALLOWED_HOSTNAMES",
         "any",
         "the same as RAFT_TLS_ALLOWED_HOSTNAMES, for members",
     ),
-    derived("RAFT_PEER_TLS_CRL_FILE", "unset", "revoked certificates of members, in PEM or DER"),
+    path("RAFT_PEER_TLS_CRL_FILE", "unset", "revoked certificates of members, in PEM or DER"),
     fixed("RAFT_PEER_TLS_MIN_VERSION", "1.2", "the lowest version of TLS between members"),
     fixed(
         "RAFT_PEER_TLS_IDENTITY",
@@ -290,7 +314,7 @@ pub static VARIABLES: [Variable; 68] = [
         "what a member's certificate must be valid for: its `id` (`<ID>.raft-node.internal`), or \
          the `host` of its peer address",
     ),
-    derived(
+    path(
         "RAFT_PEER_SECRET_FILE",
         "unset",
         "a secret that all members share; callers of the peer port without it are refused",

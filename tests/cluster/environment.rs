@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::common::{Cluster, Member, Options};
+use crate::common::{Cluster, Member, Options, free_port};
 
 pub const CONFIGURATION: i32 = 78;
 pub const PORT_UNAVAILABLE: i32 = 69;
@@ -92,6 +92,49 @@ async fn a_log_for_machines_is_json_throughout() {
     assert!(elected, "no event tells of the election:\n{log}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_of_etcd_are_named_in_the_log() {
+    let options = Options::single().env("ETCD_ROOT_PASSWORD", "hunter2").env("ETCDCTL_API", "3");
+    let mut cluster = Cluster::start(options).await;
+    cluster.member(1).logged("WARN etcd's settings are ignored: ETCD_ROOT_PASSWORD.").await;
+    assert!(!cluster.member(1).log().contains("hunter2"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directory_opens_with_quotes_and_under_its_exact_name() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.client(1).surely_put("key", "kept").await;
+    let (root, plain) = (cluster.root().to_owned(), cluster.member(1).data_dir.clone());
+    let quoted = format!("\"{}\"\r", plain.display());
+    let mut now = plain.clone();
+    for (value, place) in [(&quoted[..], plain), ("'x' ", "'x' ".into()), ("~", "~".into())] {
+        cluster.stop(1).await;
+        std::fs::rename(&now, root.join(&place)).expect("the directory is moved");
+        now = root.join(place);
+        cluster.member(1).set("RAFT_DATA_DIR", value);
+        cluster.member(1).start_after(&format!("cd '{}'", root.display()));
+        cluster.settled().await;
+        assert_eq!(cluster.client(1).sure_value("key").await, Some("kept".into()), "{value:?}");
+    }
+    cluster.member(1).logged("RAFT_DATA_DIR=\"~\" exists under exactly this name").await;
+    cluster.stop(1).await;
+    cluster.member(1).set("RAFT_DATA_DIR", "~/data");
+    let output = cluster.member(1).command().current_dir(root).output().expect("it starts");
+    assert_eq!(output.status.code(), Some(CONFIGURATION), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_peer_port_names_its_variable_on_both_sides() {
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    cluster.member(3).set("RAFT_PEER_LISTEN", &format!("localhost:{}", free_port()));
+    for id in [1, 2, 3] {
+        cluster.member(id).start();
+    }
+    for id in [1, 3] {
+        cluster.member(id).logged("RAFT_PEER_LISTEN").await;
+    }
+}
+
 #[tokio::test]
 async fn no_flag_configures_a_node() {
     let mut cluster = lone().await;
@@ -119,6 +162,9 @@ async fn version_and_help_need_no_environment() {
     assert!(version.starts_with(concat!("raft-node ", env!("CARGO_PKG_VERSION"))), "{version}");
     assert_eq!(version.lines().count(), 1, "{version}");
     let help = asked(cluster.member(1), "--help");
+    for (word, same) in [("-V", &version), ("version", &version), ("-h", &help), ("help", &help)] {
+        assert_eq!(&asked(cluster.member(1), word), same);
+    }
     for word in ["RAFT_PEERS", "RAFT_CLUSTER_TOKEN", "health [service]", "78"] {
         assert!(help.contains(word), "{word} in {help}");
     }
@@ -158,6 +204,14 @@ async fn the_health_command_asks_the_running_node() {
     assert_eq!(asked(cluster.member(1), ""), Some(1), "a frozen node is not healthy");
     assert!(start.elapsed() < Duration::from_secs(10), "docker would have given up");
     cluster.member(1).thaw();
+}
+
+#[test]
+fn local_cluster_explains_itself_without_starting() {
+    let run = |word| Command::new(env!("CARGO_BIN_EXE_local_cluster")).arg(word).output();
+    let help = run("--help").expect("start local_cluster");
+    assert!(help.status.success() && help.stdout.starts_with(b"usage: local_cluster"), "{help:?}");
+    assert_eq!(run("--members=5").expect("it starts").status.code(), Some(CONFIGURATION));
 }
 
 #[test]

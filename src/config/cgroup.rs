@@ -1,0 +1,126 @@
+//! The memory limit of this process's control group, v1 or v2.
+//!
+//! A limit holds for a group and for all groups below it, so the least one on the way to the root
+//! counts. Where there are no control groups, none of the files exists, and there is no limit.
+
+use std::path::{Path, PathBuf};
+
+/// v1 has no word for "no limit", only a number close to the largest.
+const UNLIMITED_FROM: u64 = 1 << 62;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Version {
+    V1,
+    V2,
+}
+
+/// The limit in bytes. `read` gives the text of a file.
+pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let groups = read(Path::new("/proc/self/cgroup"))?;
+    let mounts = read(Path::new("/proc/self/mountinfo"))?;
+    let mut limits = Vec::new();
+    for (version, root, mount_point) in mounts.lines().filter_map(mount) {
+        let Some(group) = groups.lines().find_map(|line| group(line, version)) else { continue };
+        // A container has only its own part of the hierarchy mounted.
+        let Ok(below) = Path::new(group).strip_prefix(&root) else { continue };
+        for directory in below.ancestors().map(|ancestor| mount_point.join(ancestor)) {
+            let file = |name: &str| read(&directory.join(name)).unwrap_or_default();
+            let number = |text: &str| text.trim().parse::<u64>().ok();
+            match version {
+                // Above `memory.high` the process lives, but is throttled until it hardly runs.
+                Version::V2 => {
+                    limits.extend(["memory.max", "memory.high"].map(|n| number(&file(n))))
+                }
+                Version::V1 => {
+                    limits.push(number(&file("memory.limit_in_bytes")));
+                    // Includes the ancestors that are not mounted.
+                    let stat = file("memory.stat");
+                    let lines = stat.lines();
+                    let inherited =
+                        lines.filter_map(|l| l.strip_prefix("hierarchical_memory_limit "));
+                    limits.extend(inherited.map(number));
+                }
+            }
+        }
+    }
+    limits.into_iter().flatten().filter(|bytes| (1..UNLIMITED_FROM).contains(bytes)).min()
+}
+
+/// The version, the mounted group and the mount point, if a line of `mountinfo` is that of a
+/// hierarchy that can limit memory.
+fn mount(line: &str) -> Option<(Version, PathBuf, PathBuf)> {
+    let (place, file_system) = line.split_once(" - ")?;
+    let version = match file_system.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => Version::V2,
+        ["cgroup", .., options] if has_memory(options) => Version::V1,
+        _ => return None,
+    };
+    let path = |field: &str| PathBuf::from(field.replace("\\040", " ").replace("\\134", "\\"));
+    let mut paths = place.split(' ').skip(3).map(path);
+    Some((version, paths.next()?, paths.next()?))
+}
+
+/// The group in a line of `/proc/self/cgroup`, if that line is about the hierarchy of `version`.
+fn group(line: &str, version: Version) -> Option<&str> {
+    let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+    let matches = match version {
+        Version::V1 => has_memory(controllers),
+        Version::V2 => controllers.is_empty(),
+    };
+    matches.then_some(group)
+}
+
+fn has_memory(list: &str) -> bool {
+    list.split(',').any(|word| word == "memory")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V2: &str = "35 26 0:30 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw";
+    const V1_UNLIMITED: &str = "9223372036854771712\n";
+
+    fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let of_process = [("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)];
+        memory_limit(|path| {
+            let file = of_process.iter().chain(files).find(|(name, _)| path == Path::new(name));
+            file.map(|(_, text)| (*text).to_owned())
+        })
+    }
+
+    #[test]
+    fn v2_container() {
+        assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "1000\n")]), Some(1000));
+        assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "max\n")]), None);
+    }
+
+    #[test]
+    fn v2_least_limit_of_all_ancestors() {
+        let files = [
+            ("/sys/fs/cgroup/a/b/c/memory.max", "max\n"),
+            ("/sys/fs/cgroup/a/b/memory.max", "3000\n"),
+            ("/sys/fs/cgroup/a/memory.high", "2000\n"),
+            ("/sys/fs/cgroup/other/memory.max", "1\n"),
+        ];
+        assert_eq!(limit("0::/a/b/c\n", V2, &files), Some(2000));
+    }
+
+    #[test]
+    fn v1_container_below_a_limited_pod() {
+        let groups = "5:cpu:/x\n4:memory:/pod/container\n0::/\n";
+        let mounts = "1 0 0:1 /x /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n\
+                      2 0 0:2 /pod/container /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        let own = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", V1_UNLIMITED);
+        let stat = ("/sys/fs/cgroup/memory/memory.stat", "rss 5\nhierarchical_memory_limit 4096\n");
+        assert_eq!(limit(groups, mounts, &[own, stat]), Some(4096));
+        assert_eq!(limit(groups, mounts, &[own]), None);
+        assert_eq!(limit(groups, mounts, &[(own.0, "512\n")]), Some(512));
+    }
+
+    #[test]
+    fn no_control_groups_no_limit() {
+        assert_eq!(memory_limit(|_| None), None);
+        assert_eq!(limit("", "nonsense", &[]), None);
+    }
+}

@@ -1,0 +1,167 @@
+//! Sorts the variables of a process into settings, errors and warnings, and removes what files and
+//! shells leave around a value.
+//!
+//! `docker run --env-file` keeps quotes, a file from Windows ends its lines with CR, and neither
+//! expands `~`. Where such a value is valid as it stands, it keeps that meaning and gets a warning:
+//! a changed token or path would separate a member from its cluster or from its data.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+
+use figment::value::{Dict, Map};
+use figment::{Metadata, Profile, Provider};
+
+use super::variables::{Kind, VARIABLES, Variable};
+use super::{Fault, PREFIX, names, value};
+
+const ETCD_PREFIX: &str = "ETCD_";
+const LOG: &str = "RAFT_LOG";
+const RUST_LOG: &str = "RUST_LOG";
+
+/// What the environment contains for this program.
+#[derive(Default)]
+pub(super) struct Environment {
+    /// The known variables that are set.
+    pub(super) set: BTreeMap<&'static str, String>,
+    pub(super) faults: Vec<Fault>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Environment {
+    pub(super) fn collect(pairs: impl Iterator<Item = (OsString, OsString)>) -> Self {
+        let pairs: BTreeMap<String, OsString> = pairs
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
+            .filter(|(_, value)| !value.is_empty())
+            .collect();
+        let mut found = Self::default();
+        let mut of_etcd = Vec::new();
+        for (name, value) in &pairs {
+            let text = value.to_string_lossy();
+            if let Some(variable) = known(name) {
+                match value.to_str() {
+                    Some(raw) => found.add(variable, raw),
+                    None => found.faults.push(Fault::new(name, &text, "UTF-8 text")),
+                }
+            } else if bare(&text).is_empty() || names::injected_for_a_service(name, &text) {
+                // Unset, or not addressed to this program.
+            } else if name.starts_with(PREFIX) {
+                found.faults.push(Fault::new(name, &text, names::hint(name)));
+            } else if name.starts_with(ETCD_PREFIX) {
+                of_etcd.push(name.escape_debug().to_string());
+            } else if let Some(Variable { name: meant, .. }) = known(&normal_name(name)) {
+                found.warnings.push(format!("{name:?} is ignored: the variable is {meant}"));
+            }
+        }
+        if !of_etcd.is_empty() {
+            // Names only: ETCD_ROOT_PASSWORD is among them.
+            found.warnings.push(format!(
+                "etcd's settings are ignored: {}. Members, data directory, TLS and users are not \
+                 what they say. Set RAFT_* variables instead (docs/configuration.md)",
+                of_etcd.join(", ")
+            ));
+        }
+        if let Some(raw) = pairs.get(RUST_LOG) {
+            found.add_rust_log(&raw.to_string_lossy());
+        }
+        found
+    }
+
+    fn add(&mut self, variable: &Variable, raw: &str) {
+        let Variable { name, kind, .. } = *variable;
+        let value = match kind {
+            Kind::Text => bare(raw),
+            Kind::Switch => match value::switch(bare(raw)) {
+                Ok(true) => "true",
+                Ok(false) => "",
+                Err(_) => bare(raw),
+            },
+            Kind::Literal => self.literal(name, raw),
+            Kind::Path => self.path(name, raw),
+        };
+        if !value.is_empty() {
+            self.set.insert(name, value.to_owned());
+        }
+    }
+
+    fn literal<'a>(&mut self, name: &str, raw: &'a str) -> &'a str {
+        let value = raw.trim();
+        if bare(value) != value {
+            self.warnings.push(format!("{name}={value:?}: the quotes are part of the value"));
+        }
+        value
+    }
+
+    fn path<'a>(&mut self, name: &str, raw: &'a str) -> &'a str {
+        let path = bare(raw);
+        let is_home = path.starts_with('~');
+        if (path != raw || is_home) && has_content(Path::new(raw)) {
+            self.warnings.push(format!(
+                "{name}={raw:?} exists under exactly this name, with its quotes, blanks or `~`, \
+                 and is used. Stop the member, rename it and correct the variable"
+            ));
+            return raw;
+        }
+        if is_home {
+            let expected = "a path without `~`, which only a shell expands: write the full path";
+            self.faults.push(Fault::new(name, raw, expected));
+        } else if path.starts_with('$') {
+            self.warnings
+                .push(format!("{name}={raw:?}: `$` is not expanded, but part of the path"));
+        }
+        path
+    }
+
+    /// `RUST_LOG` may be meant for another program, so it never ends a start.
+    fn add_rust_log(&mut self, raw: &str) {
+        if self.set.contains_key(LOG) || bare(raw).is_empty() {
+            return;
+        }
+        match value::log_filter(bare(raw)) {
+            Ok(filter) => drop(self.set.insert(LOG, filter)),
+            Err(expected) => {
+                self.warnings.push(format!("{RUST_LOG}={raw:?} is ignored: expected {expected}"));
+            }
+        }
+    }
+}
+
+impl Provider for Environment {
+    fn metadata(&self) -> Metadata {
+        Metadata::named("environment")
+    }
+
+    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
+        let values = self.set.iter().map(|(name, raw)| ((*name).to_owned(), raw.clone().into()));
+        Ok(Profile::Default.collect(values.collect::<Dict>()))
+    }
+}
+
+fn known(name: &str) -> Option<&'static Variable> {
+    VARIABLES.iter().find(|variable| variable.name == name)
+}
+
+/// In upper case, without blanks and without the byte order mark of its file.
+fn normal_name(name: &str) -> String {
+    name.trim_start_matches('\u{feff}').trim().to_ascii_uppercase()
+}
+
+/// Without blanks, line ends and matching quotes around it.
+fn bare(raw: &str) -> &str {
+    const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
+    let mut text = raw.trim();
+    while let Some(inside) =
+        QUOTES.iter().find_map(|(open, close)| text.strip_prefix(*open)?.strip_suffix(*close))
+    {
+        text = inside.trim();
+    }
+    text
+}
+
+/// Whether `path` is a file, or a directory with something in it.
+fn has_content(path: &Path) -> bool {
+    match path.read_dir() {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(_) => path.exists(),
+    }
+}
