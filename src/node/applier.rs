@@ -13,9 +13,9 @@
 //! Readers share the store's lock. So a batch is applied in slices, and compaction runs in short
 //! steps between them: no reader waits for long, and consensus does not wait.
 
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::vec;
 
 use tokio::sync::mpsc::{self, UnboundedSender};
@@ -45,6 +45,9 @@ const SLICE_MAX: usize = 64;
 
 /// A slice also ends with the entry that makes it so large: the store copies each value.
 const SLICE_BYTES: usize = 1 << 20;
+
+/// Between two attempts at a compaction that a reader holds back.
+const HELD_PAUSE: Duration = Duration::from_millis(100);
 
 /// Changes looked at by one step of compaction while there is nothing else to do.
 const COMPACT_CHANGES: usize = 1000;
@@ -240,6 +243,11 @@ impl<D: Disk> Applier<D> {
         self.lock().compact_step(COMPACT_CHANGES)
     }
 
+    /// Whether compacted history still occupies memory.
+    fn is_compacting(&self) -> bool {
+        self.machine.read().unwrap_or_else(PoisonError::into_inner).store().compaction_pending()
+    }
+
     /// Whether the store is being read right now.
     fn is_read(&self) -> bool {
         matches!(self.machine.try_write(), Err(TryLockError::WouldBlock))
@@ -407,9 +415,16 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
                     let data_bytes = lock(applier).data_bytes();
                     let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
                 }
-                match channels.jobs.recv() {
+                // A reader holds back the rest. No job tells when it is done, and while the quota
+                // is full there may be no job at all.
+                let is_held = lock(applier).is_compacting();
+                match channels.jobs.recv_timeout(if is_held { HELD_PAUSE } else { Duration::MAX }) {
                     Ok(job) => job,
-                    Err(_) => return Ok(()),
+                    Err(RecvTimeoutError::Timeout) => {
+                        shrinking = true;
+                        continue;
+                    }
+                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 }
             }
         };
