@@ -36,6 +36,7 @@
 //! | `load::sample` | samples the load from clients, for the status page |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
 //! | `publish`, `memory::give_back` | publishes this member's name and address; returns freed memory to the system |
+//! | `preferred_leader::run` | asks for leadership, if that is configured |
 //! | `port::Rounds`, also in `consensus` | lets connections take turns while they bring much work |
 //!
 //! The tasks of `consensus` are those of the [transport](crate::transport), and one for each lease
@@ -78,6 +79,7 @@ mod memory;
 mod new_cluster;
 mod peer_calls;
 mod port;
+mod preferred_leader;
 mod publish;
 mod recover;
 mod rejections;
@@ -133,6 +135,8 @@ pub fn run(config: &Config) -> ExitCode {
         name = config.node_name,
         "starting"
     );
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    memory::log_budgets(config);
     port::raise_descriptor_limit(config.client_limits.connections);
     // This comes early because process 1 of a container ignores signals by default, and one that
     // arrives while the log is read must not be lost.

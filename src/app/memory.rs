@@ -1,4 +1,5 @@
-//! Returns freed memory to the operating system while the process is idle.
+//! Logs what the memory limit allows, and returns freed memory to the operating system while the
+//! process is idle.
 //!
 //! The allocator returns pages that have been free for four seconds, but it looks for them only
 //! while threads allocate. So an idle member would keep its memory after its data has become
@@ -7,8 +8,31 @@
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
+use tracing::info;
+
+use crate::config::Config;
+
+use super::settings::write_memory_bytes;
 
 const EVERY: Duration = Duration::from_secs(1);
+
+/// Logs the budgets, if the memory limit has lowered their defaults.
+pub(super) fn log_budgets(config: &Config) {
+    if !config.memory_limit.is_tight() {
+        return;
+    }
+    info!(
+        memory_limit_bytes = config.memory_limit.bytes(),
+        quota_bytes = config.quota_bytes,
+        log_cache_bytes = config.log_cache_bytes,
+        write_memory_bytes = write_memory_bytes(config),
+        response_memory_bytes = config.response_memory_bytes,
+        request_memory_bytes = config.client_limits.request_memory_bytes,
+        watch_memory_bytes = config.client_limits.watch_memory_bytes,
+        connections_max = config.client_limits.connections,
+        "the defaults of the quota and of the budgets follow the memory limit"
+    );
+}
 
 /// Makes the allocator look for such pages once a second. It does not end by itself.
 pub(super) async fn give_back() {

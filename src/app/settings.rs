@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::metrics::{self, Metrics};
+use crate::node::admission::ADMITTED_BYTES_MAX;
 use crate::node::{
     LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
 };
@@ -35,6 +36,9 @@ const LOG_LAGGING_FACTOR: usize = 8;
 
 /// No snapshot is made while the log is smaller than this.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 16 << 20;
+
+/// Under any memory limit, so many bytes of writes may be in progress.
+const WRITE_MEMORY_BYTES_MIN: u64 = 2 << 20;
 
 /// How often the remaining time of a long lease is recorded in the log, as in etcd.
 const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
@@ -114,7 +118,7 @@ pub(super) fn replica_config(
             leader_lost_delay_ticks_max: ticks(LOSS_DELAY.as_millis() as u64),
             append_bytes_max: 1 << 20,
             inflight_messages_max: 256,
-            inflight_bytes_max: 16 << 20,
+            inflight_bytes_max: write_memory_bytes(config).min(16 << 20),
             uncommitted_bytes_max: 64 << 20,
             reads_pending_max: 4096,
             ready_bytes_max: 4 << 20,
@@ -141,6 +145,11 @@ pub(super) fn replica_config(
             checkpoint_interval_s: LEASE_CHECKPOINT_INTERVAL_S,
         },
     }
+}
+
+/// The limit of this member's writes in progress.
+pub(super) fn write_memory_bytes(config: &Config) -> usize {
+    config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }
 
 pub(super) fn limits(config: &Config) -> Limits {

@@ -24,6 +24,7 @@ use super::security::Security;
 use super::serve::{Clients, Consensus, Network};
 use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
+    write_memory_bytes,
 };
 use super::threads::runtime;
 use super::unused;
@@ -92,6 +93,8 @@ impl Node {
             limits(config),
         )
         .with_disk_space(disk_space.clone())
+        .with_write_memory(write_memory_bytes(config))
+        .with_preference(config.preferred_leader)
         .with_revisions(revisions_seen)
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
         name_members(&handle.member_registry(), config, &membership);

@@ -21,12 +21,13 @@ use super::large_writes::{LargeWrites, Turn};
 /// replica and the queue to a leader.
 pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes of commands that wait to be admitted; more are refused.
-const WAITING_BYTES_MAX: usize = 256 << 20;
+/// So many times as many bytes may wait to be admitted; more are refused.
+const WAITING_FACTOR: usize = 4;
 
 /// Admits commands of this member's clients.
 #[derive(Clone, Debug)]
 pub struct Admission {
+    bytes_max: usize,
     room: Arc<Semaphore>,
     waiting_room: Arc<Semaphore>,
     large_writes: LargeWrites,
@@ -47,9 +48,15 @@ impl Admission {
     /// Nothing is admitted yet. A request that has to wait fails if it has no reply within
     /// `patience` of its arrival.
     pub fn new(patience: Duration) -> Self {
+        Self::of_bytes(ADMITTED_BYTES_MAX, patience)
+    }
+
+    /// The same with a lower limit, for a member with little memory.
+    pub(super) fn of_bytes(bytes_max: usize, patience: Duration) -> Self {
         Self {
-            room: Arc::new(Semaphore::new(ADMITTED_BYTES_MAX)),
-            waiting_room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+            bytes_max,
+            room: Arc::new(Semaphore::new(bytes_max)),
+            waiting_room: Arc::new(Semaphore::new(WAITING_FACTOR * bytes_max)),
             large_writes: LargeWrites::default(),
             patience,
         }
@@ -66,7 +73,7 @@ impl Admission {
     ///
     /// [`RequestError::TooManyRequests`] when too much waits already, or there was no room in time.
     pub async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
-        let permits = u32::try_from(bytes.min(ADMITTED_BYTES_MAX)).unwrap_or(u32::MAX);
+        let permits = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
         // If no more may wait, it goes on without a turn.
         let needs_turn = self.large_writes.needs_turn(bytes)
             && self.waiting_room.available_permits() >= permits as usize;
@@ -150,7 +157,7 @@ mod tests {
         let gate = gate();
         gate.large_writes().note_small_request();
         let mut writers = JoinSet::new();
-        for _ in 0..(WAITING_BYTES_MAX + ADMITTED_BYTES_MAX) / LARGE {
+        for _ in 0..(WAITING_FACTOR + 1) * ADMITTED_BYTES_MAX / LARGE {
             let gate = gate.clone();
             writers.spawn(async move {
                 let _admitted = gate.admit(LARGE).await.expect("it would be without turns");
@@ -164,7 +171,7 @@ mod tests {
     async fn what_waits_is_bounded() {
         let gate = gate();
         let _first = gate.admit(ADMITTED_BYTES_MAX).await;
-        let waiting: Vec<_> = (0..=WAITING_BYTES_MAX / LARGE)
+        let waiting: Vec<_> = (0..=WAITING_FACTOR * ADMITTED_BYTES_MAX / LARGE)
             .map(|_| {
                 let gate = gate.clone();
                 tokio::spawn(async move { gate.admit(LARGE).await.map(drop) })

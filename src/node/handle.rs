@@ -17,6 +17,7 @@ use super::entry_times::EntryTimes;
 use super::error::RequestError;
 use super::event::{Event, LeaseRequest};
 use super::large_writes::LargeWrites;
+use super::leadership::Leadership;
 use super::lessor::LeaseTime;
 use super::load::LoadHistory;
 use super::members::{Member, Members};
@@ -58,6 +59,7 @@ pub struct Handle {
     timeline: Timeline,
     load: LoadHistory,
     entry_times: EntryTimes,
+    leadership: Arc<Leadership>,
     created: Instant,
 }
 
@@ -98,6 +100,7 @@ impl Handle {
             timeline: Timeline::default(),
             load: LoadHistory::default(),
             entry_times: EntryTimes::default(),
+            leadership: Arc::default(),
             created: Instant::now(),
         }
     }
@@ -118,6 +121,21 @@ impl Handle {
     #[must_use]
     pub fn with_entry_times(self, entry_times: EntryTimes) -> Self {
         Self { entry_times, ..self }
+    }
+
+    /// The same handle, which has at most `bytes` of writes in progress.
+    pub(crate) fn with_write_memory(self, bytes: usize) -> Self {
+        Self { admission: Admission::of_bytes(bytes, self.limits.request_timeout), ..self }
+    }
+
+    /// The same handle, of a member that is a preferred leader or not.
+    pub(crate) fn with_preference(self, is_preferred: bool) -> Self {
+        Self { leadership: Arc::new(Leadership::new(is_preferred)), ..self }
+    }
+
+    /// What decides when this member asks for leadership.
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.leadership
     }
 
     /// Wakes when the store has come to another revision, or was replaced.
@@ -157,9 +175,19 @@ impl Handle {
             return Err(RequestError::TooLarge);
         }
         if self.lacks_space(more_bytes) {
-            return Err(RequestError::NoSpace);
+            // This member may not have applied yet what cleared the alarm or freed the space.
+            if !self.disk_space.is_short() {
+                self.read_index().await?;
+            }
+            if self.lacks_space(more_bytes) {
+                return Err(RequestError::NoSpace);
+            }
         }
         let admitted = self.admission.admit(data.len()).await?;
+        // The writes that it waited for may have used the space.
+        if admitted.deadline.is_some() && self.lacks_space(more_bytes) {
+            return Err(RequestError::NoSpace);
+        }
         stages::enter(Stage::Commit);
         let (reply, outcome) = oneshot::channel();
         match &self.proposal_batcher {
@@ -320,9 +348,13 @@ impl Handle {
     ///
     /// [`RequestError::NotLeader`], [`RequestError::BadTransferee`], or a timeout.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
-        let (reply, outcome) = oneshot::channel();
-        self.request(Event::Transfer { to, reply })?;
-        outcome.await.unwrap_or(Err(RequestError::Stopped))
+        let transfer = async {
+            let (reply, outcome) = oneshot::channel();
+            self.request(Event::Transfer { to, reply })?;
+            outcome.await.unwrap_or(Err(RequestError::Stopped))
+        };
+        let stays = to == Some(self.status().node_id);
+        if stays { transfer.await } else { self.leadership.count(transfer).await }
     }
 
     /// Changes the membership, in one step. Resolves once that is committed and known here.

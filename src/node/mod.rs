@@ -37,6 +37,7 @@ mod for_tests;
 pub mod handle;
 pub mod intake;
 pub mod large_writes;
+mod leadership;
 pub mod lessor;
 pub mod load;
 pub mod members;

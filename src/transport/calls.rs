@@ -9,9 +9,9 @@
 //! announces in the metadata of its streams that it supports these frames. One that does not is
 //! called with `raft.v1.Leader` instead.
 //!
-//! **Reports** for the status page and **times of entries** for traces are always gRPC calls. These
-//! are few, so all of them share one connection to each member, which is separate from the lanes
-//! and dialled when it is first needed.
+//! **Reports** for the status page, **times of entries** for traces and **requests for leadership**
+//! are always gRPC calls. These are few, so all of them share one connection to each member, which
+//! is separate from the lanes and dialled when it is first needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +31,15 @@ use super::{Delivery, Inbox, PeerCounts, dial, metadata};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
 use crate::proto::raft::leader_client::LeaderClient;
+use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
 
 /// How long to wait for a reply before the first repetition; doubles with each one.
 const PATIENCE: Duration = Duration::from_millis(500);
+
+/// How long the connections stay open after a stop was announced.
+const STOP_NOTICE: Duration = Duration::from_millis(10);
 
 /// Sends the reply to a lease request of a peer. If it is dropped, the peer repeats the request.
 #[derive(Debug)]
@@ -68,7 +72,10 @@ impl Received {
     /// Passes it on: messages and requests to `inbox`, and a reply to its caller.
     pub async fn deliver<I: Inbox>(self, peers: &Peers, peer: &Arc<Peer>, inbox: &I) {
         match self {
-            Self::Message(message) => inbox.deliver(Delivery::Message(message)).await,
+            Self::Message(message) => {
+                peer.count_received(&message);
+                inbox.deliver(Delivery::Message(message)).await;
+            }
             Self::LeaseRequest(wire::AskLeaseTimes { id, questions }) => {
                 if let Some(reply) = LeaseReply::new(peers, peer, id) {
                     inbox.lease_times(questions, reply);
@@ -172,6 +179,27 @@ impl PeerCalls {
         let request = wire::EntryTimesRequest { route: Some(self.0.route(member)), indexes };
         let request = metadata::signed(request, &self.0.config);
         Ok(client.entry_times(request).await?.into_inner().entries)
+    }
+
+    /// Asks `leader` to transfer its leadership to this member, and waits until it has.
+    ///
+    /// # Errors
+    ///
+    /// The error that `leader` gives, or that there is no connection to it.
+    pub async fn request_leadership(&self, leader: NodeId) -> Result<(), Status> {
+        let peer = self.peer(leader)?;
+        let mut client = LeadershipClient::new(self.channel(&peer)?);
+        let request = wire::TransferRequest { route: Some(self.0.route(leader)) };
+        client.transfer(metadata::signed(request, &self.0.config)).await.map(drop)
+    }
+
+    /// Ends the streams of replies in order, and leaves time to send that. By this the peers tell a
+    /// stop from a crash.
+    pub async fn announce_stop(&self) {
+        for peer in self.counts().iter().filter_map(|counts| self.0.peer(counts.id)) {
+            peer.beat_replies.close_any();
+        }
+        tokio::time::sleep(STOP_NOTICE).await;
     }
 
     /// What was sent to each peer so far.

@@ -80,4 +80,13 @@ pub const CLUSTER_HINT: &str =
 
 /// A hint for operators of a member that cannot be reached, although calls in its name arrive.
 pub const ADDRESS_HINT: &str = "calls in its name are refused until it is reached: check \
-     RAFT_PEER_ADVERTISE there, and whether this member can dial that address";
+     RAFT_PEER_ADVERTISE there, whether its RAFT_PEER_LISTEN covers that address, and whether this \
+     member can dial it";
+
+/// A hint for operators of a member at whose address nothing listens.
+pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: it needs this \
+     port, and 0.0.0.0 to be reached from other hosts";
+
+/// A hint for operators of a member that reaches a peer, but is not reached by it.
+pub const OWN_ADDRESS_HINT: &str =
+    "check that RAFT_PEER_LISTEN here covers the host and the port that the others dial";

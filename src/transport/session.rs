@@ -24,7 +24,7 @@ use super::detour::Streamed;
 use super::dial::{self, Backoff, explain};
 use super::encode::{self, Call};
 use super::large_messages::PeerChannel;
-use super::log::{ADDRESS_HINT, CLUSTER_HINT, Line};
+use super::log::{ADDRESS_HINT, CLUSTER_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
 use super::peers::{Inputs, Peer, Peers};
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, Work, metadata, snapshot};
@@ -41,6 +41,11 @@ const CALLS_UNDER_WAY_MAX: usize = 16;
 const BULK_GRACE: Duration = Duration::from_millis(50);
 /// For so long it is no news that a peer has not reached this member yet.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
+/// For so long it is no news that a peer which has stopped cannot be reached.
+const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
+
+/// Why a stream has ended if the peer ended it in order, as it does when it stops.
+const CLOSED: &str = "closed by the peer";
 
 /// The names and the work of the tasks for the three lanes to `peer`.
 pub fn lanes<I: Inbox, S: Snapshots>(
@@ -149,14 +154,17 @@ impl<I: Inbox> Outbound<I> {
                     self.inbox.deliver(Delivery::PeerReached { peer, address }).await;
                 }
                 let why = tokio::select! {
+                    biased;
                     why = self.read(control.beat_replies) => why,
                     why = self.read(control.forward_replies) => why,
                     never = self.measure() => match never {},
                     never = self.make_calls(&control.client, calls, waiting) => match never {},
                 };
                 self.peer.set_connected(false);
-                if log.admits(id, Line::Broke) {
-                    warn!(peer = id.get(), why, "peer connection broke");
+                match log.admits(id, Line::Broke) {
+                    true if why == CLOSED => info!(peer = id.get(), "peer disconnected"),
+                    true => warn!(peer = id.get(), why, "peer connection broke"),
+                    false => {}
                 }
                 End::Broke { why, lived: began.elapsed() }
             }
@@ -244,8 +252,8 @@ impl<I: Inbox> Outbound<I> {
         loop {
             let frame = match stream.message().await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return "closed by the peer".to_owned(),
-                Err(status) => return explain(&status),
+                Ok(None) => return CLOSED.to_owned(),
+                Err(status) => return root_cause(&status),
             };
             let now_us = self.peers.now_us();
             if let Some(number) = frame.pong() {
@@ -380,6 +388,12 @@ impl<I: Inbox> Outbound<I> {
     }
 }
 
+/// Why a stream broke, without the layers that passed it on.
+fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.last().map_or_else(|| explain(status), ToString::to_string)
+}
+
 /// Keeps the latest call for the next connection. Older ones belong to older campaigns.
 async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) -> Infallible {
     loop {
@@ -455,29 +469,42 @@ struct Pauses<'a> {
     /// Why the peer could not be reached, and the hint, as they were last logged. The same line is
     /// logged once.
     said: Option<(String, Option<&'static str>)>,
+    /// When the peer ended the last session, if it did so in order.
+    stopped_at: Option<Instant>,
 }
 
 impl<'a> Pauses<'a> {
     fn new(peers: &'a Peers, peer: &'a Peer, lane: Lane) -> Self {
         let backoff = Backoff::new(&peers.config);
         let dialled = Instant::now();
-        Self { peers, peer, lane, backoff, dialled, unmet_since: None, said: None }
+        Self {
+            peers,
+            peer,
+            lane,
+            backoff,
+            dialled,
+            unmet_since: None,
+            said: None,
+            stopped_at: None,
+        }
     }
 
     async fn pause(&mut self, end: End) {
         match end {
             End::NotReached(why) => {
                 self.unmet_since = None;
-                self.not_reached(why);
+                let is_refused = why.contains("Connection refused");
+                self.not_reached(why, is_refused.then_some(LISTEN_HINT));
             }
             End::NotMet(why) => {
                 let since = *self.unmet_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > FIRST_CONTACT {
-                    self.not_reached(why);
+                    self.not_reached(why, Some(OWN_ADDRESS_HINT));
                 }
             }
             End::Broke { why, lived } => {
                 debug!(peer = self.peer.id.get(), lane = ?self.lane, why, "connection broke");
+                self.stopped_at = (why == CLOSED).then(Instant::now);
                 self.said = None;
                 self.unmet_since = None;
                 self.backoff.after(lived);
@@ -497,11 +524,14 @@ impl<'a> Pauses<'a> {
         self.dialled = Instant::now();
     }
 
-    fn not_reached(&mut self, why: String) {
+    fn not_reached(&mut self, why: String, hint: Option<&'static str>) {
         self.peers.counters.dials_failed.add();
-        let hint = self.peer.is_unproven().then_some(ADDRESS_HINT);
+        let is_calling = self.peer.is_unproven();
+        let hint = if is_calling { Some(ADDRESS_HINT) } else { hint };
         let line = (why, hint);
+        let is_expected = self.stopped_at.is_some_and(|at| at.elapsed() < PLANNED_ABSENCE);
         if self.lane == Lane::Control
+            && (is_calling || !is_expected)
             && self.said.as_ref() != Some(&line)
             && self.peers.log.admits(self.peer.id, Line::NotReached)
         {

@@ -24,6 +24,7 @@ mod lost_disks;
 mod lost_majority;
 mod membership;
 mod memory;
+mod memory_limit;
 mod monitoring;
 mod page;
 mod reports;

@@ -1,0 +1,185 @@
+//! When a preferred leader asks for leadership. Pure: time is an argument.
+//!
+//! It asks after its start, after it has lost contact, and after it has lost leadership without
+//! being asked to transfer it. It does not ask after an operator has moved leadership elsewhere. It
+//! asks only once it has been ready in one term for [`STABLE`], so a member that fails again and
+//! again, or a cluster that is electing, is left alone.
+
+use std::time::Duration;
+
+use crate::raft::Term;
+
+/// For so long it must be ready before the first request. Doubles with each further one.
+const STABLE: Duration = Duration::from_secs(2);
+const DOUBLINGS_MAX: u32 = 8;
+
+/// An election, or a stall of a busy host, is shorter than this and than two election timeouts.
+const ABSENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The state of the member at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Observation {
+    /// Since the previous one. A long time means that the process was paused.
+    pub(super) elapsed: Duration,
+    pub(super) term: Term,
+    /// It leads, as a quorum confirms.
+    pub(super) leads: bool,
+    /// It could serve as the leader.
+    pub(super) is_ready: bool,
+    /// How many transfers of its own leadership were requested and have not failed.
+    pub(super) transfers: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// It wants to lead, and has asked so many times.
+    Wanting {
+        requests: u32,
+    },
+    Leading,
+    /// It has given leadership away on request.
+    Yielded,
+}
+
+/// The preference of one member.
+#[derive(Clone, Debug)]
+pub(super) struct Preference {
+    /// Out of contact for so long, it counts as having been away.
+    absence_max: Duration,
+    state: State,
+    term: Term,
+    /// The count of transfers, without one that is in progress.
+    transfers: u64,
+    absent: Duration,
+    stable: Duration,
+}
+
+impl Preference {
+    /// That of a member that has just started.
+    pub(super) fn new(election_timeout_max: Duration) -> Self {
+        Self {
+            absence_max: (2 * election_timeout_max).max(ABSENCE_MIN),
+            state: State::Wanting { requests: 0 },
+            term: Term::default(),
+            transfers: 0,
+            absent: Duration::ZERO,
+            stable: Duration::ZERO,
+        }
+    }
+
+    /// Whether to ask for leadership now.
+    pub(super) fn observe(&mut self, seen: Observation) -> bool {
+        let is_present = seen.is_ready && seen.elapsed < self.absence_max;
+        let is_same_term = std::mem::replace(&mut self.term, seen.term) == seen.term;
+        self.absent = if is_present { Duration::ZERO } else { self.absent + seen.elapsed };
+        self.stable =
+            if is_present && is_same_term { self.stable + seen.elapsed } else { Duration::ZERO };
+        self.state = match self.state {
+            _ if seen.leads => State::Leading,
+            _ if seen.transfers > self.transfers => State::Yielded,
+            _ if self.absent >= self.absence_max => State::Wanting { requests: 0 },
+            State::Leading => State::Wanting { requests: 0 },
+            State::Wanting { .. } | State::Yielded => self.state,
+        };
+        if !seen.leads || seen.transfers < self.transfers {
+            self.transfers = seen.transfers;
+        }
+        let State::Wanting { requests } = &mut self.state else { return false };
+        let is_due = self.stable >= STABLE * (1 << DOUBLINGS_MAX.min(*requests));
+        if is_due {
+            *requests = requests.saturating_add(1);
+            self.stable = Duration::ZERO;
+        }
+        is_due
+    }
+
+    /// Whether a transfer to this member is to be expected soon. From the third request on
+    /// it is not: the leader may be of a version that does not know them.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.state, State::Wanting { requests: 0..=2 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(100);
+    const FOLLOWS: Observation =
+        Observation { elapsed: STEP, term: Term(1), leads: false, is_ready: true, transfers: 0 };
+    const LEADS: Observation = Observation { leads: true, ..FOLLOWS };
+    const UNREADY: Observation = Observation { is_ready: false, ..FOLLOWS };
+    const MOVED: Observation = Observation { term: Term(2), transfers: 1, ..FOLLOWS };
+
+    /// The steps at which it asks, of so many with the same observation.
+    fn requests(preference: &mut Preference, seen: Observation, steps: u32) -> Vec<u32> {
+        (0..steps).filter(|_| preference.observe(seen)).collect()
+    }
+
+    fn started() -> Preference {
+        Preference::new(Duration::from_millis(300))
+    }
+
+    fn leading() -> Preference {
+        let mut preference = started();
+        assert_eq!(requests(&mut preference, LEADS, 100), [0; 0]);
+        assert!(!preference.is_waiting());
+        preference
+    }
+
+    fn yielded() -> Preference {
+        let mut preference = leading();
+        preference.observe(Observation { transfers: 1, ..LEADS });
+        assert_eq!(requests(&mut preference, MOVED, 1000), [0; 0]);
+        assert!(!preference.is_waiting());
+        preference
+    }
+
+    #[test]
+    fn asks_once_stable_and_then_less_and_less_often() {
+        let mut preference = started();
+        assert_eq!(requests(&mut preference, UNREADY, 100), [0; 0]);
+        assert!(preference.is_waiting());
+        assert_eq!(requests(&mut preference, FOLLOWS, 300), [19, 59, 139, 299]);
+        assert!(!preference.is_waiting());
+    }
+
+    #[test]
+    fn flapping_member_and_electing_cluster_are_left_alone() {
+        let mut preference = started();
+        for term in 2..20 {
+            assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
+            preference.observe(UNREADY);
+            assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
+            preference.observe(Observation { term: Term(term), ..FOLLOWS });
+        }
+    }
+
+    #[test]
+    fn deposed_leader_asks_again() {
+        let mut preference = leading();
+        assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
+    }
+
+    #[test]
+    fn moved_leadership_stays_away_through_later_elections() {
+        let mut preference = yielded();
+        requests(&mut preference, Observation { is_ready: false, ..MOVED }, 5);
+        assert_eq!(requests(&mut preference, Observation { term: Term(3), ..MOVED }, 100), [0; 0]);
+    }
+
+    #[test]
+    fn transfer_counts_before_leadership_was_seen() {
+        assert_eq!(requests(&mut started(), MOVED, 100), [0; 0]);
+    }
+
+    #[test]
+    fn partition_or_pause_renews_the_preference() {
+        let mut cut_off = yielded();
+        requests(&mut cut_off, Observation { is_ready: false, ..MOVED }, 10);
+        assert_eq!(requests(&mut cut_off, MOVED, 30), [19]);
+        let mut paused = yielded();
+        assert!(!paused.observe(Observation { elapsed: Duration::from_mins(1), ..MOVED }));
+        assert_eq!(requests(&mut paused, MOVED, 30), [19]);
+    }
+}

@@ -1,0 +1,86 @@
+//! Under a memory limit, writes are refused before memory runs out, and the cluster recovers.
+//!
+//! The limit is given by its variable and compared with the peak of each process, so the test needs
+//! no right to create a cgroup.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_node::proto::etcdserverpb as pb;
+
+use crate::common::{Client, Cluster, Options, eventually};
+
+const LIMIT_BYTES: u64 = 128 << 20;
+const VALUE_BYTES: usize = 500_000;
+const WRITERS: usize = 24;
+
+/// Overwrites keys until there is no space.
+async fn fill(client: &Client, writer: usize) {
+    let mut written = 0;
+    for _ in 0..10_000 {
+        let key = format!("key/{writer}").into();
+        let put = pb::PutRequest { key, value: vec![7; VALUE_BYTES].into(), ..Default::default() };
+        match client.timely(client.kv().put(put)).await {
+            Ok(_) => written += VALUE_BYTES as u64,
+            Err(status) if status.message().contains("space exceeded") => return,
+            Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+        }
+        assert!(written < LIMIT_BYTES, "no write was refused");
+    }
+    panic!("no write was refused for lack of space");
+}
+
+/// A backup that is not read holds the compaction back. After it, no write wakes the applier.
+async fn delete_and_compact(client: &Client) {
+    let mut maintenance = client.maintenance();
+    let mut backup = client.timely(maintenance.snapshot(pb::SnapshotRequest {})).await;
+    backup.as_mut().expect("a backup begins").message().await.expect("its first part");
+    eventually("deletion and compaction", async || {
+        let (key, range_end) = ("key/".into(), "key0".into());
+        let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
+        let deleted = client.timely(client.kv().delete_range(delete)).await;
+        let revision = deleted.map_err(|why| why.to_string())?.header.expect("a header").revision;
+        let compact = pb::CompactionRequest { revision, physical: false };
+        match client.timely(client.kv().compact(compact)).await {
+            Err(why) if why.code() != tonic::Code::OutOfRange => Err(why.to_string()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    })
+    .await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    drop(backup);
+    eventually("the alarm to end", async || {
+        let put = pb::PutRequest { key: "small".into(), ..Default::default() };
+        client.timely(client.kv().put(put)).await.map_err(|why| why.to_string())
+    })
+    .await;
+}
+
+fn assert_within_limit(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        let peak = cluster.member(id).memory_peak_bytes();
+        assert!(peak < LIMIT_BYTES, "member {id} has used {} MiB", peak >> 20);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_are_refused_before_memory_runs_out() {
+    let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
+    let mut cluster = Cluster::start(options).await;
+    cluster.member(1).logged("memory_limit_bytes=134217728 quota_bytes=33554432").await;
+    let clients = cluster.clients().iter().cycle().take(WRITERS);
+    join_all(clients.enumerate().map(|(writer, client)| fill(client, writer))).await;
+    assert_within_limit(&mut cluster);
+
+    // The data is now more than the quota.
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.member(id).set("RAFT_MEMORY_LIMIT_BYTES", "96Mi");
+    }
+    for id in cluster.ids() {
+        cluster.member(id).start();
+    }
+    cluster.settled().await;
+    delete_and_compact(cluster.client(2)).await;
+    assert_within_limit(&mut cluster);
+}
