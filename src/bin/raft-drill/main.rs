@@ -8,6 +8,7 @@
 //! valid result).
 
 mod bulk;
+mod client;
 mod drill;
 mod echo;
 #[cfg(test)]
@@ -78,6 +79,12 @@ impl TlsArgs {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Write one key
+    Put(client::PutArgs),
+    /// Print the value of one key
+    Get(client::GetArgs),
+    /// Print which member leads, and in which term
+    Leader(client::Members),
     /// Closed-loop load: operations per second, latency percentiles, errors
     Load(load::LoadArgs),
     /// Write and read at every member all the time: gaps, lost writes, stale reads
@@ -111,6 +118,9 @@ fn main() -> ExitCode {
         return ExitCode::from(USAGE);
     }
     let outcome = match command {
+        Command::Put(args) => client::put(args).map_err(Failure::from),
+        Command::Get(args) => client::get(args).map_err(Failure::from),
+        Command::Leader(args) => client::leader(&args).map_err(Failure::from),
         Command::Load(args) => load::run(&args).map_err(Failure::from),
         Command::Probe(args) => probe::run(&args),
         Command::Drill(args) => drill::run(&args),
@@ -165,6 +175,9 @@ mod tests {
     fn every_command_knows_where_a_cluster_is_by_default() {
         for words in [
             &["load", "put"][..],
+            &["put", "key", "value"],
+            &["get", "key"],
+            &["leader"],
             &["probe"],
             &["drill", "stop"],
             &["game-day"],

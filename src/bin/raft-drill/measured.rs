@@ -96,7 +96,7 @@ pub fn cpu_seconds(process: &str) -> f64 {
 /// As the device counts them. The count of a process is of the cache that it has modified.
 fn written_bytes(directory: &Path) -> Option<f64> {
     const SECTOR_BYTES: f64 = 512.0;
-    let device = directory.metadata().ok()?.dev();
+    let device = directory.metadata().ok()?.dev() as rustix::fs::Dev;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
     let sectors: f64 = stat.split_whitespace().nth(6)?.parse().ok()?;

@@ -100,6 +100,7 @@ impl Container {
             return Err(format!("this kernel limits no writes to disks: no {}", file.display()));
         }
         let device = std::fs::metadata(directory).map_err(|error| at(directory, error))?.dev();
+        let device = device as rustix::fs::Dev;
         Ok(DiskLimit { file, device: whole_disk(major(device), minor(device))?, version })
     }
 

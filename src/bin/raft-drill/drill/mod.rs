@@ -1,7 +1,8 @@
 //! `drill`: causes the same fault at the leader again and again, and measures each failover.
 //!
 //! Meanwhile the probe writes and reads at every member. A round ends when the member is healthy
-//! again, has caught up, and its return has caused no election.
+//! again, has caught up, and its return has caused no election. One transfer to a preferred leader
+//! is no disturbance.
 
 pub mod cluster;
 pub mod docker;

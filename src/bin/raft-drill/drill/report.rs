@@ -32,8 +32,10 @@ pub struct Round {
     pub terms: u64,
     /// Leader or term changed again during the fault.
     pub election_while_held: bool,
-    /// Leader or term changed when it returned.
+    /// Leader or term changed when it returned, other than by a hand-over to a preferred leader.
     pub election_on_return: bool,
+    /// It is a preferred leader, and was handed leadership after its return.
+    pub handed_back: bool,
     /// Answers from before another one that was given before they were asked for.
     pub stale: u64,
     /// Acknowledged writes of the round that a member lacks.
@@ -92,7 +94,7 @@ impl Round {
             self.failed_writes.to_string(),
             self.terms.to_string(),
             format!("{:.0}", self.back_ms),
-            yes_no(self.election_on_return),
+            if self.handed_back { "hand-over".to_owned() } else { yes_no(self.election_on_return) },
             self.lost.to_string(),
             self.stale.to_string(),
         ]
@@ -202,6 +204,7 @@ mod tests {
             terms: 1,
             election_while_held: false,
             election_on_return: false,
+            handed_back: false,
             stale: 0,
             lost: 0,
             duplicated: 0,

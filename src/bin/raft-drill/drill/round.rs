@@ -68,6 +68,9 @@ impl Injection {
     ) -> Result<(Round, Trace), String> {
         let links = probe.links();
         let everyone = probe.members();
+        for member in &everyone {
+            survey::await_preference(&links[*member], ELECTION_PATIENCE).await?;
+        }
         let before = survey::until_steady(links, &everyone, ELECTION_PATIENCE).await?;
         probe.all_writing(&everyone, ELECTION_PATIENCE).await?;
         let member = before.leader;
@@ -94,7 +97,9 @@ impl Injection {
         probe.all_writing(&everyone, ELECTION_PATIENCE).await?;
         *faulty = None;
         tokio::time::sleep(self.settle).await;
+        let is_preferred = survey::await_preference(&links[member], RETURN_PATIENCE).await?;
         let settled = survey::until_steady(links, &everyone, ELECTION_PATIENCE).await?;
+        let handed_back = is_preferred && held.is_handed_over(member, settled);
 
         let impact = probe.impact_since(&start).await?;
         let end = impact.until;
@@ -112,7 +117,8 @@ impl Injection {
             back_ms: ms(back),
             terms: held.term.saturating_sub(before.term),
             election_while_held: held != after,
-            election_on_return: settled != held,
+            election_on_return: settled != held && !handed_back,
+            handed_back,
             stale: impact.stale,
             lost: impact.read_back.lost.count,
             duplicated: impact.read_back.duplicated.count,

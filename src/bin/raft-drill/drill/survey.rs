@@ -14,6 +14,8 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// gRPC's code for a health service that is asked about a name it does not know.
 const NOT_FOUND: i32 = 5;
+/// Only a preferred leader knows this service. It serves once the member expects no hand-over.
+const PREFERRED_LEADER: &str = "preferred-leader";
 
 /// What a cluster agrees on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +24,13 @@ pub struct Steady {
     pub leader: usize,
     /// Raft's.
     pub term: u64,
+}
+
+impl Steady {
+    /// Whether `next` is what one transfer to `member` makes of this.
+    pub fn is_handed_over(self, member: usize, next: Self) -> bool {
+        self.leader != member && next == Self { leader: member, term: self.term + 1 }
+    }
 }
 
 /// Whom `members` name as leader and in which term, if they all name one of them and the same.
@@ -119,15 +128,30 @@ async fn lacking(
     Ok((!healthy).then_some("docker does not call it healthy"))
 }
 
-/// gRPC health: `ready` where the server knows that name, else the whole server.
+/// gRPC health, by the most demanding name that the server knows.
 async fn serves(link: &Link) -> bool {
-    for service in ["ready", ""] {
+    for service in [PREFERRED_LEADER, "ready", ""] {
         match is_serving(link, service).await {
             Err(CallError::Status { code: NOT_FOUND, .. }) => {}
             answer => return answer.unwrap_or(false),
         }
     }
     false
+}
+
+/// Whether the member is a preferred leader. If so, this waits until it expects no hand-over.
+pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, String> {
+    let begun = Instant::now();
+    loop {
+        match is_serving(link, PREFERRED_LEADER).await {
+            Ok(true) => return Ok(true),
+            Err(CallError::Status { code: NOT_FOUND, .. }) => return Ok(false),
+            Ok(false) | Err(_) if begun.elapsed() > within => {
+                return Err(format!("a member is not settled after {} s", within.as_secs()));
+            }
+            Ok(false) | Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+        }
+    }
 }
 
 /// What a member's gRPC health says of a service.

@@ -57,7 +57,7 @@ pub enum Change {
     Shrink,
 }
 
-/// Longest gaps in writes on a quiet machine, by what ends them: `docs/performance.md` has them.
+/// Longest gaps in writes on a quiet machine, by what ends them: `docs/drills.md` has them.
 /// The hand-over takes a fraction of it. The start of a container takes the members' processors.
 const HANDED_OVER_MS: u64 = 150;
 const CONNECTION_BROKEN_MS: u64 = 250;
