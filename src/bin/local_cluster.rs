@@ -2,14 +2,12 @@
 //!
 //! `cargo run --release --bin local_cluster` starts a cluster with temporary data, on the same
 //! ports as the compose file. It prints each change of role or leader, as the named member sees it.
-//! Ctrl-C stops all three.
-//!
-//! This is a binary and not an example, because cargo builds an example with the dependencies of
-//! the tests, whose features would rebuild the dependencies of the node.
+//! Ctrl-C or SIGTERM stops all three. The example of the same name runs this code too.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "what it prints is what it is for")]
 
 use std::error::Error;
+use std::io::{Write as _, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,13 +19,31 @@ use raft_node::app::{Node, StartError};
 use raft_node::config::Config;
 use raft_node::node::Status;
 use raft_node::raft::{NodeId, Role};
+use tokio::signal::unix::{SignalKind, signal};
 
 const PEER_PORTS: [u16; 3] = [5001, 5002, 5003];
 const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
 const GRACE: Duration = Duration::from_secs(2);
 
-fn main() -> ExitCode {
-    match run() {
+const HELP: &str = "\
+usage: local_cluster [--help | --version]
+
+Runs three members of raft-node in one process, and prints each change of leader.
+Clients: 127.0.0.1:2379, :22379 and :32379. Peers: 127.0.0.1:5001 to :5003.
+The data is in a temporary directory. Ctrl-C or SIGTERM stops the members and deletes it.";
+
+pub(crate) fn main() -> ExitCode {
+    let arguments = std::env::args_os().skip(1);
+    let arguments: Vec<_> = arguments.map(|word| word.to_string_lossy().into_owned()).collect();
+    let outcome = match arguments.join(" ").as_str() {
+        "" => run(),
+        "--help" | "-h" | "help" => writeln!(stdout(), "{HELP}").map_err(Into::into),
+        "--version" | "-V" | "version" => {
+            writeln!(stdout(), "local_cluster {}", env!("CARGO_PKG_VERSION")).map_err(Into::into)
+        }
+        other => Err(format!("{other:?} is not known\n{HELP}").into()),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("local_cluster: {error}");
@@ -38,6 +54,11 @@ fn main() -> ExitCode {
 
 fn run() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).init();
+    // Before there is anything to delete.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let listen = |kind| runtime.block_on(async { signal(kind) });
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let data = TemporaryDirectory::make()?;
     let nodes: Vec<Node> =
         (0..3).map(|place| start(place, data.path())).collect::<Result<_, _>>()?;
@@ -52,13 +73,15 @@ fn run() -> Result<(), Box<dyn Error>> {
     println!();
 
     let start = Instant::now();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         for node in &nodes {
             tokio::spawn(report(node.handle().watch_status(), start));
         }
-        tokio::signal::ctrl_c().await
-    })?;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    });
 
     println!("\nstopping");
     // All at once: each has only the others to hand leadership to.
