@@ -20,10 +20,11 @@ ENV RUSTFLAGS="-C target-feature=+crt-static \
 # from this variable.
 ENV SOURCE_DATE_EPOCH=0
 
-# How Cargo.toml has a release linked. `--build-arg LTO=off --build-arg CODEGEN_UNITS=16` builds in
-# a third of the time, for tests of the image.
-ARG LTO=fat
-ARG CODEGEN_UNITS=1
+# A profile of Cargo.toml. `--build-arg PROFILE=dist` is for images that are published: it compiles
+# several times as long. LTO and CODEGEN_UNITS change the profile `release`.
+ARG PROFILE=release
+ARG LTO=off
+ARG CODEGEN_UNITS=16
 ENV CARGO_PROFILE_RELEASE_LTO=${LTO} CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CODEGEN_UNITS}
 RUN rustc -vV | sed -n 's/^host: //p' > /target
 
@@ -36,7 +37,7 @@ COPY Cargo.toml Cargo.lock ./
 RUN mkdir -p src/bin/raft-drill \
  && touch src/lib.rs \
  && echo 'fn main() {}' | tee src/main.rs src/bin/raft-drill/main.rs > build.rs \
- && cargo build --locked --release $BINARIES --target "$(cat /target)"
+ && cargo build --locked --profile "$PROFILE" $BINARIES --target "$(cat /target)"
 
 # COPY keeps the files' own times, which may be older than the stand-ins': cargo would call the
 # stand-ins up to date.
@@ -44,9 +45,10 @@ COPY build.rs ./
 COPY proto proto
 COPY src src
 RUN find build.rs proto src -exec touch {} + \
- && cargo build --locked --release $BINARIES --target "$(cat /target)" \
+ && cargo build --locked --profile "$PROFILE" $BINARIES --target "$(cat /target)" \
  && mkdir /out /out/data \
- && cp "target/$(cat /target)/release/raft-node" "target/$(cat /target)/release/raft-drill" /out/
+ && cd "target/$(cat /target)/$PROFILE" \
+ && cp raft-node raft-drill /out/
 
 # As in the final image: with nothing beside them, the binaries start, and the member's own health
 # check gives a verdict (1: nobody listens here), not a crash.

@@ -50,7 +50,7 @@ proof SEEDS="1200" STATES="650000":
 
 # Measure etcd and this under the same load, in turns, for hours; the table is target/compare.txt
 compare ROUNDS="5":
-    cargo build --release
+    cargo build --profile dist
     .ci/fetch-etcd target/etcd
     ETCD=$PWD/target/etcd/usr/bin/etcd deploy/bench/compare.sh {{ROUNDS}} > target/compare.txt
     deploy/bench/join.sh >> target/compare.txt
@@ -60,9 +60,14 @@ compare ROUNDS="5":
 compose-up:
     docker compose up --build --detach
 
-# Remove all members and their data
+# Remove all members, their data and their ids
 compose-down:
     docker compose --profile grow down --volumes
+    rm -f .env
+
+# Install from the repository and from the package, and run what was installed
+install-check *ARGS:
+    .ci/install {{ARGS}}
 
 # Inject a fault into the leader again and again: stop, kill, pause or disconnect
 failover FAULT="kill" *ARGS:

@@ -6,7 +6,7 @@
 # The data directory is emptied under the running process, which is then killed and started again.
 # Prints how long it took from there until the member was ready: rebuilt by the others, and a voter
 # again. Fails if that took too long, or if a write was lost. Environment, all optional:
-#   DRILL, NODE       the binaries (default: target/release/…, built when missing)
+#   DRILL, NODE       the binaries (default: target/dist/…, built when missing)
 #   HEAL_S_MAX        how many seconds it may take (default 60)
 #   INTERVAL_MS       between two writes to the same member (default 2: 1,500 writes/s in all)
 #   PORT_BASE         the ports of the members are counted from here (default 23790)

@@ -6,7 +6,7 @@
 # Prints the latency of writes at the leader before and during, how long the new member took to be
 # a voter that has everything, and what memory the leader (which sends the snapshot) and the new
 # member (which receives it) took. Environment, all optional:
-#   DRILL, NODE       the binaries (default: target/release/…, built when missing)
+#   DRILL, NODE       the binaries (default: target/dist/…, built when missing)
 #   CLIENTS           writers under way at any time, all at the leader (default 8)
 #   PORT_BASE         the ports of the members are counted from here (default 23790)
 #   BENCH_DIR         data (default: a temporary directory; must be on a real disk)

@@ -6,8 +6,8 @@
 # shellcheck shell=bash
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-drill=${DRILL:-$root/target/release/raft-drill}
-raft=${NODE:-$root/target/release/raft-node}
+drill=${DRILL:-$root/target/dist/raft-drill}
+raft=${NODE:-$root/target/dist/raft-node}
 work=${BENCH_DIR:-$(mktemp -d)}
 
 ETCD_VERSION=3.5.1
@@ -35,7 +35,7 @@ build_missing() {
   local binary
   for binary in "$@"; do
     if [[ ! -x $binary ]]; then
-      (cd "$root" && cargo build --release --bin raft-node --bin raft-drill)
+      (cd "$root" && cargo build --profile dist --bin raft-node --bin raft-drill)
       return
     fi
   done

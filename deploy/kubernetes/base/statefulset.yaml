@@ -86,11 +86,11 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Memory: twice RAFT_QUOTA_BYTES, RAFT_LOG_CACHE_BYTES, and requests under way. No limit
-          # of the processor: a member that is throttled misses heartbeats.
+          # The quota is a quarter of the memory limit, at most 2 GiB (docs/install.md). No CPU
+          # limit: a member that is throttled misses heartbeats.
           resources:
             requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 6Gi}
+            limits: {memory: 8Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
