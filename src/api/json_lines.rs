@@ -15,6 +15,9 @@ use tonic::body::Body;
 
 use super::request_memory::Held;
 
+/// How the piece begins that ends a failed stream. No message has such a field.
+const ERROR_START: &[u8] = br#"{"error":{"#;
+
 /// The last line of a stream for whose next message there is no memory: `RESOURCE_EXHAUSTED`.
 const NO_MEMORY: &str = concat!(
     r#"{"error":{"code":8,"message":"no memory for a message (RAFT_REQUEST_MEMORY_BYTES)"}}"#,
@@ -52,6 +55,10 @@ impl WholeLines {
 
     /// The next line, if it ends in the latest piece.
     fn next_line(&mut self) -> Option<Bytes> {
+        if self.piece.starts_with(ERROR_START) {
+            // The call has failed, perhaps within a message.
+            self.begun.clear();
+        }
         let end = self.piece.iter().position(|byte| *byte == b'\n');
         let part = self.piece.split_to(end.map_or(self.piece.len(), |end| end + 1));
         if self.begun.is_empty() && end.is_some() {
@@ -120,6 +127,12 @@ mod tests {
         let (frames, held_bytes) = frames(&["a\nb\nc", "", "d", "e\nf\n"]).await;
         assert_eq!(frames, ["a\n", "b\n", "cde\n", "f\n"]);
         assert_eq!(held_bytes, 4, "a collected line counts until it is dropped");
+    }
+
+    #[tokio::test]
+    async fn an_error_replaces_an_unfinished_line() {
+        const ERROR: &str = "{\"error\":{\"code\":14}}\n";
+        assert_eq!(frames(&["a\nb", ERROR]).await.0, ["a\n", ERROR]);
     }
 
     #[tokio::test]
