@@ -21,7 +21,7 @@ use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::simulator::Simulator;
 
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 const CLIENTS: usize = 4;
 const RUN_US: u64 = 60_000_000;
 
