@@ -120,3 +120,24 @@ async fn under_the_alarm_of_corruption_data_is_read_and_not_changed() {
     alarm(client, AlarmAction::Deactivate, 0, AlarmType::Corrupt).await.expect("cleared");
     client.put("k", "w").await.expect("writes go on");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_lags_takes_writes_once_the_alarm_is_cleared() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let lagging = cluster.others(lead.id)[0];
+    let [leader, follower] = [lead.id, lagging].map(|id| cluster.client(id).clone());
+    for _ in 0..20 {
+        alarm(&leader, AlarmAction::Activate, lead.id, AlarmType::Nospace).await.expect("raised");
+        assert_eq!(listed(&follower).await.len(), 1);
+        cluster.member(lagging).freeze();
+        let cleared = alarm(&leader, AlarmAction::Deactivate, lead.id, AlarmType::Nospace).await;
+        cleared.expect("cleared");
+        // The put waits in the follower's socket, beside the entry that clears the alarm.
+        let thaw = async {
+            leader.get("k").await.expect("a read");
+            cluster.member(lagging).thaw();
+        };
+        tokio::join!(follower.put("k", "v"), thaw).0.expect("there is no alarm");
+    }
+}

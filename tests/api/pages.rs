@@ -1,6 +1,6 @@
 //! HTTP/1.1 on the client port, beside gRPC.
 
-use crate::common::http::{get, request, request_with};
+use crate::common::http::{gauge, get, request, request_with};
 use crate::common::{Cluster, Options, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,6 +111,35 @@ async fn metrics_are_in_the_format_that_is_announced() {
     assert!(open.head.contains("content-type: application/openmetrics-text; version=1.0.0"));
     assert!(open.body.ends_with("# EOF\n"), "{}", open.body);
     assert!(open.body.contains("\n# TYPE grpc_server_started counter\n"), "{}", open.body);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_count_traffic_health_checks_and_live_keys() {
+    const VALUE_BYTES: usize = 100_000;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let follower = cluster.others(lead.id)[0];
+    let (client, addr) = (cluster.client(follower).clone(), &cluster.member(follower).client_addr);
+    let passed = gauge(addr, "etcd_server_health_success").await;
+    for key in ["stays", "goes", "returns"] {
+        client.put(key, vec![7; VALUE_BYTES]).await.expect("a write");
+    }
+    for key in ["goes", "returns"] {
+        client.delete(key).await.expect("a deletion, which returns the value");
+    }
+    client.put("returns", "").await.expect("a write");
+    assert_eq!(get(addr, "/health").await.status, 200);
+    let from_leader = format!("etcd_network_peer_received_bytes_total{{From=\"{}\"}}", lead.id);
+    for (name, values) in [
+        ("etcd_network_client_grpc_received_bytes_total", 3),
+        ("etcd_network_client_grpc_sent_bytes_total", 2),
+        (&from_leader, 3),
+    ] {
+        assert_eq!(gauge(addr, name).await / VALUE_BYTES as u64, values, "{name}");
+    }
+    assert_eq!(gauge(addr, "etcd_debugging_mvcc_keys_total").await, 2);
+    assert_eq!(gauge(addr, "etcd_server_health_success").await, passed + 1);
+    assert_eq!(gauge(addr, "etcd_server_health_failures").await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
