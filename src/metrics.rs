@@ -326,32 +326,31 @@ impl Metrics {
             peers: PortMetrics::default(),
             round_trip_seconds: Family::new_with_constructor(latency_histogram),
         };
-        metrics.register_plain();
-        metrics.register_sizes_and_durations();
-        metrics.client_traffic.register(&mut metrics.registry);
-        metrics.health_checks.register(&mut metrics.registry);
-        metrics.watches.register(&mut metrics.registry);
-        metrics.store.register(&mut metrics.registry);
-        metrics.leases.register(&mut metrics.registry);
-        metrics.backups.register(metrics.registry.sub_registry_with_prefix("raft_node_backup"));
-        metrics.traces.register(metrics.registry.sub_registry_with_prefix("raft_node_traces"));
-        metrics.conditions.register(&mut metrics.registry);
-        metrics.registry.register_collector(Box::new(constants));
-        metrics.registry.register_collector(Box::new(process::Process));
-        metrics.registry.register_collector(Box::new(Arc::clone(&metrics.rpcs)));
-        metrics.registry.register_collector(Box::new(Arc::clone(&metrics.peer_traffic)));
-        metrics.calls.register(metrics.registry.sub_registry_with_prefix("raft_node_calls"));
-        metrics.streams.register(metrics.registry.sub_registry_with_prefix("raft_node_streams"));
+        metrics.register(constants);
         metrics
-            .responses
-            .register(metrics.registry.sub_registry_with_prefix("raft_node_responses"));
-        metrics
-            .clients
-            .register(metrics.registry.sub_registry_with_prefix("raft_node_client_connections"));
-        metrics
-            .peers
-            .register(metrics.registry.sub_registry_with_prefix("raft_node_peer_connections"));
-        metrics
+    }
+
+    fn register(&mut self, constants: Constants) {
+        self.register_plain();
+        self.register_sizes_and_durations();
+        self.client_traffic.register(&mut self.registry);
+        self.health_checks.register(&mut self.registry);
+        self.watches.register(&mut self.registry);
+        self.store.register(&mut self.registry);
+        self.leases.register(&mut self.registry);
+        self.backups.register(self.registry.sub_registry_with_prefix("raft_node_backup"));
+        self.traces.register(self.registry.sub_registry_with_prefix("raft_node_traces"));
+        self.conditions.register(&mut self.registry);
+        self.registry.register_collector(Box::new(constants));
+        self.registry.register_collector(Box::new(process::Process));
+        self.registry.register_collector(Box::new(Arc::clone(&self.rpcs)));
+        self.registry.register_collector(Box::new(Arc::clone(&self.peer_traffic)));
+        self.calls.register(self.registry.sub_registry_with_prefix("raft_node_calls"));
+        self.streams.register(self.registry.sub_registry_with_prefix("raft_node_streams"));
+        self.responses.register(self.registry.sub_registry_with_prefix("raft_node_responses"));
+        self.clients
+            .register(self.registry.sub_registry_with_prefix("raft_node_client_connections"));
+        self.peers.register(self.registry.sub_registry_with_prefix("raft_node_peer_connections"));
     }
 
     fn register_plain(&mut self) {
