@@ -21,6 +21,9 @@ use crate::server::HealthMonitor;
 /// Most watches on the peer port. They run on the consensus thread, and any host may open them.
 const PEER_WATCHES_MAX: usize = 256;
 
+/// Known to a preferred leader only, for `Check`: it is ready, and expects no transfer to itself.
+pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
+
 /// What a caller asks, by the name of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
@@ -89,7 +92,15 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = &request.get_ref().service;
-        match self.question(service) {
+        let question = match self.handle.leadership().is_awaited() {
+            Some(true) if service == PREFERRED_LEADER => {
+                let status = ServingStatus::NotServing.into();
+                return Ok(Response::new(HealthCheckResponse { status }));
+            }
+            Some(false) if service == PREFERRED_LEADER => Question::Ready,
+            Some(_) | None => self.question(service),
+        };
+        match question {
             Question::Unknown => Err(Status::not_found(format!("unknown service {service}"))),
             question => Ok(Response::new(question.answer(&self.handle.status()))),
         }

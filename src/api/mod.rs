@@ -26,6 +26,7 @@ mod identity;
 mod json_lines;
 mod kv;
 mod leader;
+mod leadership;
 mod lease;
 mod lock;
 mod logs;
@@ -66,6 +67,7 @@ use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::proto::node::node_registration_server::NodeRegistrationServer;
 use crate::proto::raft::diagnostics_server::DiagnosticsServer;
 use crate::proto::raft::leader_server::LeaderServer;
+use crate::proto::raft::leadership_server::LeadershipServer;
 use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
@@ -162,6 +164,7 @@ const CLIENT_SERVICES: &[&str] = &[
 const PEER_SERVICES: &[&str] = &[
     "raft.v1.Raft",
     LeaderServer::<leader::LeaderService>::NAME,
+    LeadershipServer::<leadership::LeadershipService>::NAME,
     DiagnosticsServer::<diagnostics::DiagnosticsService>::NAME,
     MembershipServer::<membership::MembershipService>::NAME,
     NodeRegistrationServer::<registration::Registration>::NAME,
@@ -220,6 +223,7 @@ pub fn peer_routes(
     let handle = membership.handle().clone();
     let services = services
         .add_service(leader::LeaderService::server(handle.clone()))
+        .add_service(leadership::LeadershipService::server(handle.clone(), dialer.clone()))
         .add_service(diagnostics::DiagnosticsService::server(handle.clone()))
         .add_service(membership::MembershipService::server(membership.clone(), dialer))
         .add_service(registration::Registration::server(membership, request_vote))

@@ -38,7 +38,9 @@ use super::scrape::scrape;
 use super::security::Security;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::threads::{SystemError, end_runtime, runtime, start_thread};
-use super::{authentication, backups, exit, load, memory, publish, scrub, traces};
+use super::{
+    authentication, backups, exit, load, memory, preferred_leader, publish, scrub, traces,
+};
 
 /// Most long lists that wait to be sorted or freed.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
@@ -127,8 +129,9 @@ impl Consensus {
                     () = driver.run() => {}
                     _ = ended => {}
                 }
-                transport.close();
                 serving.abort();
+                transport.calls().announce_stop().await;
+                transport.close();
             });
             end_runtime(runtime);
         })?;
@@ -191,6 +194,9 @@ impl Clients {
         let names = allowed_names(config);
         runtime.spawn(memory::give_back());
         runtime.spawn(publish::publish(handle.clone(), publish::attributes(config)));
+        if config.preferred_leader {
+            runtime.spawn(preferred_leader::run(config, handle.clone(), Arc::clone(&peer_calls)));
+        }
         let handle = start_batchers(&runtime, handle, replies);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());

@@ -19,9 +19,8 @@ use crate::kv::KeySet;
 
 use super::super::ConnectionId;
 
-/// The parts of the pool for what waits for clients.
+/// The most for the common part of the pool for what waits for clients. The other is half as large.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
-const WAITING_SHARED_BYTES: usize = 64 << 20;
 
 /// The memory of a watch without its keys. Half of it is the watch and its places in the maps of
 /// its stream and of the hub; the rest is for what may wait in the queue for it.
@@ -121,11 +120,12 @@ impl Pool {
 
 impl WatchMemory {
     /// The common part for watches has `watches_bytes`, and the part with equal shares a third of
-    /// that.
+    /// that. What waits for clients gets a sixth.
     pub(super) fn new(watches_bytes: usize) -> Self {
+        let waiting_bytes = (watches_bytes / 6).min(WAITING_COMMON_BYTES);
         Self(Arc::new(Shared {
             watches: Pool::new(watches_bytes, watches_bytes / 3),
-            waiting: Pool::new(WAITING_COMMON_BYTES, WAITING_SHARED_BYTES),
+            waiting: Pool::new(waiting_bytes, waiting_bytes / 2),
             count: AtomicUsize::new(0),
             refused: AtomicU64::new(0),
             connections: Mutex::default(),
