@@ -225,8 +225,8 @@ fn peer_port(member: &Member) -> String {
 /// Floods at the client port harm nobody else.
 pub async fn at_the_client_port() {
     take_descriptors();
-    // The least that can be set. A member begins only some thousands of streams in a second, so it
-    // would take long to reach the default.
+    // A member begins only some thousands of streams in a second, so it would take long to reach
+    // the default limit.
     let options = Options::default().env("RAFT_REQUEST_MEMORY_BYTES", "64MiB");
     suffer(&AT_CLIENT_PORT, client_port, &mut cluster_that_ships(options).await).await;
 }
