@@ -62,7 +62,7 @@ const WIRING: [&str; 3] = ["main", "lib", "app"];
 /// What every module may name: marks and mutants, which are nothing in a production build.
 const INSTRUMENTS: &str = "testpoints";
 
-const DEPENDENCIES: [Dependencies; 22] = [
+const DEPENDENCIES: [Dependencies; 23] = [
     Dependencies {
         from: "server",
         to: &[
@@ -139,7 +139,10 @@ const DEPENDENCIES: [Dependencies; 22] = [
             ("stages", Whole),
         ],
     },
-    Dependencies { from: "storage", to: &[("raft", RAFT_TYPES), ("peer_claim", Whole)] },
+    Dependencies {
+        from: "storage",
+        to: &[("raft", RAFT_TYPES), ("peer_claim", Whole), ("platform", Whole)],
+    },
     Dependencies { from: "peer_claim", to: &[("raft", RAFT_TYPES)] },
     Dependencies { from: "raft", to: &[] },
     Dependencies { from: "kv", to: &[] },
@@ -151,6 +154,7 @@ const DEPENDENCIES: [Dependencies; 22] = [
     Dependencies { from: "proto", to: &[] },
     Dependencies { from: "testpoints", to: &[] },
     Dependencies { from: "log_limit", to: &[] },
+    Dependencies { from: "platform", to: &[] },
     Dependencies { from: "stages", to: &[] },
     Dependencies { from: "json_nesting", to: &[] },
 ];
