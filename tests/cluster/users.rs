@@ -8,7 +8,7 @@ use raft_node::proto::etcdserverpb::AuthenticateRequest;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 
 use crate::common::http::{Answer, Exchange};
-use crate::common::{Cluster, Options, despite_stalls, eventually};
+use crate::common::{Cluster, Options, PATIENCE, despite_stalls, eventually};
 
 /// A call in JSON, with a token or none.
 async fn call(cluster: &mut Cluster, id: u64, path: &str, token: &str, body: &str) -> Answer {
@@ -196,4 +196,30 @@ async fn a_token_in_use_outlasts_its_lifetime_and_a_crash() {
         if answer.status == 200 { Ok(()) } else { Err(answer.body) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_that_wait_keep_no_long_name_or_password() {
+    const LOGINS: usize = 150;
+    const LONG_BYTES: usize = 1 << 20;
+    let mut cluster = Cluster::start(Options::single().env("RAFT_BCRYPT_COST", "31")).await;
+    cluster.settled().await;
+    let root = r#"{"name":"root","options":{"no_password":true}}"#;
+    done(&mut cluster, 1, "auth/user/add", "", root).await;
+    done(&mut cluster, 1, "auth/user/grant", "", r#"{"user":"root","role":"root"}"#).await;
+    done(&mut cluster, 1, "auth/enable", "", "{}").await;
+    let (before, long) = (cluster.member(1).memory_bytes(), "x".repeat(LONG_BYTES));
+    let mut auth = AuthClient::new(cluster.client(1).channel());
+    for _ in 0..LOGINS {
+        // At this cost no hash ends, so it waits for ever.
+        let (mut waiting, password) = (auth.clone(), long.clone());
+        let login = AuthenticateRequest { name: "unknown".into(), password };
+        tokio::spawn(async move { waiting.authenticate(login).await });
+        let login =
+            auth.authenticate(AuthenticateRequest { name: long.clone(), password: String::new() });
+        let refused = tokio::time::timeout(PATIENCE, login).await.expect("it does not wait");
+        assert_eq!(refused.expect_err("unknown").code(), tonic::Code::InvalidArgument);
+    }
+    let grown = cluster.member(1).memory_bytes().saturating_sub(before);
+    assert!(grown < (LOGINS * LONG_BYTES / 2) as u64, "{grown} bytes");
 }

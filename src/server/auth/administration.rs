@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::kv::{Access, AuthRequest, AuthResponse, Store, WriteRequest};
 
 use super::super::{Consistency, Error, Outcome, Server};
-use super::Caller;
 use super::claims::TokenSubject;
+use super::{Caller, passwords};
 
 /// The length of the secret that signs tokens. Each time that authentication is turned on, there is
 /// a new one.
@@ -16,6 +16,10 @@ const SECRET_BYTES: usize = 32;
 
 /// How often a login starts again because the user has changed in the meantime.
 const LOGIN_TRIES: usize = 8;
+
+/// A login under a longer name fails at once unless that user exists. Thousands may wait, and each
+/// keeps its name in memory.
+const WAITING_NAME_BYTES_MAX: usize = 1024;
 
 /// A password as the client sent it.
 #[derive(Clone, PartialEq, Eq)]
@@ -108,6 +112,7 @@ impl Server {
         password: String,
         client: Option<IpAddr>,
     ) -> Result<Outcome<(i64, String)>, Error> {
+        let password = passwords::significant(password);
         self.wait_for(Consistency::Linearizable).await?;
         let look = |store: &Store| {
             let (auth, revision) = (store.auth(), store.revision());
@@ -126,6 +131,9 @@ impl Server {
             }
             if credential.as_ref().is_some_and(|credential| credential.no_password) {
                 return Err(Error::NoPassword);
+            }
+            if credential.is_none() && name.len() > WAITING_NAME_BYTES_MAX {
+                return Err(Error::LoginFailed);
             }
             let hash = credential.as_ref().map(|credential| credential.password_hash.clone());
             let fits = self.passwords.verify(client, password.clone(), hash).await?;

@@ -109,6 +109,13 @@ impl Passwords {
     }
 }
 
+/// The part of `password` that bcrypt reads, so that a login that waits takes little memory.
+pub(super) fn significant(mut password: String) -> String {
+    password.truncate(password.ceil_char_boundary(PASSWORD_BYTES_MAX));
+    password.shrink_to_fit();
+    password
+}
+
 fn lock(work: &Mutex<Turns<PasswordWork>>) -> MutexGuard<'_, Turns<PasswordWork>> {
     work.lock().unwrap_or_else(PoisonError::into_inner)
 }
