@@ -3,7 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage, OtherError};
+use rustls::{
+    AlertDescription as Alert, CertificateError, Error, InvalidMessage, OtherError, PeerMisbehaved,
+};
 
 use super::keys::KeyError;
 
@@ -112,6 +114,9 @@ pub fn explain(error: &io::Error) -> String {
         Error::PeerIncompatible(_) => "it shares no version of TLS, cipher or kind of signature \
                                        with this member: allow TLS 1.3, or 1.2 with ECDHE and GCM"
             .to_owned(),
+        Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "its server name (SNI) is no DNS name: let it send one, or none".to_owned()
+        }
         other => other.to_string(),
     }
 }

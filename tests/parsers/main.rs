@@ -264,7 +264,17 @@ fn the_environment_may_be_anything() {
 
 #[test]
 fn no_changed_certificate_is_accepted() {
-    throw(&*targets::CHAINS, targets::certificate);
+    let elaborate = include_bytes!("../pki/files/elaborate.der").to_vec();
+    let as_intermediate = [&targets::CHAINS[0][..], &elaborate].concat();
+    let others = [elaborate, as_intermediate];
+    throw(&[&targets::CHAINS[..], &others].concat(), targets::certificate);
+}
+
+#[test]
+fn a_token_may_be_anything() {
+    let claims =
+        r#"{"username":"ann","revision":7.0,"exp":9999999999,"nbf":1,"iat":1.5,"aud":["a"]}"#;
+    throw(&[claims.into()], targets::token);
 }
 
 #[test]

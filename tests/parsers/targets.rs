@@ -9,6 +9,8 @@
 
 use std::sync::LazyLock;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use prost::Message as _;
 use raft_node::api::bare as api;
@@ -24,6 +26,7 @@ use raft_node::raft::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, Proposal, RequestId,
     SnapshotMeta, Term,
 };
+use raft_node::server::{JwtOptions, Tokens};
 use raft_node::storage::disk::{Access, Disk, DiskFile};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, DataDir, Error, Identity, Options, Record};
@@ -437,4 +440,26 @@ pub fn tls_input(bytes: &[u8]) {
     if !bytes.windows(2).any(|window| window == [0xff, 0xd7]) {
         assert!(tls::transcript(bytes).is_none_or(|transcript| transcript == bytes[5..]));
     }
+}
+
+/// Any bytes are a JSON Web Token, which is refused, or the claims of one that is signed.
+pub fn token(bytes: &[u8]) {
+    static TOKENS: LazyLock<[Tokens; 2]> = LazyLock::new(|| {
+        [("HS256", CA), ("ES256", include_bytes!("../pki/files/plain-old.key"))].map(
+            |(method, key)| {
+                let (method, private_key) = (method.to_owned(), Some(key.to_vec()));
+                Tokens::jwt(&JwtOptions { method, private_key, ..JwtOptions::default() })
+                    .expect("a key")
+            },
+        )
+    });
+    let signed = [br#"{"alg":"HS256"}"#, bytes].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+    let forged = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(&bytes[..bytes.len().min(64)]));
+    for tokens in &*TOKENS {
+        assert_eq!(tokens.user_in(&String::from_utf8_lossy(bytes)), None);
+        assert_eq!(tokens.user_in(&forged), None);
+    }
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, CA);
+    let signature = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+    TOKENS[0].user_in(&format!("{signed}.{signature}"));
 }

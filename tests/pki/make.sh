@@ -106,6 +106,24 @@ mv cfssl-key.pem cfssl.key
 cat ca.pem ca-{before,expired,mail,named,next,no-signing,p384,p521,renewed,rsa,short,v1,weak}.pem \
     pinned.pem pinned-v1.pem self-signed.pem trusted-middle.pem >cas.pem
 
+# For the fuzzers: as many kinds of fields as possible.
+name='elaborate/O=Zürich/DC=example/emailAddress=a@example.com'
+subject=$name issue elaborate ca "$is_ca,pathlen:3
+subjectAltName=email:copy,URI:spiffe://example/a,IP:::1,RID:1.2.3,otherName:1.2.3;UTF8:a
+issuerAltName=DNS:ca.example
+keyUsage=keyCertSign,cRLSign,decipherOnly
+authorityKeyIdentifier=keyid,issuer:always
+authorityInfoAccess=OCSP;URI:http://ca.example
+crlDistributionPoints=URI:http://ca.example/list
+nameConstraints=permitted;IP:10.0.0.0/255.0.0.0,excluded;email:.example
+certificatePolicies=1.2.3.4
+policyConstraints=requireExplicitPolicy:3
+policyMappings=1.2.3.4:1.2.3.5
+inhibitAnyPolicy=2
+nsCertType=client
+nsComment=comment"
+openssl x509 -in elaborate.pem -outform DER -out "$files/elaborate.der" && rm elaborate.key
+
 # Other forms of keys.
 for name in plain p384 p521 rsa; do openssl pkey -in $name.key -traditional -out $name-old.key; done
 { openssl ecparam -name prime256v1 && cat plain-old.key; } >plain-parameters.key

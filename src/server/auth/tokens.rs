@@ -80,6 +80,12 @@ impl Tokens {
         }
     }
 
+    /// The user in a token, for the fuzzers. Only a JSON Web Token is verified by then.
+    #[cfg(feature = "sim")]
+    pub fn user_in(&self, token: &str) -> Option<String> {
+        self.read(token).map(|claims| claims.user.as_ref().to_owned())
+    }
+
     /// Whether `claims` are valid now. `secret` is that of the cluster, and `credential` the
     /// revision of the user's password. A success renews the token.
     pub(super) fn verify(
