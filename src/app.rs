@@ -39,8 +39,8 @@
 //! | `preferred_leader::run` | asks for leadership, if that is configured |
 //! | `port::Rounds`, also in `consensus` | lets connections take turns while they bring much work |
 //!
-//! The tasks of `consensus` are those of the [transport](crate::transport), and one for each lease
-//! request of a peer, until that is answered.
+//! The tasks of `consensus` are those of the [transport](crate::transport), the `survey` of the
+//! members' data directories, and one for each lease request of a peer, until that is answered.
 //!
 //! | channel | holds | bound | when full |
 //! |---|---|---|---|
@@ -50,6 +50,7 @@
 //! | clients → responses | lists to sort or free | [`RESPONSE_WORK_MAX`](serve::RESPONSE_WORK_MAX) | `clients` does it itself |
 //! | clients → passwords | logins, new passwords | [`PASSWORDS_MAX`](authentication::PASSWORDS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | transport → driver | messages | [`MESSAGES_MAX`](start::MESSAGES_MAX) | the peer's stream waits |
+//! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
 //! | threads → driver | completions | [`COMPLETIONS_MAX`](start::COMPLETIONS_MAX) | the thread waits |
 //! | clients → exporter of traces | traced calls | 1024 | the trace is lost, and counted |
 //! | applier, driver → reply batcher | outcomes of commands | the proposals that wait | – |
@@ -71,6 +72,7 @@ mod bootstrap;
 mod bridge;
 mod error;
 pub mod exit;
+mod fence;
 mod inspect;
 mod listeners;
 mod load;
@@ -82,7 +84,6 @@ mod port;
 mod preferred_leader;
 mod publish;
 mod recover;
-mod rejections;
 mod restore;
 mod round_trips;
 mod scrape;
@@ -92,6 +93,7 @@ mod serve;
 mod settings;
 mod start;
 mod stop;
+mod survey;
 mod threads;
 mod traces;
 mod unused;
@@ -108,12 +110,13 @@ use tracing::{error, info, warn};
 use crate::api::health_client;
 use crate::config::Config;
 use crate::dial::Dialer;
+use crate::kv::Store;
+use crate::node::startup::Verdict;
+use crate::storage::{Fence, FenceReason, RealDisk};
 use crate::tls::Dialling;
-use crate::transport::PeerRejection;
 
 use advice::Advice;
 use bootstrap::{Bootstrap, Lost};
-use rejections::Rejected;
 use security::Security;
 use settings::VERSIONS;
 
@@ -193,8 +196,9 @@ fn run_with_directory(
 ) -> End {
     let has_others = !config.other_members().is_empty();
     let lost = |error: &StartError| has_others && error.is_loss();
-    let found_lost =
-        |error: &StartError| End::DirectoryLost(Lost { why: error.to_string(), is_empty: false });
+    let found_lost = |error: &StartError| {
+        End::DirectoryLost(Lost { why: error.to_string(), is_empty: false, contacts: Vec::new() })
+    };
     let found = async {
         match bootstrap {
             Some(bootstrap) => Ok(bootstrap),
@@ -203,6 +207,7 @@ fn run_with_directory(
     };
     let bootstrap = match signals.unless_signalled(found) {
         Ok(Ok(bootstrap)) => bootstrap,
+        Ok(Err(StartError::Fenced(fence))) => return fenced(config, &fence),
         Ok(Err(error)) if lost(&error) => return found_lost(&error),
         Ok(Err(error)) => fatal(config, &error),
         Err(signal) => {
@@ -217,25 +222,22 @@ fn run_with_directory(
     };
     // The wait must not be an argument of the macro, which does not evaluate arguments if the log
     // level is off.
-    match signals.unless_signalled(node.rejected()) {
+    match signals.unless_signalled(node.verdict()) {
         Err(signal) => info!(signal, "stopping"),
-        Ok(Rejected { why: PeerRejection::Removed, .. }) => {
-            info!("removed from the cluster: stopping");
-        }
-        // Whatever the reason is, there is nothing in the directory that could be missed.
-        Ok(Rejected { was_blank: true, .. }) if has_others => {
-            node.abandon();
-            let directory = config.data_dir.display();
-            let why =
-                format!("{directory} is empty, and this node has been a member with another one");
-            return End::DirectoryLost(Lost { why, is_empty: true });
-        }
-        // No orderly shutdown: this member must send nothing more.
-        Ok(Rejected {
-            why: PeerRejection::OtherDirectory | PeerRejection::ClusterHasData, ..
-        }) => exit::fatal(exit::DISK, &replaced(config)),
-        Ok(Rejected { why: PeerRejection::ClusterLeft, .. }) => {
-            exit::fatal(exit::DISK, &new_cluster::left(config))
+        Ok(Verdict::Removed) => info!("removed from the cluster: stopping"),
+        Ok(Verdict::Fenced(mut fence)) => {
+            if fence.reason.is_rebuilt() {
+                let handle = node.handle().clone();
+                node.abandon();
+                // A client may have written since the verdict. Then the directory must stay.
+                if fence.reason == FenceReason::Emptied && !handle.with_store(Store::is_unused) {
+                    fence.reason = FenceReason::Superseded;
+                    let written =
+                        RealDisk::open(&config.data_dir).and_then(|dir| fence.write(&dir));
+                    written.unwrap_or_else(|error| fatal(config, &error.into()));
+                }
+            }
+            return fenced(config, &fence);
         }
     }
     node.stop(Duration::from_millis(config.shutdown_grace_ms));
@@ -247,15 +249,15 @@ fn fatal(config: &Config, error: &StartError) -> ! {
     exit::fatal(error.exit_code(), &Advice::new(config).on_start(error))
 }
 
-/// Tells the operator what to do if the cluster knows this member with another data directory.
-fn replaced(config: &Config) -> String {
-    let (id, directory) = (config.node_id, config.data_dir.display());
-    format!(
-        "the cluster knows node {id} with another data directory than {directory}: what this one \
-         holds is out of date. Stop the other node {id} if there is one; then empty this directory \
-         to take part again, or {}",
-        Advice::new(config).replace()
-    )
+/// Has a fenced directory rebuilt, or ends the process. No orderly shutdown: this member must send
+/// nothing more.
+fn fenced(config: &Config, fence: &Fence) -> End {
+    let why = fence::explain(config, fence.reason);
+    let contacts: Vec<_> = fence.contacts.iter().filter_map(|text| text.parse().ok()).collect();
+    if !fence.reason.is_rebuilt() || (contacts.is_empty() && config.other_members().is_empty()) {
+        exit::fatal(exit::DISK, &why);
+    }
+    End::DirectoryLost(Lost { why, is_empty: fence.reason == FenceReason::Emptied, contacts })
 }
 
 /// The signals that end a node.

@@ -45,3 +45,18 @@ impl ClaimCheck {
         may
     }
 }
+
+/// Why the cluster rejects a member for good. If there are several reasons, the first in this order
+/// counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PeerRejection {
+    /// It was removed.
+    Removed,
+    /// Its cluster had lost the majority, and continues as a new cluster without this member.
+    ClusterLeft,
+    /// Its id belongs to another data directory.
+    OtherDirectory,
+    /// The cluster began with data, or continues with its data under a new id. If the member has no
+    /// data, it has lost them.
+    ClusterHasData,
+}

@@ -191,6 +191,29 @@ instruments! {
         RefusesForgotten = "a restarted member refuses proposals that it may have taken",
         ProposeInTransfer = "proposals are taken while leadership is handed over",
 
+        // Slow disks.
+        TimerRunsInSync = "election timers run while term and vote are written",
+        ElectionsNotBackedOff = "a candidate waits no longer after elections without an answer",
+        SlowTakenForHung = "a leader gives way although all disks are as slow as its own",
+
+        // Starts on empty, old and cloned directories.
+        ConfiguredUnasked = "a member surveys only the addresses in its log",
+        FirstRoundSkipped = "a member takes part before its first survey is answered",
+        CallersUnheard = "an empty member forms a cluster before others can have called it",
+        FormationIgnored = "empty members form a cluster whatever their policy says",
+        FollowingCampaigns = "empty members elect one of themselves beside a member with data",
+        ContestIgnored = "a member goes on although a peer knows it by another directory",
+        StartedForgotten = "an emptied member counts as new where no peer has met it",
+        OlderYields = "of two histories, the older one stops",
+        SideNotTold = "members that joined a newer history go on when its founders stop",
+        FenceForgotten = "a restart serves a fenced directory",
+        ContradictionIgnored = "a member goes on although a leader contradicts its commits",
+        ProbeIgnored = "committed entries with equal ids count as equal",
+        RollbackUnnoticed = "a member goes on with less than it acknowledged",
+        CloneUnnoticed = "a clone goes on although the original answers it",
+        RivalIgnored = "a clone goes on although a peer reaches the original",
+        EmptyStoreServed = "a member that waits for its data answers reads",
+
         // The store.
         RevisionNotBumped = "a deletion leaves the revision of the store as it was",
         RevisionPerOperation = "each put of a transaction gets a revision of its own",

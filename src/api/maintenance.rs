@@ -161,6 +161,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.context.authorize(&request, Access::Administration).await?;
+        self.context.server.refuse_without_data().map_err(to_status)?;
         Ok(Response::new(Box::pin(self.snapshots.stream(&self.context.server)?)))
     }
 

@@ -42,6 +42,7 @@ mod request_memory;
 mod slow_log;
 mod snapshot;
 mod stream;
+pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 mod timed;
@@ -163,6 +164,7 @@ const CLIENT_SERVICES: &[&str] = &[
 /// The services of the peer port, by full name.
 const PEER_SERVICES: &[&str] = &[
     "raft.v1.Raft",
+    "raft.v1.Survey",
     LeaderServer::<leader::LeaderService>::NAME,
     LeadershipServer::<leadership::LeadershipService>::NAME,
     DiagnosticsServer::<diagnostics::DiagnosticsService>::NAME,

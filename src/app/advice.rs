@@ -38,6 +38,7 @@ impl Advice {
             StartError::Storage(error) => self.on_storage(error),
             StartError::Recovery(error) => self.on_recovery(error),
             StartError::Listen { .. }
+            | StartError::Fenced(_)
             | StartError::JoinRefused { .. }
             | StartError::Security(_)
             | StartError::Restore(_)

@@ -6,11 +6,9 @@
 //! configuration, so it can neither vote nor campaign. The leader connects to it and sends it the
 //! log. Once it has data, later starts need no request.
 //!
-//! A member that has lost its data directory does the same. If the others know it with the lost
-//! one, they refuse it when it dials them, and it sends a second request, with the id of the new
-//! directory (`raft::rejoin`). If it is restarted before that is accepted, it still has no data,
-//! and begins with the first request again: its empty directory names nobody to dial. If it is
-//! restarted after that, but before it has data, it repeats the second request.
+//! A member whose directory is damaged, or fenced to be rebuilt, sends the same request with the id
+//! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
+//! has data, it repeats the request. [`route`] decides which of these a start is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +18,7 @@ use tracing::{info, warn};
 
 use crate::address::HostPort;
 use crate::config::{Config, Peer};
+use crate::node::startup::{Directory, Route, route};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::raft::{Configuration, DirectoryId, NodeId, Term};
@@ -68,41 +67,49 @@ impl Bootstrap {
         Self { cluster_id, first: Configuration::default(), peers, restore: None }
     }
 
-    /// The cluster, if that is known without a join request; `None` if the node has to ask first.
-    fn known(config: &Config) -> Result<Option<Self>, StartError> {
-        let disk = disk(config)?;
-        if let Some(Rejoined { cluster_id, .. }) = storage::rejoined(&disk)? {
-            let bootstrap = Self::joined(cluster_id, configured(&config.peers));
-            return Ok((!asks_again(config, &disk, cluster_id)?).then_some(bootstrap));
-        }
-        new_cluster::check(config)?;
-        if !config.peers.is_empty() {
-            return Self::formed(config).map(Some);
-        }
-        let Some(identity) = storage::identity(&disk)? else { return Ok(None) };
-        let bootstrap = Self::joined(identity.cluster_id, Vec::new());
-        Ok((!asks_again(config, &disk, identity.cluster_id)?).then_some(bootstrap))
-    }
-
     /// The cluster. Joins it first, if necessary.
     pub(super) async fn find(config: &Config, security: &Security) -> Result<Self, StartError> {
         etcd_directory::check(config)?;
-        if let Some(bootstrap) = Self::known(config)? {
-            return Ok(bootstrap);
+        let disk = disk(config)?;
+        let directory = Directory::read(&disk)?;
+        if directory.fence.is_none() && !directory.is_rejoined {
+            new_cluster::check(config)?;
         }
+        let accepted = if directory.fence.is_none() { accepted_by(&disk)? } else { None };
+        let may_ask = match accepted {
+            Some(cluster_id) => may_ask_again(config, &disk, cluster_id)?,
+            None => false,
+        };
+        match route(directory, !config.peers.is_empty(), may_ask) {
+            Route::Refuse(fence) | Route::Rejoin(fence) => Err(StartError::Fenced(fence)),
+            Route::OpenInitial => Self::formed(config),
+            Route::OpenAccepted => {
+                let cluster_id = accepted.expect("such a directory names its cluster");
+                Ok(Self::joined(cluster_id, configured(&config.peers)))
+            }
+            Route::RepeatRejoin => {
+                drop(Listeners::bind(config)?);
+                let own = PeerDirectories::open(&disk, DirectoryId::new(0, rand::random()))?.own();
+                let new_directory = NewDirectory::without_data(own);
+                Self::begin_again(config, security, &config.other_members(), &new_directory).await
+            }
+            Route::Join => Self::join(config, security, &disk).await,
+        }
+    }
+
+    async fn join(
+        config: &Config,
+        security: &Security,
+        disk: &RealDisk,
+    ) -> Result<Self, StartError> {
         // Checks the addresses before the node joins: if it could not listen, it would be a member
         // that never starts. The ports are closed again, since nothing is served yet.
         drop(Listeners::bind(config)?);
-        let disk = disk(config)?;
-        if storage::rejoined(&disk)?.is_some() {
-            let own = PeerDirectories::open(&disk, DirectoryId::new(0, rand::random()))?.own();
-            return Self::begin_again(config, security, &NewDirectory::without_data(own)).await;
-        }
         let (addr, reply) = ask_in_turn(config, security, &config.join, None).await?;
         let bootstrap = joined(config, addr, reply)?;
         // The directory may have been made before the cluster got another id. The members then
         // tell this one that it has to begin again.
-        let made_for = storage::identity(&disk)?.map(|identity| identity.cluster_id);
+        let made_for = storage::identity(disk)?.map(|identity| identity.cluster_id);
         Ok(Self { cluster_id: made_for.unwrap_or(bootstrap.cluster_id), ..bootstrap })
     }
 
@@ -120,16 +127,20 @@ impl Bootstrap {
             new_directory.cluster = storage::cluster(&disk)?;
             new_directory.met = storage::recorded_directories(&disk);
         }
-        Self::begin_again(config, security, &new_directory).await
+        let mut others = config.other_members();
+        others.retain(|other| !lost.contacts.contains(other));
+        // Those that were just seen come first: the configured ones may be gone.
+        let others = [lost.contacts.clone(), others].concat();
+        Self::begin_again(config, security, &others, &new_directory).await
     }
 
     async fn begin_again(
         config: &Config,
         security: &Security,
+        others: &[HostPort],
         new_directory: &NewDirectory,
     ) -> Result<Self, StartError> {
-        let others = config.other_members();
-        let (addr, reply) = ask_in_turn(config, security, &others, Some(new_directory)).await?;
+        let (addr, reply) = ask_in_turn(config, security, others, Some(new_directory)).await?;
         if reply.cluster == 0 || reply.term == 0 || reply.directory_id == 0 {
             let why = "its release cannot take back a member that lost its disk".to_owned();
             return Err(StartError::JoinRefused { addr, why });
@@ -167,15 +178,20 @@ fn disk(config: &Config) -> Result<RealDisk, StartError> {
     Ok(RealDisk::open(&config.data_dir)?)
 }
 
-/// Whether a node has to ask for the present members again, although its directory belongs to
-/// `cluster_id`. Without data it knows no other member, or only first members that were replaced
-/// since. And only members that it dials can tell it that they refuse its directory.
-fn asks_again(config: &Config, disk: &RealDisk, cluster_id: u64) -> Result<bool, StartError> {
+/// The cluster that has accepted the directory in place of a lost one, or with which it began.
+fn accepted_by(disk: &RealDisk) -> Result<Option<u64>, StartError> {
+    Ok(match storage::rejoined(disk)? {
+        Some(rejoined) => Some(rejoined.cluster_id),
+        None => storage::identity(disk)?.map(|identity| identity.cluster_id),
+    })
+}
+
+/// Whether a node may ask for the present members, although its directory belongs to `cluster_id`.
+fn may_ask_again(config: &Config, disk: &RealDisk, cluster_id: u64) -> Result<bool, StartError> {
     // The directory of another member is refused when it is opened.
     let owner = storage::identity(disk)?.map(|identity| identity.node_id);
     let is_own = owner.is_none_or(|owner| owner == NodeId::from(config.node_id));
     Ok(is_own
-        && !storage::has_data(disk)
         && !config.other_members().is_empty()
         && !new_cluster::is_asked_of(config, cluster_id))
 }
@@ -187,6 +203,8 @@ pub(super) struct Lost {
     pub(super) why: String,
     /// It is known to contain no data of the cluster.
     pub(super) is_empty: bool,
+    /// Peer addresses of the cluster, besides the configured ones.
+    pub(super) contacts: Vec<HostPort>,
 }
 
 /// The new data directory of a member that has lost one.

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
-use tracing::warn;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::node::driver::PeerSender;
 use crate::node::received::Receiving;
@@ -19,13 +18,13 @@ use crate::raft::{DirectoryId, Index, Message, NodeId, SnapshotMeta};
 use crate::server::Membership;
 use crate::storage::{Disk, PeerDirectories, RealDisk, SnapshotReader, SnapshotStore};
 use crate::transport::{
-    Delivery, Inbox, LeaseReply, PeerRejection, SnapshotSink, SnapshotSource, Snapshots, Transport,
+    Delivery, Inbox, LeaseReply, SnapshotSink, SnapshotSource, Snapshots, Transport,
 };
 use crate::{api, node};
 
 use super::advice::Advice;
-use super::rejections::Rejections;
 use super::round_trips::RoundTrips;
+use super::survey::Rejection;
 use super::threads::off_loop;
 use super::{exit, peer_calls};
 
@@ -38,7 +37,7 @@ pub(super) struct DriverInbox {
     events: mpsc::Sender<Event<ReplyChannels>>,
     members: Members,
     directories: SharedDirectories,
-    rejections: watch::Sender<Rejections>,
+    rejections: mpsc::Sender<Rejection>,
     advice: Arc<Advice>,
     round_trips: Arc<RoundTrips>,
 }
@@ -48,7 +47,7 @@ impl DriverInbox {
         events: mpsc::Sender<Event<ReplyChannels>>,
         members: Members,
         directories: SharedDirectories,
-        rejections: watch::Sender<Rejections>,
+        rejections: mpsc::Sender<Rejection>,
         advice: Advice,
         round_trips: RoundTrips,
     ) -> Self {
@@ -59,15 +58,6 @@ impl DriverInbox {
     /// The files of `store`, which report to the same driver.
     pub(super) fn snapshot_files<D: Disk>(&self, store: SnapshotStore<D>) -> SnapshotFiles<D> {
         SnapshotFiles { store, events: self.events.clone() }
-    }
-
-    /// Reports every rejection, since the membership may have changed after the last one.
-    fn rejected(&self, by: NodeId, why: PeerRejection) {
-        self.rejections.send_modify(|rejections| {
-            if rejections.insert(by, why) != Some(why) {
-                warn!(peer = by.get(), ?why, "a peer rejects this member");
-            }
-        });
     }
 
     /// The membership for nodes that want to join. It notices members that have lost their data.
@@ -94,7 +84,8 @@ impl Inbox for DriverInbox {
         let event = match delivery {
             Delivery::Message(message) => Event::Message(message),
             Delivery::PeerReached { peer, address } => {
-                self.rejections.send_if_modified(|rejections| rejections.remove(&peer).is_some());
+                // Fails only if the member ends.
+                let _ = self.rejections.send((peer, None)).await;
                 Event::PeerReached { peer, address }
             }
             Delivery::PeerLost(peer) => Event::PeerLost(peer),
@@ -103,7 +94,7 @@ impl Inbox for DriverInbox {
                 return;
             }
             Delivery::Rejected { by, why } => {
-                self.rejected(by, why);
+                let _ = self.rejections.send((by, Some(why))).await;
                 return;
             }
             Delivery::SnapshotSent { to, upto, ok } => Event::SnapshotSent { to, upto, ok },

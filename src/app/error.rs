@@ -34,6 +34,9 @@ pub enum StartError {
     /// The state cannot be read from the log and the snapshot.
     #[error(transparent)]
     Recovery(recovery::Error),
+    /// The data directory must not be served.
+    #[error("the data directory is fenced ({}): see docs/recovery.md", .0.reason.as_str())]
+    Fenced(storage::Fence),
     /// A cluster refuses to accept this node as a member.
     #[error("{addr} refuses this node: {why}")]
     JoinRefused {
@@ -101,6 +104,7 @@ impl StartError {
             {
                 exit::DISK
             }
+            Self::Fenced(_) => exit::DISK,
             Self::Recovery(_) | Self::System(_) => exit::BUG,
         }
     }
@@ -193,8 +197,8 @@ pub enum NewClusterError {
         "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
          at revision {revision} or later. If a majority of its cluster is lost for good, and no \
          other member that is left has a later entry (the higher term counts, then the higher \
-         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}. What only the others \
-         had is lost then",
+         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. What only \
+         the others had is lost then",
         .last.index, .last.term
     )]
     Unconfirmed {
@@ -204,12 +208,15 @@ pub enum NewClusterError {
         revision: i64,
         /// The value of the variable that confirms it.
         confirmed: LastMember,
+        /// The end of that value: the state for which it holds.
+        state: u32,
     },
     /// The cluster still has a quorum.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there, this \
-         member included: {}. Unset the variable and start it; if it has to continue without \
-         them all the same, stop them for good first",
+         member included: {}. This confirmation is void, and the next start is an ordinary one. \
+         If the member has to continue without them all the same, stop them for good, and get a \
+         new confirmation with RAFT_FORCE_NEW_CLUSTER=true",
         .there.len(), list(.there)
     )]
     Quorum {

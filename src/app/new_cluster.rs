@@ -6,7 +6,8 @@
 //! would accept each other's messages although their logs contradict each other. A member of the
 //! old cluster that reaches this one is rejected, and exits.
 //!
-//! The member refuses to continue alone if it reaches a quorum of the voters, itself included.
+//! The member refuses to continue alone if it reaches a quorum of the voters, itself included. That
+//! voids the confirmation.
 //!
 //! If all members have the variable, each knows that one of them continues. Then a first member
 //! without data asks that one to accept it. Otherwise it could form an empty cluster with others
@@ -28,13 +29,8 @@ use super::threads::{end_runtime, runtime};
 
 /// Whether the operator wants this member of `cluster_id` to continue alone, or to say what it has.
 pub(super) fn is_asked_of(config: &Config, cluster_id: u64) -> bool {
-    match config.force_new_cluster {
-        None => false,
-        Some(ForceNewCluster::Unconfirmed) => true,
-        Some(ForceNewCluster::Confirmed(named)) => {
-            named == LastMember { node_id: config.node_id, cluster_id }
-        }
-    }
+    let this = LastMember { node_id: config.node_id, cluster_id };
+    config.force_new_cluster.is_some_and(|asked| asked.member().is_none_or(|named| named == this))
 }
 
 /// Refuses to form an empty cluster if the operator wants a member to continue with its data.
@@ -44,11 +40,11 @@ pub(super) fn check(config: &Config) -> Result<(), StartError> {
         return Ok(());
     }
     let directory = config.data_dir.clone();
-    match asked {
-        ForceNewCluster::Unconfirmed => Err(NewClusterError::NoData { directory }.into()),
+    match asked.member() {
+        None => Err(NewClusterError::NoData { directory }.into()),
         // A node that joins forms no cluster.
-        ForceNewCluster::Confirmed(_) if config.peers.is_empty() => Ok(()),
-        ForceNewCluster::Confirmed(_) => Err(NewClusterError::Emptied { directory }.into()),
+        Some(_) if config.peers.is_empty() => Ok(()),
+        Some(_) => Err(NewClusterError::Emptied { directory }.into()),
     }
 }
 
@@ -72,33 +68,45 @@ pub(super) fn begin(
     let Some(asked) = config.force_new_cluster else { return Ok(false) };
     let cluster_id = recorded.as_ref().map_or(first_cluster_id, |new| new.cluster_id);
     let this = LastMember { node_id: config.node_id, cluster_id };
-    match asked {
-        ForceNewCluster::Unconfirmed => {
-            let revision = recovered.machine.store().revision();
-            let last = recovered.wal.last();
-            return Err(NewClusterError::Unconfirmed { last, revision, confirmed: this }.into());
-        }
-        ForceNewCluster::Confirmed(named) if named != this => {
-            let what = if named.node_id == this.node_id {
-                "a cluster that this member is not in, or has left"
-            } else {
-                "another member"
-            };
-            warn!(%named, %this, "RAFT_FORCE_NEW_CLUSTER has no effect: it names {what}");
-            return Ok(false);
-        }
-        ForceNewCluster::Confirmed(_) => {}
+    let (last, refusals) = (recovered.wal.last(), storage::FORCE_REFUSALS.read(disk)?);
+    let state = [last.term.0, last.index.0, refusals].map(u64::to_le_bytes);
+    let state = crc32c::crc32c(state.as_flattened());
+    let Some(named) = asked.member() else {
+        let revision = recovered.machine.store().revision();
+        return Err(NewClusterError::Unconfirmed { last, revision, confirmed: this, state }.into());
+    };
+    let holds = match asked {
+        ForceNewCluster::ConfirmedFor(_, confirmed) => confirmed == state,
+        ForceNewCluster::Confirmed(_) | ForceNewCluster::Unconfirmed => refusals == 0,
+    };
+    if named != this || !holds {
+        let why = if named == this {
+            "it was refused, or the log has changed since it was given; `true` prints a new one"
+        } else if named.node_id == this.node_id {
+            "it names a cluster that this member is not in, or has left"
+        } else {
+            "it names another member"
+        };
+        warn!(%named, %this, "RAFT_FORCE_NEW_CLUSTER has no effect: {why}");
+        return Ok(false);
     }
     let membership = recovered.restored.membership();
     if membership.members().is_empty() {
         // The cluster has taken it back and not sent the data yet, so the majority is not lost.
         return Err(NewClusterError::NoData { directory: config.data_dir.clone() }.into());
     }
-    refuse_with_quorum(config, membership, security)?;
+    if let Err(refusal) = refuse_with_quorum(config, membership, security) {
+        // Otherwise the value would fire at a later start, while the others are briefly down.
+        storage::FORCE_REFUSALS.write(disk, refusals + 1)?;
+        return Err(refusal);
+    }
     let id = rand::random::<u64>().max(1);
     let new = NewCluster::after(recorded.as_ref(), cluster_id, id, recovered.next_alone());
     storage::record_new_cluster(disk, &new)?;
     continue_alone(config, disk, recovered, &new)?;
+    if refusals > 0 {
+        storage::FORCE_REFUSALS.write(disk, 0)?;
+    }
     Ok(true)
 }
 
@@ -164,15 +172,4 @@ fn address(config: &Config, membership: &Configuration, id: NodeId) -> Option<Ho
     configured(&config.peer_overrides)
         .or_else(|| membership.addresses.get(&id)?.parse().ok())
         .or_else(|| configured(&config.peers))
-}
-
-/// Tells the operator what to do with a member that was left behind.
-pub(super) fn left(config: &Config) -> String {
-    let (id, directory) = (config.node_id, config.data_dir.display());
-    format!(
-        "another member has taken the majority of this cluster for lost, and continues alone as \
-         a new cluster (RAFT_FORCE_NEW_CLUSTER). What only {directory} holds is not part of it: \
-         keep a copy as long as that may be missed. Then empty the directory, and start node {id} \
-         as it was: the new cluster takes it back"
-    )
 }

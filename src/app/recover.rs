@@ -8,7 +8,7 @@ use tracing::info;
 use crate::config::Config;
 use crate::node::recovery::{self, Recovered};
 use crate::raft::{DirectoryId, NodeId};
-use crate::storage::{self, Identity, Options, PeerDirectories, RealDisk};
+use crate::storage::{Identity, Options, PeerDirectories, RealDisk};
 
 use super::bootstrap::Bootstrap;
 use super::error::StartError;
@@ -19,8 +19,6 @@ use super::security::Security;
 pub(super) struct Opened {
     pub(super) recovered: Recovered<RealDisk>,
     pub(super) directories: PeerDirectories<RealDisk>,
-    /// Whether it had no data. It may have had a term and a vote.
-    pub(super) is_blank: bool,
 }
 
 /// Reads what the member has on its disk. It reads again after a backup or a new cluster took the
@@ -38,7 +36,6 @@ pub(super) fn recover(
     let cache_bytes = config.log_cache_bytes;
     let read = || recovery::recover(disk, options, identity, &bootstrap.first, cache_bytes);
     let mut recovered = read()?;
-    let is_blank = !storage::has_data(disk);
     if let Some(restore) = bootstrap.restore
         && restore.begin(config, &mut recovered)?
     {
@@ -58,5 +55,5 @@ pub(super) fn recover(
     );
     let directories = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?;
     recovered.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
-    Ok(Opened { recovered, directories, is_blank })
+    Ok(Opened { recovered, directories })
 }

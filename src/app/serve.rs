@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::{error, info};
 
@@ -32,11 +32,11 @@ use super::peer_calls::CallsByTransport;
 use super::port::{
     ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr, serve_http,
 };
-use super::rejections::Rejections;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::security::Security;
 use super::settings::{REQUESTS_MAX, VERSIONS};
+use super::survey::{self, SurveyParts};
 use super::threads::{SystemError, end_runtime, runtime, start_thread};
 use super::{
     authentication, backups, exit, load, memory, preferred_leader, publish, scrub, traces,
@@ -50,7 +50,7 @@ pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) snapshots: SnapshotStore<RealDisk>,
     pub(super) directories: PeerDirectories<RealDisk>,
-    pub(super) rejections: watch::Sender<Rejections>,
+    pub(super) survey: SurveyParts,
     /// Set once there is a transport, for the threads that serve clients.
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     /// The clusters that this member has left with its data.
@@ -87,10 +87,16 @@ impl Consensus {
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
                 let mut server = transport::server_builder(&transport_config);
-                let Network { messages, snapshots, directories, rejections, peer_calls, .. } =
-                    network;
+                let Network { messages, snapshots, directories, survey, peer_calls, .. } = network;
                 let members = handle.member_registry();
                 let directories = Arc::new(Mutex::new(directories));
+                let member = survey::Member {
+                    events: messages.clone(),
+                    handle: handle.clone(),
+                    directories: Arc::clone(&directories),
+                    transport: transport_config.clone(),
+                };
+                let (surveys, rejections) = survey::start(survey, member);
                 let inbox = DriverInbox::new(
                     messages,
                     members.clone(),
@@ -110,7 +116,8 @@ impl Consensus {
                 let _ = peer_calls.set(transport.calls());
                 let membership = inbox.membership(handle);
                 let votes = inbox.vote_requests(transport.clone());
-                let routes = api::peer_routes(membership, dialer, votes, Routes::new(raft));
+                let routes = Routes::new(raft).add_service(surveys);
+                let routes = api::peer_routes(membership, dialer, votes, routes);
                 let routes = match secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,

@@ -178,6 +178,7 @@ pub(super) fn first_status(config: &Config, bootstrap: &Bootstrap) -> Status {
         ready: false,
         leader_confirmed: false,
         applied_at_start: false,
+        lacks_data: true,
         disk_stalled: false,
         halted_before: None,
         shutting_down: false,

@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
+use crate::node::startup::Verdict;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::raft::{Configuration, NodeId};
 
@@ -19,13 +20,13 @@ use super::bootstrap::Bootstrap;
 use super::error::StartError;
 use super::listeners::Listeners;
 use super::recover::{Opened, recover};
-use super::rejections::Rejections;
 use super::security::Security;
 use super::serve::{Clients, Consensus, Network};
 use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
 };
+use super::survey::SurveyParts;
 use super::threads::runtime;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
@@ -38,9 +39,7 @@ pub(super) const COMPLETIONS_MAX: usize = 1024;
 /// A running node.
 pub struct Node {
     pub(super) handle: Handle,
-    pub(super) rejected: watch::Receiver<Rejections>,
-    /// Its data directory had no data when it started.
-    pub(super) began_blank: bool,
+    verdict: watch::Receiver<Option<Verdict>>,
     metrics: Arc<Metrics>,
     pub(super) clients: Clients,
     pub(super) consensus: Consensus,
@@ -68,10 +67,9 @@ impl Node {
     ) -> Result<Self, StartError> {
         let Listeners { clients, peers } = Listeners::bind(config)?;
         let disk = open_disk(&config.data_dir)?;
-        let Opened { recovered, directories, is_blank: began_blank } =
-            recover(config, bootstrap, &disk, security)?;
+        let Opened { recovered, directories } = recover(config, bootstrap, &disk, security)?;
         let (ref bootstrap, left) = bootstrap.in_force(&disk)?;
-        let membership = recovered.restored.membership().clone();
+        let (membership, own) = (recovered.restored.membership().clone(), directories.own());
         unused::warn_of(config, &membership);
 
         let (metrics, disk_space) = (Arc::new(new_metrics(config)), DiskSpace::default());
@@ -83,7 +81,7 @@ impl Node {
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
         let (status, status_seen) = watch::channel(Arc::new(first_status(config, bootstrap)));
-        let (rejections, rejected) = watch::channel(Rejections::default());
+        let (survey, verdict) = SurveyParts::new(config, bootstrap, &left, &disk, own)?;
         let handle = Handle::new(
             requests,
             status_seen,
@@ -99,11 +97,10 @@ impl Node {
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
         name_members(&handle.member_registry(), config, &membership);
 
-        let settings = replica_config(config, bootstrap, directories.own(), recovered.restarts);
+        let settings = replica_config(config, bootstrap, own, recovered.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let (latest, log_bytes) = (recovered.latest_snapshot, recovered.log_bytes);
-        let replica =
-            Replica::new(settings, recovered.restored, latest, log_bytes).with_leases(leases);
+        let replica = Replica::new(settings, recovered.restored, latest, log_bytes);
         let (workers, persister, applier) = Workers::start(WorkersParts {
             wal: recovered.wal,
             snapshots: recovered.snapshots.clone(),
@@ -120,7 +117,7 @@ impl Node {
         })?;
         let driver = DriverParts {
             identity: identity(config, bootstrap),
-            replica,
+            replica: replica.with_leases(leases).waiting(),
             inboxes: Inboxes { completions: completed, peers: from_peers, clients: from_clients },
             persister,
             applier,
@@ -136,10 +133,20 @@ impl Node {
         };
         let calls = Arc::new(OnceLock::new());
         let (snapshots, peer_calls) = (recovered.snapshots, Arc::clone(&calls));
-        let network = Network { messages, snapshots, directories, rejections, peer_calls, left };
+        let network = Network { messages, snapshots, directories, survey, peer_calls, left };
         let consensus = Consensus::start(config, peers, &handle, network, driver, security)?;
         let clients = Clients::start(config, clients, &handle, &metrics, calls, callers, security)?;
-        Ok(Self { handle, rejected, began_blank, metrics, clients, consensus, workers })
+        Ok(Self { handle, verdict, metrics, clients, consensus, workers })
+    }
+
+    /// Waits until this node has to end.
+    pub(super) async fn verdict(&self) -> Verdict {
+        let (mut status, mut verdict) = (self.handle.watch_status(), self.verdict.clone());
+        tokio::select! {
+            Ok(_) = status.wait_for(|status| status.removed) => Verdict::Removed,
+            Ok(verdict) = verdict.wait_for(Option::is_some) => verdict.clone().expect("just seen"),
+            else => std::future::pending().await,
+        }
     }
 
     /// The handle to send requests to the node.

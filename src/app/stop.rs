@@ -11,9 +11,8 @@ use tokio::runtime::Builder;
 use tokio::time::timeout_at;
 use tracing::{info, warn};
 
-use crate::kv::Store;
 use crate::node::{Event, Handle, Member};
-use crate::raft::{Index, NodeId, Role};
+use crate::raft::{NodeId, Role};
 
 use super::serve::{Clients, Consensus};
 use super::start::Node;
@@ -60,15 +59,6 @@ impl Node {
         consensus.end();
         workers.end();
         clients.end();
-    }
-
-    /// Whether the data directory has nothing of clients. Entries that are not applied may be
-    /// theirs, except the one with which the first leader begins.
-    pub(super) fn is_blank(&self) -> bool {
-        let status = self.handle().status();
-        let is_applied = status.last_index > Index(0) && status.applied == status.last_index;
-        (self.began_blank && status.last_index <= Index(1))
-            || (is_applied && self.handle().with_store(Store::is_unused))
     }
 
     /// Accepts no more connections of clients, and waits until `deadline` for the requests in

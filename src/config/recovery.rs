@@ -2,7 +2,8 @@
 //!
 //! The effective value contains the member that continues and the cluster that it leaves. So it has
 //! no effect at later starts, even if the variable stays set, and all members can have the same
-//! value. While it is set, no first member without data starts an empty cluster.
+//! value. While it is set, no initial member without data starts an empty cluster. The value may
+//! end with a checksum of the member's state, and then holds for that state only.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -15,6 +16,8 @@ const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
 const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
+/// Hexadecimal digits of the checksum of a state.
+const STATE_DIGITS: usize = 8;
 
 /// When empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,18 @@ pub enum ForceNewCluster {
     Unconfirmed,
     /// That this one is.
     Confirmed(LastMember),
+    /// That this one is, while the checksum of its state is this: `1@000000c10057e41d-5e0f21a7`.
+    ConfirmedFor(LastMember, u32),
+}
+
+impl ForceNewCluster {
+    /// The member that is to continue, once that is confirmed.
+    pub(crate) fn member(self) -> Option<LastMember> {
+        match self {
+            Self::Unconfirmed => None,
+            Self::Confirmed(member) | Self::ConfirmedFor(member, _) => Some(member),
+        }
+    }
 }
 
 /// A member that leaves its cluster to continue alone: `1@000000c10057e41d`.
@@ -73,7 +88,7 @@ impl FromStr for LastMember {
         };
         parse().ok_or_else(|| {
             "true, which tells the value that confirms it, or that value, such as \
-             1@000000c10057e41d"
+             1@000000c10057e41d-5e0f21a7"
                 .to_owned()
         })
     }
@@ -82,13 +97,35 @@ impl FromStr for LastMember {
 pub(super) fn read(reader: &mut Reader) -> Option<ForceNewCluster> {
     reader.get(VARIABLE, |raw| match raw {
         UNCONFIRMED => Ok(ForceNewCluster::Unconfirmed),
-        raw => raw.parse().map(ForceNewCluster::Confirmed),
+        raw => confirmation(raw),
     })
+}
+
+fn confirmation(raw: &str) -> Result<ForceNewCluster, String> {
+    let state = |(member, state): (&str, &str)| {
+        let is_whole = state.len() == STATE_DIGITS && state.bytes().all(|b| b.is_ascii_hexdigit());
+        let state = u32::from_str_radix(state, 16).ok().filter(|_| is_whole)?;
+        Some(ForceNewCluster::ConfirmedFor(member.parse().ok()?, state))
+    };
+    raw.split_once('-')
+        .and_then(state)
+        .map_or_else(|| raw.parse().map(ForceNewCluster::Confirmed), Ok)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_confirmation_may_name_a_state() {
+        let member = "1@000000c10057e41d".parse().expect("a member");
+        assert_eq!(confirmation("1@000000c10057e41d"), Ok(ForceNewCluster::Confirmed(member)));
+        let whole = confirmation("1@000000c10057e41d-000000ff");
+        assert_eq!(whole, Ok(ForceNewCluster::ConfirmedFor(member, 255)));
+        for cut in ["1@000000c10057e41d-", "1@000000c10057e41d-ff", "1@c1-000000ff"] {
+            assert!(confirmation(cut).is_err(), "{cut}");
+        }
+    }
 
     #[test]
     fn a_member_is_read_as_it_is_written() {

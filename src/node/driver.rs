@@ -428,6 +428,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let halted_before = self.replica.halted_before();
         let shutting_down = self.replica.stopping();
         let applied_at_start = self.replica.caught_up();
+        let lacks_data = self.replica.lacks_data();
         let (own, config) = (self.identity.node_id, raft.membership());
         // A node that joins has no configuration yet.
         let learner = config.learners.contains(&own) || config.voters.is_empty();
@@ -451,11 +452,12 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 && !shutting_down
                 && !disk_stalled
                 && halted_before.is_none()
-                && !self.replica.is_rebuilding()
+                && !lacks_data
                 && !learner,
             leader_confirmed: seen.role == Role::Leader
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
             applied_at_start,
+            lacks_data,
             disk_stalled,
             halted_before,
             shutting_down,

@@ -3,6 +3,7 @@
 //! Every reply channel (`reply`) that enters by an [`Event`] leaves by exactly one [`Effect`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ use crate::raft::{
 use super::error::RequestError;
 use super::lessor::LeaseTime;
 use super::reply::{Replies, Reply};
+use super::startup::{LogView, Participation};
 
 /// An input of [`Replica`](super::Replica).
 #[derive(Debug)]
@@ -121,6 +123,24 @@ pub enum Event<T: Replies> {
     },
     /// The member is about to stop: it transfers leadership.
     Stop,
+    /// How far the member takes part in Raft from now on.
+    Participate(Participation),
+    /// Requests [`Replica::view`](super::Replica::view).
+    View {
+        /// The entry to compare with another member's.
+        probe: Index,
+        /// Called at once.
+        reply: ViewReply,
+    },
+}
+
+/// Takes the view of a replica to another task.
+pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
+
+impl fmt::Debug for ViewReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ViewReply")
+    }
 }
 
 /// A request for the remaining time of a lease.

@@ -11,6 +11,7 @@
 //! | [`applier`] | the thread that applies entries to the state machine |
 //! | [`snapshotter`], [`snapshot_stream`], [`received`], [`throttle`] | snapshots: writing, format, receiving; pacing of background work |
 //! | [`disk_space`] | free space on the disk |
+//! | [`startup`] | whether a member may take part with the data directory that it has |
 //! | [`recovery`] | restoring a member from its data directory |
 //! | [`handle`], [`reply`], [`error`] | requests from the rest of the process, and their replies |
 //! | [`status`], [`members`] | what probes, operators and clients see of this member and the others |
@@ -55,6 +56,7 @@ pub mod reply_batcher;
 mod report;
 pub mod snapshot_stream;
 pub mod snapshotter;
+pub mod startup;
 pub mod status;
 mod throttle;
 pub mod timeline;
@@ -66,7 +68,7 @@ mod tests;
 pub use disk_space::DiskSpace;
 pub use entry_times::{EntryTime, EntryTimes, Interval};
 pub use error::RequestError;
-pub use event::{Effect, Event, LeaseRequest, PeerTable};
+pub use event::{Effect, Event, LeaseRequest, PeerTable, ViewReply};
 #[cfg(any(test, feature = "sim"))]
 pub use for_tests::TestEnds;
 pub use handle::{Handle, Limits};

@@ -9,8 +9,8 @@
 //! that arrived together are proposed, written and sent together.
 
 use crate::raft::{
-    self, Entry, Index, LogCacheLimits, NodeId, Payload, Persist, PersistSeq, RaftNode, Ready,
-    Refusal, RequestId, Restored, Role, SoftState, Term,
+    self, Entry, Index, LogCacheLimits, NodeId, Notice, Payload, Persist, PersistSeq, RaftNode,
+    Ready, Refusal, RequestId, Restored, Role, SoftState, Term,
 };
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
@@ -21,6 +21,7 @@ mod idle;
 mod in_flight;
 mod leases;
 mod membership;
+mod participation;
 mod proposals;
 mod reads;
 mod rebuild;
@@ -30,6 +31,7 @@ mod transfers;
 use in_flight::{AfterSync, InFlightBatches};
 use leases::LeaseWork;
 use membership::MembershipWork;
+use participation::Gate;
 use reads::ReadWaiter;
 use snapshots::SnapshotWork;
 
@@ -116,6 +118,7 @@ pub struct Replica<T: Replies> {
     membership: MembershipWork<T::Done>,
     /// See `rebuild`.
     rebuilding: bool,
+    gate: Gate,
     stopping: bool,
     effects: Vec<Effect<T>>,
 }
@@ -163,6 +166,7 @@ impl<T: Replies> Replica<T> {
             membership: MembershipWork::new(),
             raft,
             rebuilding,
+            gate: Gate::open(status.last),
             stopping: false,
             effects: Vec::new(),
             config,
@@ -228,6 +232,9 @@ impl<T: Replies> Replica<T> {
         match event {
             Event::Tick => self.tick(false),
             Event::LateTick => self.tick(true),
+            Event::Message(message) if !self.passes(&message) => {
+                self.snapshots.note_received(&message);
+            }
             Event::Message(message) => {
                 if let Some(message) = intake::admitted(message) {
                     self.snapshots.note_received(&message);
@@ -260,6 +267,8 @@ impl<T: Replies> Replica<T> {
             Event::Transfer { to, reply } => self.transfer(to, reply),
             Event::Change { changes, reply } => self.change(changes, reply),
             Event::Stop => self.stop(),
+            Event::Participate(participation) => self.participate(participation),
+            Event::View { probe, reply } => reply.0(self.view(probe)),
         }
     }
 
@@ -280,7 +289,9 @@ impl<T: Replies> Replica<T> {
         if late {
             self.raft.tick_late();
         } else {
-            self.raft.tick();
+            if self.takes_part() {
+                self.raft.tick();
+            }
             self.in_flight.tick();
         }
         // Deadlines are coarse: checking all requests every few ticks is enough.
@@ -321,6 +332,7 @@ impl<T: Replies> Replica<T> {
                 .shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
             self.reads.requeue();
         }
+        self.keep_acknowledged(peer);
         self.raft.peer_lost(peer);
     }
 
@@ -341,7 +353,7 @@ impl<T: Replies> Replica<T> {
             return false;
         }
         let Ready {
-            messages,
+            mut messages,
             persist,
             committed,
             reads,
@@ -351,6 +363,9 @@ impl<T: Replies> Replica<T> {
             configuration,
             notices,
         } = ready;
+        if notices.iter().any(|notice| matches!(notice, Notice::Contradicted { .. })) {
+            self.stop_contradicted();
+        }
         self.effects.extend(notices.into_iter().map(Effect::Notice));
         if configuration.is_some() {
             self.configuration_changed();
@@ -358,6 +373,7 @@ impl<T: Replies> Replica<T> {
         if let Some(soft_state) = soft_state {
             self.soft_state(soft_state);
         }
+        messages.retain(|message| self.passes(message));
         self.effects.extend(messages.into_iter().map(Effect::Send));
         if let Some(persist) = persist {
             self.persist(persist);

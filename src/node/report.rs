@@ -121,6 +121,10 @@ impl Reporter {
                 debug!(target: RAFT, peer = from.get(), term = term.0, "higher term received");
                 self.cause = Some(format!("higher term from {from}"));
             }
+            Notice::Contradicted { leader, entry, committed } => {
+                let leader = leader.get();
+                warn!(target: RAFT, leader, %entry, %committed, "a committed entry is contradicted");
+            }
             Notice::QuorumLost { silent, ticks } => {
                 let silent = ids(&silent);
                 if let Some(suppressed) = self.limit.admit(Line::QuorumLost, now) {

@@ -48,6 +48,8 @@ pub struct Status {
     pub leader_confirmed: bool,
     /// All that was committed when it started has been applied.
     pub applied_at_start: bool,
+    /// Its store is not the cluster's: it began empty and has not caught up, or has to stop.
+    pub lacks_data: bool,
     /// A write has waited for the disk for too long.
     pub disk_stalled: bool,
     /// The entry before which its state machine has halted, since it does not understand that.
@@ -116,10 +118,10 @@ impl Status {
         let urgent = |status: &Self| {
             let Self { role, term, leader, leader_confirmed, learner, removed, .. } = *status;
             let Self { alive, ready, applied_at_start, disk_stalled, .. } = *status;
-            let Self { halted_before, shutting_down, .. } = *status;
+            let Self { halted_before, shutting_down, lacks_data, .. } = *status;
             let raft = (role, term, leader, leader_confirmed, learner, removed);
             let process = (alive, ready, applied_at_start, disk_stalled);
-            (raft, process, halted_before, shutting_down)
+            (raft, process, halted_before, shutting_down, lacks_data)
         };
         urgent(self) != urgent(last)
     }
@@ -156,6 +158,7 @@ impl Status {
             ready: true,
             leader_confirmed: true,
             applied_at_start: true,
+            lacks_data: false,
             disk_stalled: false,
             halted_before: None,
             shutting_down: false,

@@ -13,6 +13,11 @@
 //! A member whose requests reach the others, while the leader's messages do not reach it, is
 //! refused for as long as that lasts. After some refusals in a row it requests pre-votes less
 //! often.
+//!
+//! A vote takes a sync at the candidate and then one at the voter, which on a slow disk is far
+//! longer than an election timeout. So no timer runs while term and vote are written, a candidate
+//! allows the voters for the time that its own disk took, and elections that get no answer back
+//! off.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,6 +38,16 @@ const PRE_VOTES_AT_FULL_PACE: u32 = 8;
 /// How often it doubles at most. The others may lose their leader too and need this member for a
 /// quorum: they must not wait for long.
 const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
+
+/// How often the timeout of a candidate doubles at most, while elections get no answer.
+const ELECTION_DOUBLINGS_MAX: u32 = 4;
+
+/// A voter may need two syncs, for the term and for the vote.
+const VOTER_SYNCS: u32 = 2;
+
+/// The most that a candidate's own sync counts for, in longest election timeouts. A disk that hung
+/// says nothing about the others.
+const SYNC_TIMEOUTS_MAX: u32 = 10;
 
 /// The kinds of campaign (etcd's `CampaignType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +75,33 @@ impl RaftNode {
     pub fn campaign(&mut self) {
         self.election_timeout(Cause::Requested);
         self.assert_invariants();
+    }
+
+    /// Whether election timers stand still, because this member's messages wait for its disk.
+    pub(super) fn awaits_hard_state(&self) -> bool {
+        !self.disk.hard_state_durable() && !mutant(Mutant::TimerRunsInSync)
+    }
+
+    /// A tick of a candidate or a pre-candidate.
+    pub(super) fn tick_candidate(&mut self) {
+        let is_election = matches!(self.role, RoleState::Candidate(_));
+        let is_syncing = self.awaits_hard_state();
+        let sync_ticks_max = SYNC_TIMEOUTS_MAX * self.config.election_ticks_max;
+        let Some(candidacy) = self.role.candidacy_mut() else { return };
+        if is_syncing {
+            candidacy.sync_ticks = (candidacy.sync_ticks + 1).min(sync_ticks_max);
+            return;
+        }
+        candidacy.elapsed_ticks += 1;
+        let voter_ticks = if is_election { VOTER_SYNCS * candidacy.sync_ticks } else { 0 };
+        if candidacy.elapsed_ticks < candidacy.timeout_ticks.saturating_add(voter_ticks) {
+            return;
+        }
+        let is_unanswered = is_election && candidacy.votes.values().all(|granted| *granted);
+        if is_unanswered && !mutant(Mutant::ElectionsNotBackedOff) {
+            self.elections_unanswered = (self.elections_unanswered + 1).min(ELECTION_DOUBLINGS_MAX);
+        }
+        self.election_timeout(Cause::NotElected);
     }
 
     /// The election timeout has expired, or `cause` ended it early.
@@ -127,7 +169,8 @@ impl RaftNode {
     fn new_candidacy(&mut self, votes: BTreeMap<NodeId, bool>) -> Candidacy {
         let timeout_ticks = self.draw_election_timeout();
         let timeout_ticks = self.detector.stretched(timeout_ticks, &self.config);
-        Candidacy { votes, elapsed_ticks: 0, timeout_ticks }
+        let timeout_ticks = timeout_ticks.saturating_mul(1 << self.elections_unanswered);
+        Candidacy { votes, elapsed_ticks: 0, timeout_ticks, sync_ticks: 0 }
     }
 
     fn request_votes(&mut self, term: Term, campaign: Campaign) {

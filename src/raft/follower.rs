@@ -9,7 +9,7 @@ use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::message::{Body, Refusal};
 use super::node::RaftNode;
-use super::notice::Cause;
+use super::notice::{Cause, Notice};
 use super::role::{Follower, RoleState};
 use super::types::{Entry, EntryId, Index, NodeId};
 
@@ -29,6 +29,7 @@ impl RaftNode {
         }
         self.term_leader = Some(from);
         self.pre_votes_refused = 0;
+        self.elections_unanswered = 0;
         self.reset_skipped_campaigns();
         match &mut self.role {
             RoleState::Follower(follower) if follower.leader == Some(from) => {
@@ -53,9 +54,12 @@ impl RaftNode {
         entries: Vec<Entry>,
         commit: Index,
     ) {
-        let Some((prev, mut entries)) = self.skip_committed(prev, entries) else {
+        let committed = self.log.committed();
+        let overlap = entries.iter().map(|entry| entry.id).take_while(|id| id.index <= committed);
+        if self.is_contradicted_by(from, std::iter::once(prev).chain(overlap)) {
             return;
-        };
+        }
+        let (prev, mut entries) = self.skip_committed(prev, entries);
         if !self.log.holds(prev) {
             let hint = self.log.highest_possible(prev);
             self.send(from, Body::Rejected { prev: prev.index, hint });
@@ -74,24 +78,35 @@ impl RaftNode {
         self.log.commit_to(commit.min(upto));
     }
 
+    /// Whether any of `ids`, which are in the log of the leader `from`, contradicts what is
+    /// committed here. Raft rules that out (§5.4), unless a disk has lost what it had confirmed.
+    pub(super) fn is_contradicted_by(
+        &mut self,
+        from: NodeId,
+        mut ids: impl Iterator<Item = EntryId>,
+    ) -> bool {
+        let committed = self.committed_id();
+        let differs = |id: EntryId| {
+            id.index < committed.index && self.log.term_at(id.index).is_some_and(|t| t != id.term)
+        };
+        let Some(entry) = ids.find(|id| id.contradicts(committed) || differs(*id)) else {
+            return false;
+        };
+        self.out.note(Notice::Contradicted { leader: from, entry, committed });
+        true
+    }
+
     /// Removes from an append what is committed here, which the leader of this term has as well
-    /// (§5.4). None if the append contradicts it.
-    fn skip_committed(
-        &self,
-        prev: EntryId,
-        mut entries: Vec<Entry>,
-    ) -> Option<(EntryId, Vec<Entry>)> {
+    /// (§5.4).
+    fn skip_committed(&self, prev: EntryId, mut entries: Vec<Entry>) -> (EntryId, Vec<Entry>) {
         let committed = self.log.committed();
         let Some(excess) = committed.0.checked_sub(prev.index.0).filter(|excess| *excess > 0)
         else {
-            return Some((prev, entries));
+            return (prev, entries);
         };
         mark(Mark::CommittedSkipped);
         let excess = usize::try_from(excess).unwrap_or(usize::MAX).min(entries.len());
-        let rest = entries.split_off(excess);
-        let known = |id: EntryId| self.log.term_at(id.index).is_none_or(|term| term == id.term);
-        let agrees = known(prev) && entries.iter().all(|entry| known(entry.id));
-        agrees.then(|| (self.log.id_at(committed), rest))
+        (self.log.id_at(committed), entries.split_off(excess))
     }
 
     /// Makes the log continue with `entries`, of which it may hold some already. Only a conflict
@@ -186,8 +201,14 @@ impl RaftNode {
     /// A tick of a follower.
     pub(super) fn tick_follower(&mut self) {
         let read_ticks_max = self.forwarded_read_ticks_max();
+        let is_syncing = self.awaits_hard_state();
         let Some(follower) = self.role.follower_mut() else { return };
         let lost_reads = follower.reads.tick(read_ticks_max);
+        // No candidate or leader can have this member's answer before its term and vote are
+        // durable, so their silence means nothing yet.
+        if is_syncing && follower.leader.is_none() {
+            return self.refuse_reads(lost_reads, Refusal::NotLeader);
+        }
         follower.elapsed_ticks += 1;
         let timeout_ticks = self.detector.stretched(follower.timeout_ticks, &self.config);
         let timed_out = follower.elapsed_ticks >= timeout_ticks;

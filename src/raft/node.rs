@@ -30,7 +30,7 @@ use super::forwarded_requests::ForwardedRequests;
 use super::log::Log;
 use super::membership::Membership;
 use super::message::{Body, Message, Refusal};
-use super::notice::{Cause, NOTICES_MAX, Notice};
+use super::notice::{NOTICES_MAX, Notice};
 use super::ready::{Persist, ReadState, Ready, Role, SoftState};
 use super::rng::Rng;
 use super::role::{Follower, RoleState};
@@ -66,6 +66,8 @@ pub struct RaftNode {
     pub(super) reached: BTreeMap<NodeId, Option<String>>,
     /// Pre-votes in a row that a quorum refused, as far as it matters.
     pub(super) pre_votes_refused: u32,
+    /// Elections in a row that timed out before a quorum had answered, as far as it matters.
+    pub(super) elections_unanswered: u32,
     pub(super) forwards: ForwardedRequests,
     /// The state machine cannot apply an entry.
     pub(super) halt: Option<Halt>,
@@ -175,6 +177,7 @@ impl RaftNode {
             removal_notified: false,
             reached: BTreeMap::new(),
             pre_votes_refused: 0,
+            elections_unanswered: 0,
             forwards: ForwardedRequests::after_restart(),
             halt: None,
             disk,
@@ -193,12 +196,7 @@ impl RaftNode {
         self.standing.rest_ticks = self.standing.rest_ticks.saturating_sub(1);
         match &mut self.role {
             RoleState::Follower(_) => self.tick_follower(),
-            RoleState::PreCandidate(candidacy) | RoleState::Candidate(candidacy) => {
-                candidacy.elapsed_ticks += 1;
-                if candidacy.elapsed_ticks >= candidacy.timeout_ticks {
-                    self.election_timeout(Cause::NotElected);
-                }
-            }
+            RoleState::PreCandidate(_) | RoleState::Candidate(_) => self.tick_candidate(),
             RoleState::Leader(_) => self.tick_leader(),
         }
         self.assert_invariants();

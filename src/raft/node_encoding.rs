@@ -36,6 +36,7 @@ impl StateEncoder<'_> {
             // The searches report none.
             reached: _,
             pre_votes_refused,
+            elections_unanswered,
             forwards,
             halt,
             disk,
@@ -59,6 +60,7 @@ impl StateEncoder<'_> {
         self.flag(*removal_notified);
         // Only lengthens rests.
         self.tick_count(*pre_votes_refused);
+        self.tick_count(*elections_unanswered);
         forwards.encode(self);
         if let Some(Halt { before, campaigns_skipped }) = halt {
             self.number(before.0);
@@ -116,12 +118,13 @@ impl StateEncoder<'_> {
     }
 
     fn candidacy(&mut self, candidacy: &Candidacy) {
-        let Candidacy { votes, elapsed_ticks, timeout_ticks } = candidacy;
+        let Candidacy { votes, elapsed_ticks, timeout_ticks, sync_ticks } = candidacy;
         self.by_member(|out, id| {
             out.number(votes.get(&id).map_or(2, |granted| u64::from(*granted)));
         });
         self.tick_count(*elapsed_ticks);
         self.tick_count(*timeout_ticks);
+        self.tick_count(*sync_ticks);
     }
 
     fn leader(&mut self, leader: &Leader) {

@@ -1,10 +1,10 @@
-//! Events of elections, for the log. No decision depends on a notice.
+//! Events of elections, for the log. No decision of the core depends on a notice.
 //!
 //! The core does no I/O, so it returns these events as data, with [`Ready`](super::ready::Ready).
 //! After a failover they show why there was an election, which votes were granted, and which
 //! members the old leader did not hear from.
 
-use super::types::{NodeId, Term};
+use super::types::{EntryId, NodeId, Term};
 
 /// Notices that one `Ready` carries; more are dropped. Peers cause them, so they are bounded.
 pub const NOTICES_MAX: usize = 64;
@@ -78,6 +78,16 @@ pub enum Notice {
         silent: Vec<NodeId>,
         /// Ticks without a quorum.
         ticks: u32,
+    },
+    /// The leader's log contradicts an entry that is committed here. The message was dropped; the
+    /// caller has to stop this member.
+    Contradicted {
+        /// The leader.
+        leader: NodeId,
+        /// An entry of its log.
+        entry: EntryId,
+        /// The last entry that is committed here.
+        committed: EntryId,
     },
 }
 

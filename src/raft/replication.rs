@@ -28,6 +28,7 @@ impl RaftNode {
         let leader = Leader::new(others.into_iter().filter(|peer| *peer != id), next);
         assert!(self.term_leader.is_none(), "a term has one leader");
         self.term_leader = Some(id);
+        self.elections_unanswered = 0;
         self.enter(RoleState::Leader(leader));
         // §5.4.2, §8: entries of earlier terms are committed with this one.
         let noop = self.next_entry(Payload::Noop);

@@ -146,8 +146,11 @@ impl Follower {
 pub struct Candidacy {
     /// The first answer of each voter.
     pub(super) votes: BTreeMap<NodeId, bool>,
+    /// Ticks since the requests left.
     pub(super) elapsed_ticks: u32,
     pub(super) timeout_ticks: u32,
+    /// Ticks that the requests waited for this member's disk.
+    pub(super) sync_ticks: u32,
 }
 
 /// The state of a leader.

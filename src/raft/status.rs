@@ -6,7 +6,7 @@ use super::node::RaftNode;
 use super::progress::ProgressState;
 use super::ready::Role;
 use super::role::RoleState;
-use super::types::{Configuration, EntryId, Index, NodeId, Term};
+use super::types::{Configuration, Entry, EntryId, Index, NodeId, Term};
 
 /// The state of a node, for tests and reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +117,22 @@ impl RaftNode {
     /// Highest index known to be committed.
     pub fn committed(&self) -> Index {
         self.log.committed()
+    }
+
+    /// The last entry known to be committed.
+    pub fn committed_id(&self) -> EntryId {
+        self.log.id_at(self.log.committed())
+    }
+
+    /// The last entry in the log.
+    pub fn last_id(&self) -> EntryId {
+        self.log.last()
+    }
+
+    /// The entry at `index`, if it is in memory.
+    pub fn entry_at(&self, index: Index) -> Option<&Entry> {
+        let is_held = self.log.base().index < index && index <= self.log.last().index;
+        is_held.then(|| self.log.iter(index, index).next())?
     }
 
     /// The first index in memory, if any: one after what was compacted.

@@ -163,7 +163,10 @@ impl RaftNode {
                 }
             }
             Body::InstallSnapshot { meta } => {
-                if self.is_snapshot_within_reach(meta.last.index) && self.accept_leader(from) {
+                if self.is_snapshot_within_reach(meta.last.index)
+                    && self.accept_leader(from)
+                    && !self.is_contradicted_by(from, std::iter::once(meta.last))
+                {
                     self.handle_install_snapshot(*meta);
                 }
             }

@@ -79,6 +79,13 @@ impl DirectoryId {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & MASK))
     }
 
+    /// The same with 16 random bits, for decisions that must be right more often. The 32 bits that
+    /// it hides are still too many to guess over a network.
+    #[must_use]
+    pub const fn digest(self) -> Self {
+        Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))
+    }
+
     /// Whether no directory has this id. The configuration names such ids for members whose
     /// directories all count as lost, and any host can guess them.
     pub const fn is_vacant(self) -> bool {
@@ -158,6 +165,14 @@ pub struct EntryId {
     pub term: Term,
     /// Its position.
     pub index: Index,
+}
+
+impl EntryId {
+    /// Whether no log can hold both entries: along a log, terms never decrease.
+    pub fn contradicts(self, other: Self) -> bool {
+        (self.index <= other.index && self.term > other.term)
+            || (other.index <= self.index && other.term > self.term)
+    }
 }
 
 impl fmt::Display for EntryId {

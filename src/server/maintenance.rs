@@ -94,6 +94,7 @@ impl Server {
     ///
     /// [`Error::Kv`] if the revision is compacted or does not exist yet.
     pub async fn hash_kv(&self, revision: i64) -> Result<StoreHash, Error> {
+        self.refuse_without_data()?;
         let mut scan = self.handle.with_store(|store| HashScan::new(revision, store))?;
         while !self.handle.with_store(|store| scan.step(store, STEP_KEYS))? {
             tokio::task::yield_now().await;

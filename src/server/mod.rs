@@ -156,6 +156,7 @@ impl Server {
     /// known.
     pub fn watch(&self, requires_leader: bool) -> Result<WatchStream, Error> {
         self.refuse_when_halted()?;
+        self.refuse_without_data()?;
         if requires_leader {
             self.require_leader()?;
         }
@@ -180,7 +181,7 @@ impl Server {
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Error> {
         self.refuse_when_halted()?;
         match consistency {
-            Consistency::Serializable => {}
+            Consistency::Serializable => self.refuse_without_data()?,
             Consistency::Linearizable => self.handle.read_index().await?,
         }
         // After a restart, the alarm may be among the entries that were waited for.
@@ -198,6 +199,12 @@ impl Server {
             Some(_) => Err(RequestError::ApplyHalted.into()),
             None => Ok(()),
         }
+    }
+
+    /// Rejects a request that is answered from this member's store alone, if that is not the
+    /// cluster's. Clients take the error as a reason to try another member.
+    pub(crate) fn refuse_without_data(&self) -> Result<(), Error> {
+        if self.handle.status().lacks_data { Err(RequestError::NoLeader.into()) } else { Ok(()) }
     }
 
     /// Rejects a request that learners do not serve, if this member is a learner.

@@ -13,11 +13,13 @@ use crate::testpoints::{Mark, mark};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Error};
+use super::fence;
 use super::frame::Place;
 use super::identity::Identity;
 use super::identity_file;
 use super::inspect;
 use super::new_cluster;
+use super::numbers;
 use super::options::Options;
 use super::peer_directories::{self, PeerDirectories, Rejoined};
 use super::record::LogRecord;
@@ -82,7 +84,10 @@ pub fn open<D: Disk>(
 }
 
 /// The result of `write`, which takes a few bytes. On a full disk they come from the reserve.
-fn with_reserve<D: Disk, T>(disk: &D, write: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+pub(super) fn with_reserve<D: Disk, T>(
+    disk: &D,
+    write: impl Fn() -> Result<T, Error>,
+) -> Result<T, Error> {
     write().or_else(|error| {
         let freed = || disk.remove(segment::RESERVE).and_then(|()| disk.sync_dir());
         if error.is_full() && freed().is_ok() { write() } else { Err(error) }
@@ -225,6 +230,7 @@ fn is_data(name: &str) -> bool {
         || segment::parse_spare_name(name).is_some()
         || snapshot::is_snapshot(name)
         || TEXTS.contains(&name)
+        || [fence::FILE, numbers::ORIGIN.name, numbers::FORCE_REFUSALS.name].contains(&name)
 }
 
 /// Initialises an empty directory for `identity`. The identity file comes last: until it is

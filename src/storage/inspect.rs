@@ -13,6 +13,7 @@ use crate::raft::types::{Configuration, EntryId, HardState, Index, Payload, Snap
 
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
+use super::fence::Fence;
 use super::identity::Identity;
 use super::identity_file;
 use super::new_cluster::{self, NewCluster};
@@ -107,6 +108,8 @@ pub struct DirectoryReport {
     pub new_cluster: Option<NewCluster>,
     /// The fingerprint of the backup, if its cluster was restored from one.
     pub restored_from: Option<u64>,
+    /// Why it must not be served.
+    pub fence: Option<Fence>,
     /// How often it was opened.
     pub restarts: u64,
     /// Its own id, and those of the directories of the peers that it knows.
@@ -289,6 +292,7 @@ pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     let mut sound = |error: Error| damages.push(error);
     report.identity = identity_file::read(disk).map_err(&mut sound).ok().flatten();
     report.new_cluster = new_cluster::read(disk).map_err(&mut sound).ok().flatten();
+    report.fence = Fence::read(disk).map_err(&mut sound).ok().flatten();
     report.restored_from = restored::read(disk).map_err(&mut sound).ok().flatten();
     report.restarts = restart_count::read(disk).map_err(&mut sound).unwrap_or_default();
     report.directories = peer_directories::read(disk).map_err(&mut sound).ok().flatten();

@@ -22,11 +22,13 @@ pub mod disk;
 mod data_dir;
 mod descriptors;
 mod error;
+mod fence;
 mod frame;
 mod identity;
 mod identity_file;
 pub mod inspect;
 mod new_cluster;
+mod numbers;
 mod options;
 mod peer_directories;
 mod record;
@@ -48,9 +50,11 @@ mod tests;
 pub use data_dir::{DataDir, OpenedDataDir, begin_again, cluster, has_data, open};
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use error::Error;
+pub use fence::{Fence, FenceReason};
 pub use identity::Identity;
 pub use identity_file::read as identity;
 pub use new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
+pub use numbers::{FORCE_REFUSALS, NumberFile, ORIGIN};
 pub use options::Options;
 pub use peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,

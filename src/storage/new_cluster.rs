@@ -47,7 +47,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<NewCluster>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     parse(&text).filter(|found| text == render(found)).map(Some).ok_or_else(|| {
-        Error::corrupt(disk.path(FILE), 0, "the new cluster is not what was written")
+        small_file::unreadable(disk, FILE, &text, "the new cluster is not what was written")
     })
 }
 

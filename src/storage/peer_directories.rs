@@ -103,6 +103,11 @@ impl<D: Disk> PeerDirectories<D> {
         self.content.rejoined
     }
 
+    /// The first directory that was met of each peer.
+    pub fn met(&self) -> &DirectoryIds {
+        &self.content.recorded
+    }
+
     /// The directory by which `peer` is known: the one that the configuration names, or else the
     /// first one that was met.
     pub fn known(&self, peer: NodeId) -> Option<DirectoryId> {
@@ -213,7 +218,7 @@ pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<DirectoriesFile>, Error> 
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     parse(&text).filter(|content| text == render(content)).map(Some).ok_or_else(|| {
-        Error::corrupt(disk.path(FILE), 0, "the directory ids are not what was written")
+        small_file::unreadable(disk, FILE, &text, "the directory ids are not what was written")
     })
 }
 

@@ -22,22 +22,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
 use super::Config;
+pub use crate::peer_claim::PeerRejection;
 use crate::raft::types::DirectoryId;
-
-/// Why the cluster rejects a member for good. If there are several reasons, the first in this order
-/// counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PeerRejection {
-    /// It was removed.
-    Removed,
-    /// Its cluster had lost the majority, and continues as a new cluster without this member.
-    ClusterLeft,
-    /// Its id belongs to another data directory.
-    OtherDirectory,
-    /// The cluster began with data, or continues with its data under a new id. If the member has no
-    /// data, it has lost them.
-    ClusterHasData,
-}
 
 // `instance` is the word of the protocol for a directory id: all releases use it.
 const DIRECTORY_ID: &str = "raft-instance";

@@ -39,7 +39,7 @@ const NODE_HANDLE: Reach = Part {
         "src/node/entry_times.rs",
         "src/node/error.rs",
     ],
-    names: &["Applied", "LeaseRequest", "LeaseTime"],
+    names: &["Applied", "LeaseRequest", "LeaseTime", "startup"],
 };
 /// When a node did something.
 const NODE_TIMES: Reach =
@@ -123,6 +123,7 @@ const DEPENDENCIES: [Dependencies; 23] = [
             ("raft", Whole),
             ("kv", Whole),
             ("storage", Whole),
+            ("peer_claim", Whole),
             ("metrics", Whole),
             ("log_limit", Whole),
             ("stages", Whole),

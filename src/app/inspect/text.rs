@@ -33,6 +33,9 @@ fn entry(entry: EntryView) -> String {
 fn directory(out: &mut String, view: &DirectoryView) -> Written {
     let (node, cluster) = (or_unknown(view.node_id), or_unknown(view.cluster_id.as_ref()));
     writeln!(out, "{}: node {node} of cluster {cluster}", view.path)?;
+    if let Some(reason) = view.fence {
+        writeln!(out, "  fenced         {reason}: it is not served (docs/recovery.md)")?;
+    }
     for left in &view.left_clusters {
         writeln!(out, "  left cluster   {left} with its data, to continue alone")?;
     }

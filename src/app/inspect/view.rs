@@ -180,6 +180,9 @@ pub(super) struct DirectoryView {
     pub(super) left_clusters: Vec<String>,
     /// If the cluster began with a backup: the fingerprint of the file and of its bump.
     pub(super) restored_from: Option<String>,
+    /// Why the member does not serve this directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) fence: Option<&'static str>,
     pub(super) starts: u64,
     /// The id of the directory, which the other members know. Scripts read it as `instance`.
     #[serde(rename = "instance")]
@@ -213,6 +216,7 @@ impl DirectoryView {
             node_id: report.identity.map(|identity| identity.node_id.get()),
             cluster_id: new.map(|new| new.cluster_id).or(formed_in).map(hex),
             left_clusters: new.iter().flat_map(|new| &new.left).copied().map(hex).collect(),
+            fence: report.fence.as_ref().map(|fence| fence.reason.as_str()),
             restored_from: report.restored_from.map(hex),
             starts: report.restarts,
             directory_id: directories.map(|one| hex(one.own.0)),

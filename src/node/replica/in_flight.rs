@@ -4,16 +4,26 @@
 //! How long a batch may take depends on the bytes that are written before it: a large write takes
 //! long on a healthy disk too, and the next leader would have the same load. Ticks in which this
 //! member did not run do not count, since it could not receive the report.
+//!
+//! A disk that is always slow does not hang: the limit rises with the time that recent batches
+//! took. Otherwise members with equally slow disks would pass leadership around without end.
 
 use std::collections::VecDeque;
 
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
+use crate::testpoints::{Mutant, mutant};
 
 use super::super::persister::GROUP_BYTES_MAX;
 
 /// For each of these many bytes, a disk may take as long again as for a small batch: by default 3.5
 /// MB/s.
 const STEP_BYTES: u64 = 2 << 20;
+
+/// A batch may wait for the sync before it, and then for its own, which may be slower.
+const RECENT_FACTOR: u64 = 3;
+
+/// Recent batches raise the limit at most by this factor: by default to 7 s, a request's timeout.
+const SLOW_FACTOR_MAX: u64 = 12;
 
 /// What follows once a batch is durable.
 #[derive(Debug, Default)]
@@ -32,6 +42,8 @@ pub struct InFlightBatches {
     bytes: u64,
     /// Counts ticks.
     now: u64,
+    /// The ticks that the latest batch took, or half of the previous value if that is more.
+    recent_ticks: u64,
 }
 
 #[derive(Debug)]
@@ -60,6 +72,7 @@ impl InFlightBatches {
         }
         let batch = self.batches.pop_front()?;
         self.bytes -= batch.bytes;
+        self.recent_ticks = (self.now - batch.since).max(self.recent_ticks / 2);
         Some(batch.after)
     }
 
@@ -79,8 +92,13 @@ impl InFlightBatches {
             // It becomes durable together with the batches just behind it.
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);
             let bytes = batch.bytes_before + behind;
-            let ticks_max = u64::from(small_ticks) * (1 + bytes / STEP_BYTES);
-            self.now - batch.since > ticks_max
+            let small_ticks = u64::from(small_ticks);
+            let mut slow_ticks = RECENT_FACTOR * self.recent_ticks;
+            if mutant(Mutant::SlowTakenForHung) {
+                slow_ticks = 0;
+            }
+            let slow_ticks = slow_ticks.min(SLOW_FACTOR_MAX * small_ticks);
+            self.now - batch.since > slow_ticks.max(small_ticks * (1 + bytes / STEP_BYTES))
         })
     }
 }
@@ -111,10 +129,26 @@ mod tests {
         push(&mut batches, 2, 300);
         assert!(stalls_after(&mut batches, 41));
         become_durable(&mut batches, 1);
-        assert!(!stalls_after(&mut batches, 50), "the second has waited for 91");
-        assert!(stalls_after(&mut batches, 10));
+        assert!(!stalls_after(&mut batches, 262), "the first took 101, the second has waited 303");
+        assert!(stalls_after(&mut batches, 1));
         become_durable(&mut batches, 2);
         assert!(!batches.is_stalled(100) && batches.is_empty());
+    }
+
+    #[test]
+    fn the_limit_of_a_slow_disk_is_bounded_and_falls_when_it_is_fast_again() {
+        let mut batches = InFlightBatches::default();
+        push(&mut batches, 1, 300);
+        assert!(stalls_after(&mut batches, 5000));
+        become_durable(&mut batches, 1);
+        push(&mut batches, 2, 300);
+        assert!(!stalls_after(&mut batches, 1200) && stalls_after(&mut batches, 1));
+        for seq in 3..12 {
+            push(&mut batches, seq, 300);
+            become_durable(&mut batches, seq);
+        }
+        push(&mut batches, 12, 300);
+        assert!(stalls_after(&mut batches, 101));
     }
 
     #[test]
@@ -130,6 +164,6 @@ mod tests {
         assert!(stalls_after(&mut batches, 1), "which is too long");
         become_durable(&mut batches, 5);
         assert!(!batches.is_stalled(100), "the sixth had to wait for five");
-        assert!(stalls_after(&mut batches, 200));
+        assert!(stalls_after(&mut batches, 700));
     }
 }

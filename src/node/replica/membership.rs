@@ -40,6 +40,11 @@ impl<T> MembershipWork<T> {
         }
     }
 
+    /// The addresses at which peers are dialled.
+    pub(super) fn peers(&self) -> &BTreeMap<NodeId, String> {
+        &self.table.peers
+    }
+
     /// Whether nothing waits for a later tick, given whether this member `is_removed`.
     pub(super) fn is_settled(&self, is_removed: bool) -> bool {
         let unreported = is_removed && !self.removed;

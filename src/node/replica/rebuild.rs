@@ -20,10 +20,7 @@ impl<T: Replies> Replica<T> {
 
     /// Whether no request of a client may get a number yet.
     pub(super) fn holds_requests(&self) -> bool {
-        if mutant(Mutant::OldRequestsClaimed) {
-            return false;
-        }
-        self.rebuilding
+        (self.rebuilding && !mutant(Mutant::OldRequestsClaimed)) || self.is_fenced()
     }
 
     /// Refuses the requests of clients for as long as that lasts. Passes everything else on.

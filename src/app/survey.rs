@@ -1,0 +1,368 @@
+//! Runs the surveys of [`Startup`], and carries out what it decides: the replica's participation,
+//! the origin on the disk, and the fence.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::time::{Duration, SystemTime};
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tracing::{error, info, warn};
+
+use crate::address::HostPort;
+use crate::api::survey::{self, Call, SurveyService};
+use crate::config::{BootstrapPolicy, Config};
+use crate::kv::Store;
+use crate::node::startup::{
+    Formation, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Settings, Source,
+    Startup, Verdict, Warning,
+};
+use crate::node::{Event, Handle, ReplyChannels, ViewReply};
+use crate::peer_claim::PeerRejection;
+use crate::proto::raft::survey_server::SurveyServer;
+use crate::raft::{DirectoryId, Index, NodeId};
+use crate::storage::{self, RealDisk};
+use crate::transport;
+
+use super::bootstrap::Bootstrap;
+use super::bridge::SharedDirectories;
+use super::error::list;
+use super::threads::off_loop;
+
+/// Maximum calls, and maximum rejections, that wait for the task.
+pub(super) const QUEUE_MAX: usize = 64;
+/// How long a fenced member tries to tell the others why it stops.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a member waits before it logs what it waits for.
+const WAIT_NOTICE: Duration = Duration::from_secs(3);
+/// Stands for the commit index, whatever that is.
+const LATEST: Index = Index(u64::MAX);
+
+/// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
+pub(super) type Rejection = (NodeId, Option<PeerRejection>);
+
+/// What the task needs of the start.
+pub(super) struct SurveyParts {
+    settings: Settings,
+    disk: RealDisk,
+    verdict: watch::Sender<Option<Verdict>>,
+}
+
+impl SurveyParts {
+    /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
+    /// history gets its origin now.
+    pub(super) fn new(
+        config: &Config,
+        bootstrap: &Bootstrap,
+        left: &[u64],
+        disk: &RealDisk,
+        directory: DirectoryId,
+    ) -> Result<(Self, watch::Receiver<Option<Verdict>>), storage::Error> {
+        let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
+        if !storage::has_data(&disk) {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+        }
+        let settings = Settings {
+            id: NodeId::from(config.node_id),
+            address: config.peer_advertise.to_string(),
+            cluster_id: bootstrap.cluster_id,
+            family: (!config.peers.is_empty()).then(|| config.cluster_id()),
+            left: left.to_vec(),
+            directory,
+            process: rand::random(),
+            origin_ms: storage::ORIGIN.read(&disk)?,
+            initial: bootstrap.first.voters.clone(),
+            configured: config.other_members().iter().map(HostPort::to_string).collect(),
+            formation: match config.bootstrap {
+                BootstrapPolicy::Majority => Formation::Majority,
+                BootstrapPolicy::All => Formation::All,
+                BootstrapPolicy::Never => Formation::Never,
+            },
+        };
+        Ok((Self { settings, disk, verdict }, decided))
+    }
+}
+
+/// The running member, as the task sees it.
+pub(super) struct Member {
+    pub(super) events: mpsc::Sender<Event<ReplyChannels>>,
+    pub(super) handle: Handle,
+    pub(super) directories: SharedDirectories,
+    /// For the dialer, the secret and the time limit.
+    pub(super) transport: transport::Config,
+}
+
+impl Member {
+    /// Its state now, with the entry at `probe`. `None` once the driver has ended.
+    async fn local(&self, probe: Index) -> Option<Local> {
+        let (tell, log) = oneshot::channel();
+        let reply = ViewReply(Box::new(|log| drop(tell.send(log))));
+        self.events.send(Event::View { probe, reply }).await.ok()?;
+        let log = log.await.ok()?;
+        let met = self.directories.lock().unwrap_or_else(PoisonError::into_inner).met().clone();
+        Some(Local { log, met, is_store_unused: self.handle.with_store(Store::is_unused) })
+    }
+}
+
+/// One address that is surveyed.
+struct Target {
+    channel: Channel,
+    /// `None` while an exchange is in progress.
+    due: Option<Instant>,
+    /// The commit index at the previous attempt. When a partition heals, Raft may be faster than
+    /// the survey; the entry to compare is the last one from before that.
+    probe: Index,
+}
+
+/// An address, when it was asked, and its answer.
+type Exchanged = (String, Instant, Option<Report>);
+
+struct Survey {
+    startup: Startup,
+    member: Member,
+    disk: RealDisk,
+    began: Instant,
+    targets: BTreeMap<String, Target>,
+    exchanges: FuturesUnordered<BoxFuture<'static, Exchanged>>,
+    participation: Participation,
+    stored_origin_ms: u64,
+    /// Each is logged once for each process of a member.
+    warned: BTreeMap<(NodeId, Warning), u64>,
+}
+
+/// Starts the task. Returns the service for the peer port, and where rejections go.
+pub(super) fn start(
+    parts: SurveyParts,
+    member: Member,
+) -> (SurveyServer<SurveyService>, mpsc::Sender<Rejection>) {
+    let ((calls, called), (rejections, rejected)) =
+        (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
+    tokio::spawn(run(parts, member, called, rejected));
+    (SurveyService::server(calls), rejections)
+}
+
+/// Surveys until there is a verdict, or the driver has ended.
+async fn run(
+    parts: SurveyParts,
+    member: Member,
+    mut calls: mpsc::Receiver<Call>,
+    mut rejections: mpsc::Receiver<Rejection>,
+) -> Option<()> {
+    let SurveyParts { settings, disk, verdict } = parts;
+    let (stored_origin_ms, formation) = (settings.origin_ms, settings.formation);
+    let mut survey = Survey {
+        startup: Startup::new(settings, &member.local(LATEST).await?.log),
+        member,
+        disk,
+        began: Instant::now(),
+        targets: BTreeMap::new(),
+        exchanges: FuturesUnordered::new(),
+        participation: Participation::Waiting,
+        stored_origin_ms,
+        warned: BTreeMap::new(),
+    };
+    let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut has_noticed = false;
+    while survey.startup.verdict().is_none() {
+        let local = tokio::select! {
+            now = ticks.tick() => survey.ask_due(now).await?,
+            Some(exchanged) = survey.exchanges.next() => survey.on_exchanged(exchanged).await?,
+            Some((theirs, reply)) = calls.recv() => {
+                let local = survey.on_report(Source::Called, &theirs).await?;
+                drop(reply.send(survey.startup.report(&local)));
+                local
+            }
+            Some((by, why)) = rejections.recv() => survey.on_rejection(by, why).await?,
+        };
+        survey.follow(&local).await?;
+        let waits = survey.participation == Participation::Waiting;
+        if waits && !has_noticed && survey.began.elapsed() > WAIT_NOTICE {
+            has_noticed = true;
+            log_wait(formation, &survey.startup.missing().collect::<Vec<_>>());
+        }
+    }
+    drop((calls, rejections));
+    verdict.send_replace(survey.end().await);
+    Some(())
+}
+
+impl Survey {
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// Begins an exchange with every address whose turn it is.
+    async fn ask_due(&mut self, now: Instant) -> Option<Local> {
+        let local = self.member.local(LATEST).await?;
+        let addresses = self.startup.addresses(&local.log);
+        self.targets.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            let Some(target) = self.target(&address, now) else {
+                self.startup.on_silence(&address);
+                continue;
+            };
+            if target.due.take_if(|due| *due <= now).is_some() {
+                let probe = std::mem::replace(&mut target.probe, local.log.committed.index);
+                let channel = target.channel.clone();
+                let own = self.startup.report(&self.member.local(probe).await?);
+                self.exchanges.push(self.exchange(address, now, channel, own));
+            }
+        }
+        Some(local)
+    }
+
+    /// `None` if the log has something else than an address.
+    fn target(&mut self, address: &str, now: Instant) -> Option<&mut Target> {
+        if !self.targets.contains_key(address) {
+            let transport::Config { dialer, dial_timeout, keepalive_timeout, .. } =
+                &self.member.transport;
+            // Without probes, the connection to a host that has lost its power would never end.
+            let endpoint = dialer
+                .endpoint(&address.parse().ok()?, *dial_timeout)
+                .http2_keep_alive_interval(*keepalive_timeout)
+                .keep_alive_timeout(*keepalive_timeout)
+                .keep_alive_while_idle(true);
+            let channel = dialer.connect_lazily(&endpoint);
+            let target = Target { channel, due: Some(now), probe: LATEST };
+            self.targets.insert(address.to_owned(), target);
+        }
+        self.targets.get_mut(address)
+    }
+
+    fn exchange(
+        &self,
+        address: String,
+        now: Instant,
+        channel: Channel,
+        own: Report,
+    ) -> BoxFuture<'static, Exchanged> {
+        let mut metadata = MetadataMap::new();
+        if let Some(secret) = &self.member.transport.secret {
+            secret.sign(&mut metadata);
+        }
+        // For the lookup of the name and the connection, and then for the call.
+        let timeout = 2 * self.member.transport.dial_timeout;
+        Box::pin(
+            async move { (address, now, survey::exchange(channel, metadata, own, timeout).await) },
+        )
+    }
+
+    async fn on_exchanged(&mut self, (address, asked, theirs): Exchanged) -> Option<Local> {
+        let pause_ms = if theirs.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
+        if let Some(target) = self.targets.get_mut(&address) {
+            target.due = Some(asked + Duration::from_millis(pause_ms));
+        }
+        if let Some(theirs) = theirs {
+            return self.on_report(Source::Asked(&address), &theirs).await;
+        }
+        self.startup.on_silence(&address);
+        self.member.local(LATEST).await
+    }
+
+    async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
+        let local = self.member.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
+        if let Some(warning) = self.startup.on_report(&local, from, theirs)
+            && local.log.config.is_member(theirs.id)
+            && self.warned.insert((theirs.id, warning), theirs.process) != Some(theirs.process)
+        {
+            log_warning(warning, theirs);
+        }
+        if let Some(Verdict::Fenced(fence)) = self.startup.verdict() {
+            let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
+            let (own_last, peer_last) = (local.log.last, theirs.last);
+            let reason = fence.reason.as_str();
+            warn!(reason, peer, addr, %own_last, %peer_last, "a peer's report fences this directory");
+        }
+        Some(local)
+    }
+
+    async fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> Option<Local> {
+        if self.startup.on_rejection(by, why, self.now_ms())
+            && let Some(why) = why
+        {
+            warn!(peer = by.get(), ?why, "a peer rejects this member");
+        }
+        self.member.local(LATEST).await
+    }
+
+    /// Carries out what has been decided so far.
+    async fn follow(&mut self, local: &Local) -> Option<()> {
+        self.startup.check(local);
+        let participation = self.startup.participation(&local.log, self.now_ms());
+        let is_removed = self.startup.verdict() == Some(&Verdict::Removed);
+        if !is_removed && std::mem::replace(&mut self.participation, participation) != participation
+        {
+            self.member.events.send(Event::Participate(participation)).await.ok()?;
+        }
+        let origin_ms = self.startup.origin_ms();
+        if std::mem::replace(&mut self.stored_origin_ms, origin_ms) != origin_ms {
+            let disk = self.disk.clone();
+            // If this fails, the next start learns the origin again.
+            drop(off_loop(move || Ok(storage::ORIGIN.write(&disk, origin_ms))).await);
+        }
+        Some(())
+    }
+
+    /// Makes a fence durable, and tells the other members of it.
+    async fn end(mut self) -> Option<Verdict> {
+        let verdict = self.startup.verdict()?.clone();
+        let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
+        let disk = self.disk.clone();
+        let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
+        if let Err(error) = written {
+            error!(%error, "the fence was not written: a restart would serve this directory");
+        }
+        let own = self.startup.report(&self.member.local(LATEST).await?);
+        if own.superseded_by.is_some() || own.is_rolled_back {
+            self.exchanges.clear();
+            for (address, target) in &self.targets {
+                let channel = target.channel.clone();
+                let told = self.exchange(address.clone(), self.began, channel, own.clone());
+                self.exchanges.push(told);
+            }
+            drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
+        }
+        Some(verdict)
+    }
+}
+
+fn log_wait(formation: Formation, missing: &[NodeId]) {
+    match formation {
+        Formation::Majority => info!("this member is empty, and waits for its peers to answer"),
+        Formation::All => warn!(
+            missing = list(missing),
+            "this member is empty, and forms no cluster before all initial members have answered \
+             that they are empty too (RAFT_BOOTSTRAP=all)"
+        ),
+        Formation::Never => warn!(
+            "this member is empty, and waits for a member with data (RAFT_BOOTSTRAP=never). A new \
+             cluster needs RAFT_BOOTSTRAP=all or majority at its first start"
+        ),
+    }
+}
+
+fn log_warning(warning: Warning, theirs: &Report) {
+    let what = match warning {
+        Warning::Clone => "a second process runs on a clone of this data directory, and is refused",
+        Warning::OtherHistory => {
+            "a peer has another data directory than this history knows, and has to stop. The data \
+             here is kept: see \"Two histories\" in docs/recovery.md"
+        }
+        Warning::RolledBack => {
+            "a peer has returned with less than it acknowledged: its volume was rolled back, and \
+             it has to be rebuilt"
+        }
+        Warning::Contradicts => {
+            "a peer has committed entries that this leader lacks, and has to stop: acknowledged \
+             writes were lost. See \"A rolled-back volume\" in docs/recovery.md"
+        }
+    };
+    warn!(peer = theirs.id.get(), addr = theirs.address, peer_last = %theirs.last, "{what}");
+}

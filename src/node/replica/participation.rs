@@ -1,0 +1,141 @@
+//! The replica's side of [`startup`](crate::node::startup): it takes part in Raft only as far as
+//! that allows, and shows what a survey needs of its log.
+
+use std::collections::BTreeMap;
+
+use crate::raft::{Body, DirectoryId, EntryId, Index, Message, NodeId, Payload, Role};
+use crate::testpoints::{Mutant, mutant};
+
+use super::super::reply::Replies;
+use super::super::startup::{LogView, Participation, Probe};
+use super::Replica;
+
+/// What the replica keeps for the surveys.
+#[derive(Debug)]
+pub(super) struct Gate {
+    participation: Participation,
+    is_contradicted: bool,
+    /// The log had no history at the start.
+    began_empty: bool,
+    /// The latest committed entry that each peer acknowledged on a connection that has broken, and
+    /// the directory that the configuration named for the peer then.
+    acknowledged: BTreeMap<NodeId, (Option<DirectoryId>, EntryId)>,
+}
+
+impl Gate {
+    pub(super) fn open(last: EntryId) -> Self {
+        Self {
+            participation: Participation::Full,
+            is_contradicted: false,
+            began_empty: !LogView { last, ..LogView::default() }.has_history(),
+            acknowledged: BTreeMap::new(),
+        }
+    }
+}
+
+impl<T: Replies> Replica<T> {
+    /// The same member, which waits for [`Event::Participate`](crate::node::Event::Participate).
+    #[must_use]
+    pub fn waiting(mut self) -> Self {
+        self.gate.participation = Participation::Waiting;
+        self
+    }
+
+    /// Whether the store may differ from every state of the cluster that a client can have seen
+    /// here, so that no request for data may be answered.
+    pub fn lacks_data(&self) -> bool {
+        let has_no_members = || self.raft.membership_at(self.applied).voters.is_empty();
+        let is_incomplete = !self.caught_up() && (self.gate.began_empty || has_no_members());
+        let mut lacks = is_incomplete || self.rebuilding || !self.takes_part();
+        lacks &= !mutant(Mutant::EmptyStoreServed);
+        lacks
+    }
+
+    /// The log and the membership now, with the entry at `probe`, or at the commit index if that is
+    /// lower.
+    pub fn view(&self, probe: Index) -> LogView {
+        let raft = &self.raft;
+        let (committed, config) = (raft.committed_id(), raft.membership());
+        let earlier = self.gate.acknowledged.iter();
+        let earlier =
+            earlier.filter(|(id, (named, _))| config.directories.get(id) == named.as_ref());
+        let mut acknowledged: BTreeMap<_, _> =
+            earlier.map(|(id, (_, held))| (*id, *held)).collect();
+        acknowledged.extend(self.acknowledged());
+        let probe = raft.entry_at(probe.min(committed.index)).map(|entry| Probe {
+            id: entry.id,
+            checksum: match &entry.payload {
+                Payload::Command(proposal) => {
+                    crc32c::crc32c_append(proposal.id.sequence as u32, &proposal.data)
+                }
+                Payload::Noop | Payload::Config(_) => 0,
+            },
+        });
+        LogView {
+            last: raft.last_id(),
+            committed,
+            probe,
+            is_applied: self.applied == raft.last_index(),
+            leads: raft.role() == Role::Leader && committed.term == raft.term(),
+            is_contradicted: self.gate.is_contradicted,
+            config: config.clone(),
+            committed_config: raft.membership_at(committed.index).clone(),
+            peers: self.membership.peers().clone(),
+            acknowledged,
+        }
+    }
+
+    pub(super) fn participate(&mut self, participation: Participation) {
+        if !self.is_fenced() {
+            self.gate.participation = participation;
+        }
+    }
+
+    /// A leader's entries contradict committed ones. This directory may be the only copy of those.
+    pub(super) fn stop_contradicted(&mut self) {
+        if !mutant(Mutant::ContradictionIgnored) {
+            self.gate.is_contradicted = true;
+            self.gate.participation = Participation::Stopped;
+        }
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.gate.participation == Participation::Stopped
+    }
+
+    /// Whether the core's clock runs.
+    pub(super) fn takes_part(&self) -> bool {
+        matches!(self.gate.participation, Participation::Following | Participation::Full)
+    }
+
+    /// Whether `message` may reach the core, or leave it.
+    pub(super) fn passes(&self, message: &Message) -> bool {
+        match (self.gate.participation, &message.body) {
+            // Only a candidate that is ahead can have the cluster's data. This member's own
+            // requests are not ahead of itself.
+            (Participation::Following, Body::RequestVote { last, .. }) => {
+                *last > self.raft.last_id() || mutant(Mutant::FollowingCampaigns)
+            }
+            _ => self.takes_part(),
+        }
+    }
+
+    /// Keeps what `peer` has acknowledged, before the core resets that for a broken connection.
+    pub(super) fn keep_acknowledged(&mut self, peer: NodeId) {
+        let config = self.raft.membership();
+        let held = self.acknowledged().find(|(id, _)| *id == peer);
+        let named = config.directories.get(&peer).copied();
+        self.gate.acknowledged.retain(|id, _| config.is_member(*id));
+        self.gate.acknowledged.extend(held.map(|(id, held)| (id, (named, held))));
+    }
+
+    /// Of a leader: the latest committed entry that each peer has acknowledged. Term zero stands
+    /// for that of a compacted entry.
+    fn acknowledged(&self) -> impl Iterator<Item = (NodeId, EntryId)> {
+        let matched = self.raft.match_indexes().filter(|(_, matched)| *matched > Index(0));
+        matched.map(|(id, matched)| {
+            let index = matched.min(self.raft.committed());
+            (id, EntryId { index, term: self.raft.term_at(index).unwrap_or_default() })
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! What a member knows and tells of its data directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
+
+/// The entry of the first leader, or the backup with which a cluster begins. Empty directories can
+/// produce that much by themselves.
+const FIRST_INDEX: Index = Index(1);
+
+/// The log and the membership of a replica at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct LogView {
+    /// The last entry.
+    pub last: EntryId,
+    /// The last entry that is known to be committed.
+    pub committed: EntryId,
+    /// The committed entry that was asked for, if it is in memory.
+    pub probe: Option<Probe>,
+    /// Whether the whole log is applied.
+    pub is_applied: bool,
+    /// Whether the member leads, and has committed an entry of its term.
+    pub leads: bool,
+    /// Whether a leader has sent entries that contradict committed ones.
+    pub is_contradicted: bool,
+    /// The configuration in force.
+    pub config: Configuration,
+    /// The configuration as of `committed`.
+    pub committed_config: Configuration,
+    /// The addresses at which peers are dialled.
+    pub peers: BTreeMap<NodeId, String>,
+    /// The latest committed entry that each peer acknowledged while this member led.
+    pub acknowledged: BTreeMap<NodeId, EntryId>,
+}
+
+impl LogView {
+    /// Whether the log goes beyond what every new cluster begins with.
+    pub fn has_history(&self) -> bool {
+        self.last.index > FIRST_INDEX
+    }
+}
+
+/// A committed entry, to be compared with that of another member. The id alone is not enough: a
+/// rolled-back voter can elect a second leader for a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The entry.
+    pub id: EntryId,
+    /// A checksum of its content.
+    pub checksum: u32,
+}
+
+/// The process that answers at a member's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Answers {
+    /// Its random number.
+    pub process: u64,
+    /// How many surveys it has answered.
+    pub count: u64,
+}
+
+/// What one process tells another in a survey. Directory ids are [digests](DirectoryId::digest).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The member.
+    pub id: NodeId,
+    /// Where the others reach it.
+    pub address: String,
+    /// Its cluster.
+    pub cluster_id: u64,
+    /// The id of the cluster that its settings form from empty directories; none if it joined.
+    /// Restored and forced clusters have other ids, and the same family.
+    pub family: Option<u64>,
+    /// The clusters that it has left by forcing a new one.
+    pub left: Vec<u64>,
+    /// Its data directory.
+    pub directory: DirectoryId,
+    /// The random number of this process.
+    pub process: u64,
+    /// When the oldest directory of its history was created, in milliseconds since 1970.
+    pub origin_ms: u64,
+    /// It has yielded to a history of this origin.
+    pub superseded_by: Option<u64>,
+    /// It has found that it lacks entries which it acknowledged.
+    pub is_rolled_back: bool,
+    /// Whether its directory holds nothing of clients.
+    pub is_unused: bool,
+    /// See [`LogView::leads`].
+    pub leads: bool,
+    /// Its last entry.
+    pub last: EntryId,
+    /// Its last committed entry.
+    pub committed: EntryId,
+    /// See [`LogView::probe`].
+    pub probe: Option<Probe>,
+    /// The addresses that it surveys.
+    pub addresses: BTreeSet<String>,
+    /// The directory by which it knows each other member, removed ones included.
+    pub directories: BTreeMap<NodeId, DirectoryId>,
+    /// The members that have published their names, so have been running.
+    pub started: BTreeSet<NodeId>,
+    /// The members that were removed.
+    pub removed: BTreeSet<NodeId>,
+    /// See [`LogView::acknowledged`].
+    pub acknowledged: BTreeMap<NodeId, EntryId>,
+    /// Who answers at the addresses of its peers.
+    pub answers: BTreeMap<NodeId, Answers>,
+}
+
+impl Report {
+    /// See [`LogView::has_history`].
+    pub fn has_history(&self) -> bool {
+        self.last.index > FIRST_INDEX
+    }
+
+    /// Whether this member knows `other` by the directory that it has.
+    pub(super) fn knows(&self, other: &Self) -> bool {
+        self.directories.get(&other.id) == Some(&other.directory)
+    }
+}

@@ -1,0 +1,68 @@
+//! The first decision of a start, from the data directory alone.
+
+use crate::storage::{self, Disk, Fence};
+use crate::testpoints::{Mutant, mutant};
+
+/// What a data directory says before it is opened.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    /// Why it must not be served.
+    pub fence: Option<Fence>,
+    /// Whether it has an identity.
+    pub is_formed: bool,
+    /// Whether a cluster has accepted it in place of a lost one.
+    pub is_rejoined: bool,
+    /// Whether its log goes beyond what every new cluster begins with.
+    pub has_history: bool,
+}
+
+impl Directory {
+    /// Reads it, without a lock and without a change.
+    pub fn read<D: Disk>(disk: &D) -> Result<Self, storage::Error> {
+        let fence = Fence::read(disk)?.filter(|_| !mutant(Mutant::FenceForgotten));
+        if fence.is_some() {
+            // Damage must not lead around the fence, to a rebuild.
+            return Ok(Self { fence, is_formed: true, is_rejoined: false, has_history: true });
+        }
+        Ok(Self {
+            fence,
+            is_rejoined: storage::rejoined(disk)?.is_some(),
+            is_formed: storage::identity(disk)?.is_some(),
+            has_history: storage::has_data(disk),
+        })
+    }
+}
+
+/// How a start goes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// The member does not start.
+    Refuse(Fence),
+    /// It asks the cluster to accept an empty directory in place of this one.
+    Rejoin(Fence),
+    /// It was accepted with this directory, and asks again to learn the present members.
+    RepeatRejoin,
+    /// It asks a cluster to add it.
+    Join,
+    /// It opens the directory. An empty one begins with the initial members.
+    OpenInitial,
+    /// It opens the directory of a member that a cluster has accepted.
+    OpenAccepted,
+}
+
+/// The route of a member. `is_initial`: its settings list it as an initial member. `may_ask`: they
+/// name other members, and nothing else in them has to be answered first.
+pub fn route(directory: Directory, is_initial: bool, may_ask: bool) -> Route {
+    let Directory { fence, is_formed, is_rejoined, has_history } = directory;
+    // Without data it knows only the configured members, which may have been replaced.
+    let asks_again = may_ask && !has_history;
+    match fence {
+        Some(fence) if fence.reason.is_rebuilt() => Route::Rejoin(fence),
+        Some(fence) => Route::Refuse(fence),
+        None if is_rejoined && asks_again => Route::RepeatRejoin,
+        None if is_rejoined => Route::OpenAccepted,
+        None if is_initial => Route::OpenInitial,
+        None if !is_formed || asks_again => Route::Join,
+        None => Route::OpenAccepted,
+    }
+}
