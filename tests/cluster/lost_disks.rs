@@ -11,11 +11,9 @@ use raft_node::raft::{DirectoryId, Term};
 use raft_node::storage::{self, RealDisk, Rejoined};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tonic::Code;
 
 use crate::common::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
 use crate::membership::two_replaced;
-use crate::watches::{end, everything, open};
 
 /// All voters are needed after it, so the member is one again.
 async fn is_voter_again(cluster: &mut Cluster, id: u64) {
@@ -65,8 +63,8 @@ async fn an_emptied_member_does_not_wait_for_its_clients_to_begin_again() {
     fs::remove_dir_all(&cluster.member(id).data_dir).expect("remove the data");
     cluster.restart(id);
     let client = cluster.client(id).clone();
-    let watch = eventually("the emptied member to take a watch", async || {
-        open(&client, everything(0)).await.map_err(|status| status.to_string())
+    eventually("the emptied member to listen", async || {
+        client.status().await.map_err(|status| status.to_string())
     })
     .await;
     // A request whose rest never comes.
@@ -78,8 +76,6 @@ async fn an_emptied_member_does_not_wait_for_its_clients_to_begin_again() {
         cluster.restart(other);
     }
     is_voter_again(&mut cluster, id).await;
-    let status = end(watch).await;
-    assert_eq!(status.code(), Code::Unavailable, "clients call again after it: {status}");
     let mut answer = Vec::new();
     // An error is an end, too.
     let read = tokio::time::timeout(PATIENCE, request.read_to_end(&mut answer)).await;
@@ -241,8 +237,8 @@ async fn a_majority_of_lost_disks_is_not_rebuilt() {
 }
 
 /// Members 1 and 2 lose their disks while member 3 is down. They form an empty cluster, since
-/// neither has met a lost directory.
-async fn emptied_without_the_third() -> Cluster {
+/// neither has met a lost directory, and a client writes to it.
+async fn created_again_without_the_third() -> Cluster {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(3).surely_put("only", "here").await;
     for id in [3, 2, 1] {
@@ -253,30 +249,8 @@ async fn emptied_without_the_third() -> Cluster {
         cluster.restart(id);
     }
     cluster.settled_among(&[1, 2]).await;
-    cluster
-}
-
-/// The same, and a client has written there.
-async fn created_again_without_the_third() -> Cluster {
-    let cluster = emptied_without_the_third().await;
     cluster.client(1).surely_put("new", "data").await;
     cluster
-}
-
-/// As pods do whose DNS finds the third one last.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_cluster_stops_serving_when_it_meets_the_member_with_the_data() {
-    let mut cluster = emptied_without_the_third().await;
-    cluster.client(1).get("only").await.expect("they serve");
-    cluster.restart(3);
-    eventually("one of the two to wait", async || {
-        let waits = [1, 2].map(|id| cluster.member(id).log().contains("not accepted yet"));
-        if waits.contains(&true) { Ok(()) } else { Err("both serve".to_owned()) }
-    })
-    .await;
-    for id in [1, 2] {
-        cluster.client(id).put("new", "data").await.expect_err("there is no quorum");
-    }
 }
 
 /// The id of the cluster is the same, and the others are a quorum.
@@ -293,30 +267,6 @@ async fn a_damaged_member_keeps_its_data_if_the_others_began_again_without_them(
     fs::remove_dir_all(&cluster.member(3).data_dir).expect("remove the data");
     cluster.restart(3);
     cluster.settled().await;
-}
-
-/// It knows the others with their old directories, so it refuses them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_go_on_although_one_that_is_out_of_date_refuses_them() {
-    let mut cluster = created_again_without_the_third().await;
-    cluster.restart(3);
-    for restarted in [false, true] {
-        if restarted {
-            // They have no leader when they are refused.
-            for id in [1, 2] {
-                cluster.kill(id);
-                cluster.member(id).clear_log();
-            }
-            cluster.restart(1);
-            cluster.restart(2);
-        }
-        for id in [1, 2] {
-            cluster.member(id).logged("a peer rejects this member").await;
-        }
-        cluster.settled_among(&[1, 2]).await;
-        cluster.client(1).surely_put("served", "as before").await;
-    }
-    cluster.member(3).assert_runs();
 }
 
 /// A machine that was given the id of a healthy member by mistake.

@@ -152,14 +152,37 @@ async fn a_member_does_not_continue_alone_while_a_quorum_is_there() {
     // With an empty directory it is taken back, and does not leave either.
     fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
     cluster.restart(1);
-    let status = cluster.member(1).exit(EXIT_TIMEOUT).await;
-    let log = cluster.member(1).log();
-    assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
-    assert!(log.contains("there is nothing to continue with"), "{log}");
-    cluster.member(1).unset(VARIABLE);
-    cluster.restart(1);
     cluster.settled().await;
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+}
+
+/// As when a supervisor restarts the member while the others are briefly down. The value without a
+/// state is that of release 0.1.0.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_confirmation_is_void_and_a_new_one_holds() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.stop(1).await;
+    let confirmed = confirmation(&mut cluster, 1).await;
+    let (short, _) = confirmed.split_once('-').expect("it ends with a state");
+    cluster.member(1).set(VARIABLE, short);
+    cluster.restart(1);
+    assert_eq!(cluster.member(1).exit(EXIT_TIMEOUT).await.code(), Some(CONFIGURATION));
+    assert!(cluster.member(1).log().contains("the majority is not lost"));
+    for id in [2, 3] {
+        cluster.kill(id);
+    }
+    for void in [short, &confirmed] {
+        cluster.member(1).clear_log();
+        cluster.member(1).set(VARIABLE, void);
+        cluster.restart(1);
+        cluster.member(1).logged("has no effect: it was refused").await;
+        cluster.kill(1);
+        assert!(!cluster.member(1).data_dir.join("new-cluster").exists());
+    }
+    let again = confirmation(&mut cluster, 1).await;
+    cluster.member(1).set(VARIABLE, &again);
+    cluster.restart(1);
+    cluster.settled_among(&[1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -229,7 +252,8 @@ async fn one_of_two() -> Cluster {
         cluster.kill(id);
     }
     let confirmed = confirmation(&mut cluster, 1).await;
-    cluster.member(1).set(VARIABLE, &confirmed);
+    // The value without a state, as release 0.1.0 printed it.
+    cluster.member(1).set(VARIABLE, confirmed.split_once('-').expect("a state").0);
     cluster.restart(1);
     cluster.settled_among(&[1]).await;
     cluster

@@ -15,6 +15,7 @@ mod descriptors;
 mod disks;
 mod elections;
 mod environment;
+mod histories;
 mod hostile;
 mod inspections;
 mod kubernetes;

@@ -4,7 +4,7 @@
 //! Reading order: [`plan`] and [`faults`] derive a run from a seed; [`simulator`] executes it;
 //! [`checks`] has the invariants; [`run`] is the course of a run, from the faults to the checks at
 //! its end. [`sweep`] runs many seeds, [`shrink`] shortens a failing one, and [`cli`] has the
-//! commands.
+//! commands. [`starts`] is a simulation of its own, in which histories may split.
 //!
 //! Without arguments it is a test binary like any other; `cargo test --test sim -- sweep --help`
 //! shows the long forms.
@@ -37,6 +37,7 @@ mod run;
 mod service;
 mod shrink;
 mod simulator;
+mod starts;
 mod stats;
 mod sweep;
 mod transfers;

@@ -1,5 +1,5 @@
-//! Deliberate bugs that an ordinary run cannot find, because it has neither a hostile host nor a
-//! member of another release. Each has a test of its own.
+//! Deliberate bugs that an ordinary run cannot find, because it has no hostile host, no member of
+//! another release and no second history. Each has a test of its own.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -7,11 +7,31 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
+use crate::starts::scenarios;
 use crate::{hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 13] = [
+const TRIALS: [(Mutant, Trial); 32] = [
+    (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_leader_that_stays),
+    (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_leader_that_stays),
+    (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_leader_that_stays),
+    (Mutant::ConfiguredUnasked, scenarios::a_removed_founder_forms_no_second_cluster),
+    (Mutant::FirstRoundSkipped, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
+    (Mutant::CallersUnheard, scenarios::an_emptied_founder_is_rebuilt),
+    (Mutant::FormationIgnored, scenarios::the_policy_decides_when_a_cluster_forms),
+    (Mutant::FollowingCampaigns, scenarios::a_late_initial_member_follows),
+    (Mutant::ContestIgnored, scenarios::members_that_joined_the_newer_history_yield_too),
+    (Mutant::StartedForgotten, scenarios::an_emptied_member_is_rebuilt_by_peers_that_never_met_it),
+    (Mutant::OlderYields, scenarios::a_cluster_without_its_volumes_yields_when_one_is_back),
+    (Mutant::SideNotTold, scenarios::members_that_joined_the_newer_history_yield_too),
+    (Mutant::FenceForgotten, scenarios::an_emptied_majority_yields_for_good),
+    (Mutant::ContradictionIgnored, scenarios::a_contradicted_member_stops_with_its_data),
+    (Mutant::ProbeIgnored, scenarios::two_histories_of_one_term_are_told_apart),
+    (Mutant::RollbackUnnoticed, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
+    (Mutant::CloneUnnoticed, scenarios::a_clone_that_reaches_the_original_stops),
+    (Mutant::RivalIgnored, scenarios::a_clone_that_reaches_only_a_peer_stops),
+    (Mutant::EmptyStoreServed, scenarios::an_emptied_founder_is_rebuilt),
     (Mutant::UnknownSenderFollowed, hostile::a_host_that_is_no_member_moves_nothing),
     (Mutant::ClusterUnchecked, hostile::a_host_that_is_no_member_moves_nothing),
     (Mutant::TargetUnchecked, hostile::a_host_that_is_no_member_moves_nothing),
@@ -52,8 +72,7 @@ pub fn failure(mutant: Mutant) -> Option<String> {
 
 /// The trial: each of the above sees the bug that it is for.
 pub fn each_bug_with_a_trial_of_its_own_is_found_by_it() -> Result<(), Failed> {
-    match TRIALS.iter().find(|(mutant, _)| failure(*mutant).is_none()) {
-        None => Ok(()),
-        Some((mutant, _)) => Err(format!("{} survives", mutant.name()).into()),
-    }
+    let mutants = TRIALS.iter().map(|(mutant, _)| *mutant);
+    let survivors: Vec<Mutant> = mutants.filter(|mutant| failure(*mutant).is_none()).collect();
+    if survivors.is_empty() { Ok(()) } else { Err(format!("{survivors:?} survive").into()) }
 }

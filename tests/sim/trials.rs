@@ -11,6 +11,7 @@ use crate::own_trials;
 use crate::plan::Length;
 use crate::run::Run;
 use crate::shrink;
+use crate::starts;
 use crate::sweep::Sweep;
 use crate::versions;
 
@@ -19,7 +20,7 @@ const SEEDS: u64 = 300;
 
 /// The tests of this binary.
 pub fn all() -> Vec<Trial> {
-    vec![
+    let mut all = vec![
         Trial::test("the_instruments_are_in_this_build", || {
             if testpoints::ENABLED { Ok(()) } else { Err("no marks and no mutants".into()) }
         }),
@@ -68,7 +69,9 @@ pub fn all() -> Vec<Trial> {
             own_trials::each_bug_with_a_trial_of_its_own_is_found_by_it,
         ),
         Trial::test("a_bug_is_found_shrunk_to_a_short_story_and_replayed", shrinks),
-    ]
+    ];
+    all.extend(starts::trials());
+    all
 }
 
 fn sweep() -> Result<(), Failed> {

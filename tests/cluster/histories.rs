@@ -1,0 +1,291 @@
+//! Starts on empty, rolled-back and cloned data directories, and on slow disks. The simulator has
+//! the rules in every order (`tests/sim/starts`); these tests show that the binary follows them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_node::proto::etcdserverpb as pb;
+use tonic::Code;
+
+use crate::common::{Cluster, Member, Options, PATIENCE, eventually};
+use crate::watches::{everything, open};
+
+const DISK: i32 = 74;
+
+/// Copies the files of a directory.
+fn copy(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("create a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
+        let entry = entry.expect("an entry");
+        fs::copy(entry.path(), to.join(entry.file_name())).expect("copy a file");
+    }
+}
+
+/// A snapshot of the volume of a running member.
+fn snapshot(cluster: &mut Cluster, id: u64) -> PathBuf {
+    let to = cluster.root().join("volume");
+    let member = cluster.member(id);
+    member.freeze();
+    copy(&member.data_dir, &to);
+    member.thaw();
+    to
+}
+
+fn empty(cluster: &mut Cluster, id: u64) {
+    fs::remove_dir_all(&cluster.member(id).data_dir).expect("remove the data");
+}
+
+fn roll_back(cluster: &mut Cluster, id: u64, volume: &Path) {
+    empty(cluster, id);
+    copy(volume, &cluster.member(id).data_dir);
+}
+
+async fn write(cluster: &Cluster, id: u64, prefix: &str) {
+    for count in 0..20 {
+        cluster.client(id).surely_put(&format!("{prefix} {count}"), "v").await;
+    }
+}
+
+/// Waits until the member has ended for its fence, and says `why`.
+async fn assert_fenced(member: &mut Member, why: &str) {
+    let (code, log) = (member.exit(PATIENCE).await.code(), member.log());
+    assert!(code == Some(DISK) && log.contains(why), "{code:?}: {log}");
+    assert!(member.data_dir.join("wal-0000000001").exists(), "nothing is deleted");
+}
+
+/// Members 1 and 2 lose their disks while member 3 is down, and start again.
+async fn emptied_without_the_third(options: Options) -> Cluster {
+    let mut cluster = Cluster::start(options).await;
+    cluster.client(3).surely_put("only", "here").await;
+    for id in [3, 2, 1] {
+        cluster.kill(id);
+    }
+    for id in [1, 2] {
+        empty(&mut cluster, id);
+        cluster.restart(id);
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emptied_founder_of_a_grown_cluster_is_rebuilt() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.client(1).surely_put("k", "v").await;
+    cluster.join(2, &[1], &[]);
+    cluster.join(3, &[1], &[]);
+    cluster.voters(&[1, 2, 3], 1).await;
+    let all = [1, 2, 3].map(|id| cluster.member(id).peer_addr.clone()).join(",");
+    // First it knows no address, and is called.
+    for join in ["", &all] {
+        cluster.lead_with(2, &[1, 2, 3]).await;
+        cluster.kill(1);
+        empty(&mut cluster, 1);
+        cluster.member(1).clear_log();
+        cluster.member(1).set("RAFT_JOIN", join);
+        cluster.restart(1);
+        cluster.member(1).logged("begins again with an empty directory").await;
+        cluster.settled().await;
+        assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emptied_majority_stops_until_the_operator_chooses() {
+    let mut cluster = emptied_without_the_third(Options::default()).await;
+    cluster.settled_among(&[1, 2]).await;
+    for id in [1, 2] {
+        cluster.client(id).surely_put("new", "data").await;
+    }
+    cluster.restart(3);
+    for id in [1, 2] {
+        assert_fenced(cluster.member(id), "there are two histories").await;
+    }
+    cluster.member(3).logged("a peer has another data directory").await;
+    cluster.kill(3);
+    for id in [1, 2] {
+        cluster.member(id).clear_log();
+        cluster.restart(id);
+        assert_fenced(cluster.member(id), "there are two histories").await;
+    }
+    let inspected = cluster.member(1).command().arg("inspect").output().expect("run inspect");
+    assert!(String::from_utf8_lossy(&inspected.stdout).contains("fenced         superseded"));
+    // The newer history is chosen, as the log says.
+    for id in [1, 2] {
+        fs::remove_file(cluster.member(id).data_dir.join("fence")).expect("remove the fence");
+        cluster.restart(id);
+    }
+    cluster.settled_among(&[1, 2]).await;
+    empty(&mut cluster, 3);
+    cluster.restart(3);
+    cluster.settled().await;
+    assert_eq!(cluster.client(3).sure_value("new").await, Some(b"data".to_vec()));
+}
+
+/// As pods do whose DNS finds the third one last.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restarts() {
+    let mut cluster = emptied_without_the_third(Options::default()).await;
+    cluster.settled_among(&[1, 2]).await;
+    cluster.restart(3);
+    for id in [1, 2] {
+        cluster.member(id).logged("not accepted yet").await;
+    }
+    for id in [3, 2, 1] {
+        cluster.kill(id);
+    }
+    for id in [1, 2] {
+        cluster.member(id).clear_log();
+        cluster.restart(id);
+    }
+    for id in [1, 2] {
+        cluster.member(id).logged("not accepted yet").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_majority_stops_when_the_member_with_later_data_returns() {
+    let source = Cluster::start(Options::single()).await;
+    source.client(1).surely_put("base", "v").await;
+    let (file, mut bytes) = (source.root().join("backup.db"), Vec::new());
+    let saved = source.client(1).maintenance().snapshot(pb::SnapshotRequest {}).await;
+    let mut saved = saved.expect("a backup").into_inner();
+    while let Some(part) = saved.message().await.expect("a part") {
+        bytes.extend_from_slice(&part.blob);
+    }
+    fs::write(&file, bytes).expect("write the backup");
+    let options = Options::default().env("RAFT_RESTORE", file.display().to_string());
+    let mut cluster = emptied_without_the_third(options).await;
+    cluster.settled_among(&[1, 2]).await;
+    cluster.client(1).surely_put("new", "data").await;
+    cluster.restart(3);
+    for id in [1, 2] {
+        assert_fenced(cluster.member(id), "there are two histories").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_bootstrap_all_an_emptied_majority_forms_nothing_and_serves_no_data() {
+    let options = Options::default().env("RAFT_BOOTSTRAP", "all");
+    let mut cluster = emptied_without_the_third(options).await;
+    for id in [1, 2] {
+        cluster.member(id).logged("RAFT_BOOTSTRAP=all").await;
+    }
+    let client = cluster.client(1).clone();
+    assert_eq!(client.status().await.expect("it answers probes").leader, 0);
+    let range = pb::RangeRequest { key: "only".into(), serializable: true, ..Default::default() };
+    let refusals = [
+        client.kv().range(range).await.map(drop),
+        client.maintenance().snapshot(pb::SnapshotRequest {}).await.map(drop),
+        client.maintenance().hash_kv(pb::HashKvRequest::default()).await.map(drop),
+        open(&client, everything(0)).await.map(drop),
+    ];
+    assert_eq!(refusals.map(|one| one.map_err(|why| why.code())), [Err(Code::Unavailable); 4]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_bootstrap_never_a_member_is_rebuilt_and_forms_nothing() {
+    let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "never")).await;
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    cluster.member(1).logged("RAFT_BOOTSTRAP=never").await;
+    assert_eq!(cluster.client(1).status().await.expect("it answers probes").raft_term, 0);
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.member(id).unset("RAFT_BOOTSTRAP");
+        cluster.restart(id);
+    }
+    cluster.settled().await;
+    cluster.client(3).surely_put("k", "v").await;
+    cluster.kill(3);
+    empty(&mut cluster, 3);
+    cluster.restart(3);
+    cluster.settled().await;
+    assert_eq!(cluster.client(3).sure_value("k").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolled_back_follower_is_reported_and_rebuilt() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let id = cluster.others(lead.id)[0];
+    let volume = snapshot(&mut cluster, id);
+    write(&cluster, id, "acknowledged").await;
+    cluster.kill(id);
+    roll_back(&mut cluster, id, &volume);
+    cluster.restart(id);
+    cluster.member(id).logged("its volume was rolled back").await;
+    cluster.member(id).logged("begins again with an empty directory").await;
+    cluster.member(lead.id).logged("less than it acknowledged").await;
+    cluster.settled().await;
+    assert_eq!(cluster.client(id).sure_value("acknowledged 19").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_commits_are_contradicted_keeps_the_only_copy() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    let volume = snapshot(&mut cluster, 2);
+    cluster.kill(3);
+    cluster.settled_among(&[1, 2]).await;
+    write(&cluster, 1, "lost").await;
+    for id in [1, 2] {
+        cluster.kill(id);
+    }
+    roll_back(&mut cluster, 2, &volume);
+    for id in [2, 3] {
+        cluster.restart(id);
+    }
+    cluster.settled_among(&[2, 3]).await;
+    cluster.client(2).surely_put("other", "history").await;
+    for _ in 0..2 {
+        cluster.member(1).clear_log();
+        cluster.restart(1);
+        assert_fenced(cluster.member(1), "may be the only copy").await;
+    }
+    cluster.settled_among(&[2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clone_is_refused_and_both_logs_say_so() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    let (volume, root) = (snapshot(&mut cluster, 2), tempfile::tempdir().expect("a directory"));
+    let mut clone = Member::new(2, root.path(), Vec::new());
+    let peers = [1, 2, 3].map(|id| format!("{id}={}", cluster.member(id).peer_addr));
+    clone.set("RAFT_PEERS", &peers.join(","));
+    copy(&volume, &clone.data_dir);
+    clone.start();
+    assert_fenced(&mut clone, "is a clone").await;
+    cluster.member(2).logged("a second process runs on a clone").await;
+    cluster.settled().await;
+    cluster.client(2).surely_put("k", "v").await;
+}
+
+/// The C compiler that builds the allocator builds this too.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_although_syncs_take_longer_than_elections() {
+    let root = tempfile::tempdir().expect("a directory");
+    let [source, library, flag] = ["slow.c", "slow.so", "slow"].map(|name| root.path().join(name));
+    let text = format!(
+        "#include <sys/syscall.h>\n#include <unistd.h>\nint fdatasync(int fd) {{\n\
+         if (access(\"{}\", F_OK) == 0) usleep(900000);\nreturn syscall(SYS_fdatasync, fd);\n}}\n",
+        flag.display()
+    );
+    fs::write(&source, text).expect("write the source");
+    let mut compiler = std::process::Command::new("cc");
+    let built = compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
+    assert!(built.expect("run cc").success());
+    let options = Options::default().env("LD_PRELOAD", library.display().to_string());
+    let mut cluster = Cluster::start(options).await;
+    let lead = cluster.settled().await;
+    fs::write(&flag, "").expect("write the flag");
+    cluster.kill(lead.id);
+    let client = cluster.client(cluster.others(lead.id)[0]).with_deadline(Duration::from_secs(10));
+    for _ in 0..3 {
+        eventually("a write on slow disks", async || {
+            client.put("k", "v").await.map_err(|status| status.to_string())
+        })
+        .await;
+    }
+}

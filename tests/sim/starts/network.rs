@@ -1,0 +1,115 @@
+//! Connections, messages and surveys between the hosts.
+
+use raft_node::node::Event;
+use raft_node::node::startup::{Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
+use raft_node::peer_claim::{Claim, ClaimCheck, PeerRejection};
+use raft_node::raft::{Message, NodeId};
+
+use super::process::{LATEST, TICK_MS};
+use super::world::World;
+
+impl World {
+    /// The running host at `address`, if `from` reaches it.
+    pub(super) fn reach(&self, from: usize, address: &str) -> Option<usize> {
+        let to = self.hosts.iter().position(|host| host.listens == address)?;
+        (self.hosts[to].process.is_some() && !self.is_cut(from, to)).then_some(to)
+    }
+
+    /// Dials the peers to which `at` has no connection of its own, as the transport does.
+    pub(super) fn dial(&mut self, at: usize) {
+        let (own, directory) = (self.hosts[at].id, self.process(at).directories.own());
+        for (peer, address) in self.process(at).table.peers.clone() {
+            let Some(to) = self.reach(at, &address) else { continue };
+            if self.connections.contains(&(at, to)) {
+                continue;
+            }
+            let target = self.process_mut(to);
+            let (is_member, theirs) =
+                (target.table.peers.contains_key(&own), target.directories.own());
+            let claim =
+                Claim { id: own, directory: Some(directory), is_member, is_proven: is_member };
+            let check = target.directories.verify(&claim).expect("a sound disk");
+            let why = match check {
+                _ if target.table.removed.contains(&own) => Some(PeerRejection::Removed),
+                ClaimCheck::Other => Some(PeerRejection::OtherDirectory),
+                _ => None,
+            };
+            let now = self.now;
+            let caller = self.process_mut(at);
+            if why.is_some() {
+                caller.startup.on_rejection(peer, why, caller.age_ms(now));
+                continue;
+            }
+            let known = caller.directories.known(peer);
+            let directory = (check.may_learn_ours() || known == Some(theirs)).then_some(theirs);
+            let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
+            if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
+                caller.startup.on_rejection(peer, None, caller.age_ms(now));
+                caller.replica.handle(Event::PeerReached { peer, address });
+                self.connections.push((at, to));
+            }
+        }
+    }
+
+    /// The host at the other end of the newest connection between `at` and a process of `peer`.
+    fn connected(&self, at: usize, peer: NodeId) -> Option<usize> {
+        let ends = self.connections.iter().rev();
+        let mut others = ends.filter(|(a, b)| at == *a || at == *b).map(|(a, b)| a + b - at);
+        others.find(|other| self.hosts[*other].id == peer)
+    }
+
+    pub(super) fn send(&mut self, from: usize, message: Message) {
+        if let Some(to) = self.connected(from, message.to) {
+            self.in_flight.push((from, to, message));
+        }
+    }
+
+    /// Closes the connections for whose two ends `breaks` holds.
+    pub(super) fn disconnect(&mut self, breaks: impl Fn(usize, usize) -> bool) {
+        let breaks = |a: usize, b: usize| breaks(a, b) || breaks(b, a);
+        self.in_flight.retain(|(from, to, _)| !breaks(*from, *to));
+        let broken: Vec<_> = self.connections.extract_if(.., |(a, b)| breaks(*a, *b)).collect();
+        for (at, other) in broken.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
+            let peer = self.hosts[other].id;
+            if let Some(process) = &mut self.hosts[at].process {
+                process.replica.handle(Event::PeerLost(peer));
+            }
+        }
+    }
+
+    /// Surveys the addresses whose turn it is. With `is_farewell`: all of them.
+    pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
+        let (now, process) = (self.now, self.process(at));
+        let (log, first) = (process.replica.view(LATEST), process.began + self.first_survey_ticks);
+        for address in process.startup.addresses(&log) {
+            let surveys = &mut self.process_mut(at).surveys;
+            let (due, probe) = *surveys.entry(address.clone()).or_insert((first, LATEST));
+            if due > now && !is_farewell {
+                continue;
+            }
+            let own = self.process(at).startup.report(&self.process(at).local(probe));
+            let to = self.reach(at, &address).filter(|_| self.answers_surveys);
+            if let Some(to) = to {
+                let theirs = self.receive(to, Source::Called, &own);
+                self.receive(at, Source::Asked(&address), &theirs);
+            } else {
+                self.process_mut(at).startup.on_silence(&address);
+            }
+            let pause_ms = if to.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
+            let next = (now + pause_ms / TICK_MS, log.committed.index);
+            self.process_mut(at).surveys.insert(address, next);
+        }
+    }
+
+    /// Gives `theirs` to a process, and returns its own report.
+    fn receive(&mut self, at: usize, from: Source, theirs: &Report) -> Report {
+        let now = self.now;
+        let process = self.process_mut(at);
+        let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index));
+        let warning = process.startup.on_report(&local, from, theirs);
+        process.follow(now);
+        let own = process.startup.report(&local);
+        self.warnings.extend(warning);
+        own
+    }
+}

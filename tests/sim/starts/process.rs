@@ -1,0 +1,178 @@
+//! One running member: the production parts, with a disk whose syncs take a fixed time.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use raft_node::node::recovery::{self, Recovered};
+use raft_node::node::startup::{Local, Participation, Settings, Startup};
+use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
+use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, PersistSeq};
+use raft_node::storage::testing::SimDisk;
+use raft_node::storage::{self, Identity, Options, PeerDirectories, Wal};
+
+use crate::process::CallId;
+
+/// The length of a tick, which is also the delay of every message.
+pub const TICK_MS: u64 = 10;
+
+/// Stands for the commit index, whatever that is.
+pub const LATEST: Index = Index(u64::MAX);
+
+/// What a process did in a step.
+#[derive(Default)]
+pub struct Output {
+    pub messages: Vec<Message>,
+    pub acknowledged: Vec<Bytes>,
+    /// Peers whose connections are to be closed.
+    pub replaced: Vec<NodeId>,
+    pub is_removed: bool,
+}
+
+pub struct Process {
+    pub replica: Replica<CallId>,
+    pub directories: PeerDirectories<SimDisk>,
+    pub startup: Startup,
+    pub participation: Participation,
+    pub table: PeerTable,
+    /// The applied entries, from the first on, with their commands.
+    pub history: Vec<(EntryId, Option<Bytes>)>,
+    pub began: u64,
+    /// When each address is surveyed next, and the entry to compare then.
+    pub surveys: BTreeMap<String, (u64, Index)>,
+    wal: Wal<SimDisk>,
+    syncs: VecDeque<(u64, PersistSeq)>,
+}
+
+/// Opens `disk` as production does.
+pub fn recover(
+    disk: &SimDisk,
+    identity: Identity,
+    options: Options,
+    first: &raft_node::raft::Configuration,
+) -> Recovered<SimDisk> {
+    let mut recovered =
+        recovery::recover(disk, options, identity, first, 1 << 30).expect("a sound disk");
+    let rejoined = storage::rejoined(disk).expect("a sound disk");
+    recovered.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
+    recovered
+}
+
+fn summary(entry: &Entry) -> (EntryId, Option<Bytes>) {
+    match &entry.payload {
+        Payload::Command(proposal) => (entry.id, Some(proposal.data.clone())),
+        Payload::Noop | Payload::Config(_) => (entry.id, None),
+    }
+}
+
+impl Process {
+    pub fn new(
+        recovered: Recovered<SimDisk>,
+        directories: PeerDirectories<SimDisk>,
+        config: ReplicaConfig,
+        settings: Settings,
+        now: u64,
+    ) -> Self {
+        let Recovered { restored, wal, applied, .. } = recovered;
+        let history = restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
+        let replica = Replica::new(config, restored, Index(0), 0).waiting();
+        Self {
+            startup: Startup::new(settings, &replica.view(LATEST)),
+            participation: Participation::Waiting,
+            table: PeerTable::default(),
+            surveys: BTreeMap::new(),
+            syncs: VecDeque::new(),
+            began: now,
+            replica,
+            directories,
+            history,
+            wal,
+        }
+    }
+
+    pub fn local(&self, probe: Index) -> Local {
+        Local {
+            log: self.replica.view(probe),
+            met: self.directories.met().clone(),
+            is_store_unused: self.history.iter().all(|(_, command)| command.is_none()),
+        }
+    }
+
+    pub fn age_ms(&self, now: u64) -> u64 {
+        (now - self.began) * TICK_MS
+    }
+
+    /// As the readiness probe has it.
+    pub fn is_ready(&self) -> bool {
+        let (replica, raft) = (&self.replica, self.replica.raft());
+        replica.seen().leader.is_some()
+            && replica.caught_up()
+            && !replica.lacks_data()
+            && raft.membership().is_voter(raft.id())
+    }
+
+    pub fn has(&self, command: &Bytes) -> bool {
+        self.history.iter().any(|(_, applied)| applied.as_ref() == Some(command))
+    }
+
+    /// Passes on to the replica what has been decided so far.
+    pub fn follow(&mut self, now: u64) {
+        let (local, age_ms) = (self.local(LATEST), self.age_ms(now));
+        self.startup.check(&local);
+        self.participation = self.startup.participation(&local.log, age_ms);
+        self.replica.handle(Event::Participate(self.participation));
+    }
+
+    /// A tick, and everything that follows from it and from the events before it.
+    pub fn step(&mut self, now: u64, sync_ticks: u64) -> Output {
+        let mut output = Output::default();
+        self.replica.handle(Event::Tick);
+        loop {
+            while let Some((_, seq)) = self.syncs.pop_front_if(|(due, _)| *due <= now) {
+                self.replica.handle(Event::Persisted { seq });
+            }
+            let effects = self.replica.flush();
+            if effects.is_empty() {
+                return output;
+            }
+            for effect in effects {
+                self.perform(effect, (now, sync_ticks), &mut output);
+            }
+        }
+    }
+
+    fn perform(&mut self, effect: Effect<CallId>, (now, sync_ticks): (u64, u64), out: &mut Output) {
+        match effect {
+            Effect::Send(message) => {
+                let campaigns = matches!(message.body, Body::RequestVote { .. });
+                let is_following = self.participation == Participation::Following;
+                assert!(!(campaigns && is_following), "an empty member campaigns beside data");
+                out.messages.push(message);
+            }
+            Effect::Persist(batch) => {
+                self.wal.append(batch.hard_state, None, &batch.entries).expect("a sound disk");
+                self.wal.sync().expect("a sound disk");
+                // Group commit: a batch joins the sync that follows the one in progress.
+                let due = self.syncs.front().map_or(now, |(due, _)| *due) + sync_ticks;
+                self.syncs.push_back((due, batch.seq));
+            }
+            Effect::Apply(entries) => {
+                for (entry, reply) in entries {
+                    let (id, command) = summary(&entry);
+                    out.acknowledged.extend(reply.and(command.clone()));
+                    self.history.push((id, command));
+                }
+                let index = Index(self.history.len() as u64);
+                self.replica.handle(Event::Applied { index, data_bytes: 0, leases: Vec::new() });
+            }
+            Effect::Peers(table) => {
+                out.replaced.extend(self.directories.set_named(&table.configuration.directories));
+                self.table = table;
+            }
+            Effect::Removed => out.is_removed = true,
+            Effect::Restore(_) | Effect::SaveSnapshot | Effect::SendSnapshot { .. } => {
+                unreachable!("the whole log stays in memory")
+            }
+            _ => {}
+        }
+    }
+}

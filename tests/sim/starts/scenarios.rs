@@ -1,0 +1,268 @@
+//! One story for each rule of the start. Host `n` is member `n + 1`.
+
+use libtest_mimic::Failed;
+use raft_node::node::startup::{Formation, Warning};
+use raft_node::storage::FenceReason;
+
+use super::random::{assert_nothing_lost, assert_one_history, assert_recovers, with_seeds};
+use super::world::World;
+
+const SEEDS: u64 = 4;
+
+fn ensure(holds: bool, what: &str) -> Result<(), Failed> {
+    if holds { Ok(()) } else { Err(what.into()) }
+}
+
+fn assert_fenced(world: &World, hosts: &[usize], reason: FenceReason) -> Result<(), Failed> {
+    let found: Vec<_> = hosts.iter().map(|at| world.fence(*at)).collect();
+    ensure(found.iter().all(|found| *found == Some(reason)), &format!("not {reason:?}: {found:?}"))
+}
+
+/// A cluster of one that has grown to three.
+fn grown(seed: u64) -> Result<(World, Vec<usize>), Failed> {
+    let (mut world, mut members) = (World::formed(seed, 1)?, vec![0]);
+    world.grow(&mut members)?;
+    world.grow(&mut members)?;
+    Ok((world, members))
+}
+
+/// The leader of three, and its followers.
+fn roles(world: &World) -> Result<[usize; 3], Failed> {
+    let leader = world.leader().ok_or("nobody leads")?;
+    Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
+}
+
+/// It knows no address, so it depends on those that call it. It answers no read meanwhile.
+pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
+    with_seeds(3 * SEEDS, |seed| {
+        let (mut world, members) = grown(seed)?;
+        let first = world.acknowledged[0].clone();
+        world.wipe(0);
+        for _ in 0..300 {
+            world.run_ms(10);
+            let mut founder = world.hosts[0].process.iter();
+            let serves_empty = founder.any(|one| !one.replica.lacks_data() && !one.has(&first));
+            ensure(!serves_empty, "it serves a store without the cluster's data")?;
+        }
+        assert_recovers(&mut world, &members)
+    })
+}
+
+/// Nobody calls it, so it depends on `RAFT_JOIN`.
+pub fn a_removed_founder_forms_no_second_cluster() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = grown(seed)?;
+        world.shrink(&mut members, 0)?;
+        world.hosts[0].join = vec![world.hosts[1].listens.clone()];
+        world.wipe(0);
+        world.run_ms(3000);
+        ensure(world.ready() == members, "it serves")
+    })
+}
+
+pub fn an_emptied_member_is_rebuilt_by_peers_that_never_met_it() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = (World::formed(seed, 3)?, vec![1, 2]);
+        world.kill(0);
+        world.grow(&mut members)?;
+        world.grow(&mut members)?;
+        world.shrink(&mut members, 1)?;
+        world.shrink(&mut members, 2)?;
+        world.wipe(0);
+        assert_recovers(&mut world, &[0, 3, 4])?;
+        ensure(world.rebuilds(0) == 1, "it votes as if it had never voted")
+    })
+}
+
+/// With any policy, and although it is needed for the quorum.
+pub fn a_late_initial_member_follows() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::new(seed, 3);
+        world.kill(2);
+        world.settle(&[0, 1])?;
+        world.kill(1);
+        world.formation = Formation::Never;
+        // It answers surveys, but its next campaign is far off.
+        world.hosts[0].sync_ticks = 100;
+        world.start(2);
+        world.run_ms(2000);
+        world.hosts[0].sync_ticks = 0;
+        assert_recovers(&mut world, &[0, 2])
+    })
+}
+
+pub fn the_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        for (formation, of_two, of_three) in
+            [(Formation::Majority, 2, 3), (Formation::All, 0, 3), (Formation::Never, 0, 0)]
+        {
+            let mut world = World::new(seed, 3);
+            world.formation = formation;
+            world.kill(2);
+            world.run_ms(4000);
+            ensure(world.ready().len() == of_two, &format!("{formation:?} with two"))?;
+            world.start(2);
+            world.run_ms(4000);
+            ensure(world.ready().len() == of_three, &format!("{formation:?} with three"))?;
+        }
+        Ok(())
+    })
+}
+
+/// Written to or not, and also when the member with the data is gone again.
+pub fn an_emptied_majority_yields_for_good() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        world.kill(2);
+        world.is_writing = seed % 2 == 0;
+        world.wipe(0);
+        world.wipe(1);
+        world.until("an empty cluster", |world| world.ready() == [0, 1])?;
+        world.run_ms(1000);
+        world.start(2);
+        world.run_ms(1500);
+        let reason = if world.is_writing { FenceReason::Superseded } else { FenceReason::Emptied };
+        assert_fenced(&world, &[0, 1], reason)?;
+        ensure(world.fence(2).is_none(), "the member with the data is fenced")?;
+        world.kill(2);
+        world.start(0);
+        world.start(1);
+        world.run_ms(3000);
+        ensure(world.ready().is_empty(), "they serve again")
+    })
+}
+
+/// Each side knows the other by other directories.
+pub fn a_cluster_without_its_volumes_yields_when_one_is_back() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let volume = world.copy(2);
+        (0..3).for_each(|at| world.wipe(at));
+        world.settle(&[0, 1, 2])?;
+        world.put_back(2, volume);
+        world.run_ms(5000);
+        assert_fenced(&world, &[0, 1], FenceReason::Superseded)?;
+        ensure(world.fence(2).is_none(), "the member with the data is fenced")
+    })
+}
+
+/// They are a quorum without the founder, and know no address of the older history.
+pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, _) = grown(seed)?;
+        let (before, mut newer) = (world.acknowledged.len(), vec![0]);
+        world.cut(&[0], &[1, 2]);
+        world.wipe(0);
+        world.grow(&mut newer)?;
+        world.grow(&mut newer)?;
+        world.heal();
+        world.run_ms(3000);
+        assert_fenced(&world, &newer, FenceReason::Superseded)?;
+        ensure(world.ready() == [1, 2], "the older history does not go on")?;
+        assert_nothing_lost(&world, before)
+    })
+}
+
+pub fn a_rolled_back_follower_is_reported_and_rebuilt() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let [_, follower, _] = roles(&world)?;
+        let copy = world.copy(follower);
+        world.run_ms(1000);
+        world.first_survey_ticks = 20;
+        world.put_back(follower, copy);
+        assert_recovers(&mut world, &[0, 1, 2])?;
+        ensure(world.warnings.contains(&Warning::RolledBack), "the leader says nothing")?;
+        ensure(world.rebuilds(follower) == 1, "it votes with what it has forgotten")
+    })
+}
+
+/// Two members acknowledge writes; one dies, and the other is rolled back and continues with the
+/// third. Returns the dead one. `in_one_term`: both histories continue in the same term.
+fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Failed> {
+    let [keeper, rolled_back, absent] = roles(world)?;
+    let copy = world.copy(rolled_back);
+    world.kill(absent);
+    if in_one_term {
+        world.kill(keeper);
+        world.start(keeper);
+    }
+    world.settle(&[keeper, rolled_back])?;
+    world.kill(keeper);
+    world.put_back(rolled_back, copy);
+    world.start(absent);
+    world.settle(&[rolled_back, absent])?;
+    world.run_ms(2000);
+    Ok(keeper)
+}
+
+/// The core alone finds it, as with a leader that answers no survey.
+pub fn a_contradicted_member_stops_with_its_data() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let keeper = split_by_rollback(&mut world, false)?;
+        world.answers_surveys = false;
+        world.start(keeper);
+        world.run_ms(3000);
+        assert_fenced(&world, &[keeper], FenceReason::Contradicted)
+    })
+}
+
+pub fn two_histories_of_one_term_are_told_apart() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let keeper = split_by_rollback(&mut world, true)?;
+        world.start(keeper);
+        world.run_ms(3000);
+        assert_one_history(&world)?;
+        assert_fenced(&world, &[keeper], FenceReason::Contradicted)
+    })
+}
+
+pub fn a_clone_that_reaches_the_original_stops() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 1)?;
+        let clone = world.clone_host(0);
+        assert_recovers(&mut world, &[0])?;
+        ensure(world.warnings.contains(&Warning::Clone), "the original says nothing")?;
+        assert_fenced(&world, &[clone], FenceReason::Cloned)
+    })
+}
+
+pub fn a_clone_that_reaches_only_a_peer_stops() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let [leader, original, _] = roles(&world)?;
+        let clone = world.clone_host(original);
+        world.cut(&[clone], &[original, leader]);
+        assert_recovers(&mut world, &[0, 1, 2])?;
+        assert_fenced(&world, &[clone], FenceReason::Cloned)
+    })
+}
+
+/// Elects a leader of three with syncs of these ticks, after the previous one has died. Returns how
+/// many terms that and the next half minute took.
+fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
+    let mut world = World::formed(seed, 3)?;
+    let [leader, a, b] = roles(&world)?;
+    let term = |world: &World| world.process(a).replica.seen().term.0;
+    let before = term(&world);
+    (world.hosts[a].sync_ticks, world.hosts[b].sync_ticks) = (one, other);
+    world.kill(leader);
+    world.run_ms(100);
+    let written = world.acknowledged.len();
+    world.until("a write", |world| world.acknowledged.len() > written)?;
+    world.run_ms(30_000);
+    ensure(world.acknowledged.len() > written + 20, "the writes do not go on")?;
+    Ok(term(&world) - before)
+}
+
+pub fn slow_disks_elect_a_leader_that_stays() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        for (syncs, terms_max) in [([40, 40], 2), ([200, 200], 2), ([0, 200], 8), ([200, 0], 8)] {
+            let terms = terms_with_syncs(seed, syncs)?;
+            ensure(terms <= terms_max, &format!("{terms} terms with syncs of {syncs:?} ticks"))?;
+        }
+        Ok(())
+    })
+}
