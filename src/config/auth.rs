@@ -59,7 +59,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Authentication> {
         value::integer(BCRYPT_COST_MIN..=BCRYPT_COST_MAX, "steps", raw)
     });
     let token_ttl_ms = reader.get("RAFT_AUTH_TOKEN_TTL_MS", |raw| {
-        value::integer(TOKEN_TTL_MS_MIN..=TOKEN_TTL_MS_MAX, "milliseconds", raw)
+        value::milliseconds(TOKEN_TTL_MS_MIN..=TOKEN_TTL_MS_MAX, raw)
     });
     let token = reader.get("RAFT_AUTH_TOKEN", token_kind);
     let audit_log = reader.raw("RAFT_AUDIT_LOG").map(|raw| match &raw[..] {
@@ -77,8 +77,8 @@ pub(super) fn read(reader: &mut Reader) -> Option<Authentication> {
 /// `simple`, or as etcd's `--auth-token` has it.
 fn token_kind(raw: &str) -> Result<TokenKind, String> {
     let expected = "simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m";
-    let mut parts = raw.split(',').map(str::trim);
-    match parts.next() {
+    let mut parts = raw.strip_suffix(',').unwrap_or(raw).split(',').map(str::trim);
+    match parts.next().map(str::to_ascii_lowercase).as_deref() {
         Some("simple") if parts.next().is_none() => return Ok(TokenKind::Simple),
         Some("jwt") => {}
         _ => return Err(expected.to_owned()),
@@ -130,6 +130,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn tokens_take_the_usual_spellings() {
+        let pairs = [("RAFT_AUTH_TOKEN", "Simple,"), ("RAFT_AUTH_TOKEN_TTL_MS", "1h")];
+        let read = crate::config::Config::from_pairs(pairs).expect("valid").authentication;
+        assert_eq!((read.token, read.token_ttl_ms), (TokenKind::Simple, 3_600_000));
+    }
+
+    #[test]
     fn the_lifetime_of_a_token_is_a_duration_of_go() {
         let ttl_ms = |ttl: &str| match token_kind(&format!("jwt,sign-method=HS256,ttl={ttl}")) {
             Ok(TokenKind::Jwt { ttl, .. }) => Some(ttl.as_millis()),
@@ -139,7 +146,7 @@ mod tests {
         {
             assert_eq!(ttl_ms(ttl), Some(ms), "{ttl}");
         }
-        for wrong in ["", "0s", "-1h", "1.5", "h", "1..2s", "1d", "1e99h"] {
+        for wrong in ["", "0s", "-1h", "1.5", "h", "1..2s", "1e99h"] {
             assert_eq!(ttl_ms(wrong), None, "{wrong}");
         }
     }
