@@ -1,9 +1,10 @@
-# Three members on one machine. `docker compose up --build` starts them, `docker stop node1` and the
-# like break them. `docker compose --profile grow down --volumes` removes them with their data;
-# without the profile, node4 and node5 would stay.
+# Three members on one machine. `docker compose up --build --wait` starts them with node1 as the
+# leader, so `docker stop node1` forces an election. To remove them with their data and their ids:
 #
-# Works with Compose v2 and with docker-compose 1.29; the latter knows neither a top-level `name`
-# nor a health check's `start_interval`.
+#   docker compose --profile grow down --volumes && rm -f .env
+#
+# Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
+# top-level `name`, nor a health check's `start_interval`.
 
 x-node: &node
   build: .
@@ -18,13 +19,14 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   networks: [peers, clients]
-  # No start period: newer engines probe only every 5 s within one. Compose restarts no unhealthy
-  # container, so "ready" can be probed without harm: it tells, it does not kill.
-  healthcheck:
+  # Compose restarts no unhealthy container, so "ready" can be probed without harm. `up --wait`
+  # fails on the first that is unhealthy: hence the start period, which the first success ends.
+  healthcheck: &healthcheck
     test: ["CMD", "/raft-node", "health", "ready"]
     interval: 1s
     timeout: 2s
     retries: 2
+    start_period: 60s
   logging:
     driver: json-file
     options:
@@ -37,14 +39,14 @@ x-node: &node
 # `docker network connect`; this name comes back. The listen addresses and the data directory are
 # the image's.
 #
-# Every machine has the same: the first members, and the addresses to join by. One whose id is among
-# the first members is one of them; any other joins the cluster that runs.
+# Every machine has the same: the initial members, and the addresses to join by. A machine whose id
+# is not among the initial members joins the cluster that runs.
 x-environment: &environment
   RAFT_PEERS: 1=node1.raft_peers:5001,2=node2.raft_peers:5001,3=node3.raft_peers:5001
   RAFT_JOIN: "node1.raft_peers:5001,node2.raft_peers:5001,node3.raft_peers:5001,\
     node4.raft_peers:5001,node5.raft_peers:5001"
   RAFT_CLUSTER_TOKEN: compose
-  # After the loss of a majority (docs/operations.md). Its value names the member that continues;
+  # After the loss of a majority (docs/recovery.md). Its value names the member that continues;
   # the others wait for that one if their disks are empty.
   RAFT_FORCE_NEW_CLUSTER: ${FORCE_NEW_CLUSTER:-}
 
@@ -59,9 +61,15 @@ services:
     environment:
       <<: *environment
       RAFT_NODE_ID: ${NODE1_ID:-1}
+      RAFT_NODE_NAME: node1
       RAFT_REPLACES: ${NODE1_REPLACES:-}
       RAFT_PEER_ADVERTISE: node1.raft_peers:5001
       RAFT_CLIENT_ADVERTISE: 127.0.0.1:2379
+      RAFT_PREFERRED_LEADER: "true"
+    # Ready, and no longer waiting for leadership: `up --wait` returns when node1 leads.
+    healthcheck:
+      <<: *healthcheck
+      test: ["CMD", "/raft-node", "health", "preferred-leader"]
     ports: ["127.0.0.1:2379:2379", "127.0.0.1:5001:5001"]
     volumes: ["node1:/data"]
 
@@ -71,6 +79,7 @@ services:
     environment:
       <<: *environment
       RAFT_NODE_ID: ${NODE2_ID:-2}
+      RAFT_NODE_NAME: node2
       RAFT_REPLACES: ${NODE2_REPLACES:-}
       RAFT_PEER_ADVERTISE: node2.raft_peers:5001
       RAFT_CLIENT_ADVERTISE: 127.0.0.1:22379
@@ -83,6 +92,7 @@ services:
     environment:
       <<: *environment
       RAFT_NODE_ID: ${NODE3_ID:-3}
+      RAFT_NODE_NAME: node3
       RAFT_REPLACES: ${NODE3_REPLACES:-}
       RAFT_PEER_ADVERTISE: node3.raft_peers:5001
       RAFT_CLIENT_ADVERTISE: 127.0.0.1:32379
@@ -97,6 +107,7 @@ services:
     environment:
       <<: *environment
       RAFT_NODE_ID: ${NODE4_ID:-4}
+      RAFT_NODE_NAME: node4
       RAFT_REPLACES: ${NODE4_REPLACES:-}
       RAFT_PEER_ADVERTISE: node4.raft_peers:5001
       RAFT_CLIENT_ADVERTISE: 127.0.0.1:42379
@@ -110,6 +121,7 @@ services:
     environment:
       <<: *environment
       RAFT_NODE_ID: ${NODE5_ID:-5}
+      RAFT_NODE_NAME: node5
       RAFT_REPLACES: ${NODE5_REPLACES:-}
       RAFT_PEER_ADVERTISE: node5.raft_peers:5001
       RAFT_CLIENT_ADVERTISE: 127.0.0.1:52379

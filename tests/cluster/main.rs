@@ -28,6 +28,7 @@ mod memory;
 mod memory_limit;
 mod monitoring;
 mod page;
+mod preferred_leader;
 mod reports;
 mod snapshots;
 mod stops;

@@ -109,3 +109,26 @@ async fn a_member_does_not_wait_for_names_to_be_resolved() {
         assert_eq!(status.code(), Some(0), "{status}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stop_is_one_info_line_at_the_others_and_a_crash_a_warning() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await.id;
+    let [second, third] = cluster.others(lead)[..] else { panic!("three members") };
+    despite_stalls(async || {
+        cluster.settled().await;
+        cluster.member(third).logged(&format!("peer connected peer={lead}")).await;
+        let before = cluster.member(third).log().len();
+        cluster.stop(lead).await;
+        cluster.settled_among(&[second, third]).await;
+        let log = cluster.member(third).log().split_off(before);
+        cluster.member(lead).start();
+        let of_peer = log.lines().filter(|line| line.contains(&format!(" peer={lead}")));
+        let of_peer: Vec<&str> = of_peer.filter(|line| !line.contains("peer connected")).collect();
+        let is_calm = matches!(of_peer[..], [line] if line.contains("INFO peer disconnected"));
+        if is_calm && !log.contains("WARN") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    cluster.kill(second);
+    cluster.member(third).logged(&format!("WARN peer connection broke peer={second}")).await;
+}

@@ -15,6 +15,9 @@ const PORTS: [(u16, u16); 6] =
 /// The members that a new cluster has.
 const FIRST: [u64; 3] = [1, 2, 3];
 
+/// The member that the compose file makes the preferred leader.
+pub const PREFERRED: u64 = 1;
+
 /// The network that Raft runs over.
 const PEERS: &str = "raft_peers";
 
@@ -286,7 +289,21 @@ impl Containers {
             }
         }
         self.docker_says(&self.ids(), "healthy").await;
+        self.handed_over().await;
         self.led(&self.ids()).await
+    }
+
+    /// Waits until the preferred leader, if it is a member, expects no transfer. docker's own
+    /// verdict may be from before a short fault.
+    pub async fn handed_over(&self) {
+        if !self.ids.contains(&PREFERRED) {
+            return;
+        }
+        let client = self.client(PREFERRED);
+        eventually("the preferred leader to expect no transfer", async || {
+            client.serves("preferred-leader").await.then_some(()).ok_or("it does".to_owned())
+        })
+        .await;
     }
 
     /// Waits until these members agree that one of them leads.

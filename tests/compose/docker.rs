@@ -72,6 +72,11 @@ fn compose_tool() -> Option<&'static [&'static str]> {
     *TOOL
 }
 
+/// Whether the compose tool knows `up --wait`.
+pub fn has_wait() -> bool {
+    compose(&["up", "--help"]).is_ok_and(|help| help.contains("--wait"))
+}
+
 /// Why the tests cannot run here; nothing if they can.
 pub fn obstacle() -> Option<String> {
     if let Err(error) = docker(&["version", "--format", "{{.Server.Version}}"]) {

@@ -2,14 +2,14 @@
 //!
 //! All tests have the same steps: a fault hits a member under load, the others continue, all
 //! members report their health correctly, and the member returns, catches up and causes no
-//! election.
+//! election. Only the preferred leader gets leadership back, by one transfer.
 
 use std::time::{Duration, Instant};
 
 use raft_node::proto::node::{Empty, Signal};
 use tonic::Code;
 
-use crate::cluster::Containers;
+use crate::cluster::{Containers, PREFERRED};
 use crate::common::cluster::Lead;
 use crate::common::despite_stalls;
 use crate::health::{self, Truth};
@@ -110,11 +110,14 @@ impl Fault {
         containers.docker_says(&containers.ids(), "healthy").await;
         containers.caught_up(victim, before.id).await;
         traffic.acknowledged(100).await;
+        containers.handed_over().await;
         let after = containers.led(&containers.ids()).await;
         health::tell_the_lead(containers, &containers.ids()).await;
         traffic.judge(containers).await;
         let what = || format!("{after:?} followed on {before:?} when {victim} returned");
-        (lead, (after == before).then_some(()).ok_or_else(what))
+        let handed_back = Lead { id: PREFERRED, term: before.term + 1 };
+        let expected = if victim == PREFERRED { handed_back } else { before };
+        (lead, (after == expected).then_some(()).ok_or_else(what))
     }
 }
 

@@ -27,6 +27,7 @@ mod manual;
 mod start;
 mod tls;
 mod traffic;
+mod walk;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
@@ -39,8 +40,8 @@ use cluster::Containers;
 /// A test: gets the one cluster, which it settles before it does anything to it.
 type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-const TESTS: [(&str, Test); 24] = [
-    ("all_are_healthy_and_one_leads_within_5_s", |c| Box::pin(start::within_five_seconds(c))),
+const TESTS: [(&str, Test); 25] = [
+    ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("a_container_can_do_no_more_than_it_must", |c| Box::pin(start::confined(c))),
     ("the_image_has_the_tool_that_measures", |c| Box::pin(start::tool_of_the_image(c))),
     ("node_proto_is_answered_truly_by_every_member", |c| Box::pin(start::node_registration(c))),
@@ -55,6 +56,7 @@ const TESTS: [(&str, Test); 24] = [
     ("cut_of_a_follower_from_its_peers", |c| Box::pin(faults::CUT.of_a_follower(c))),
     ("kill_of_all_at_once", |c| Box::pin(faults::kill_all(c))),
     // These begin with a new cluster each. Last: they use ids up.
+    ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
     ("a_member_that_cannot_start_is_not_restarted_for_ever", |c| {
         Box::pin(exits::docker_gives_up(c))
     }),

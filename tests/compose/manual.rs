@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use raft_node::proto::etcdserverpb as pb;
+
 use crate::cluster::Containers;
 use crate::common::{eventually, within};
 use crate::docker::{PROJECT, typed};
@@ -77,6 +79,12 @@ pub async fn grow_shrink_replace(containers: &mut Containers) {
         })
         .await;
     }
+    let request = pb::MemberListRequest { linearizable: true };
+    let client = containers.client(1);
+    let list = client.timely(client.members().member_list(request)).await.expect("the members");
+    let mut names: Vec<String> = list.members.into_iter().map(|member| member.name).collect();
+    names.sort();
+    assert_eq!(names, ["node1", "node2", "node3", "node4", "node5"], "as their containers");
     // The ids are in `.env`: the same command again changes nothing.
     let created = |machine| containers.inspect(machine, "{{.Id}}");
     let before = [created(2), created(5)];

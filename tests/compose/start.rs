@@ -6,16 +6,17 @@ use std::time::{Duration, Instant};
 
 use raft_node::proto::node::{Empty, NodeInfo, RequestVoteArgs, Signal};
 
-use crate::cluster::{Containers, name};
+use crate::cluster::{Containers, PREFERRED, name};
 use crate::common::{despite_stalls, eventually};
 use crate::docker::{compose, docker, typed};
 use crate::health;
 use crate::traffic::Traffic;
 
-/// From the start of the first container until docker calls all of them healthy.
-const START_MAX: Duration = Duration::from_secs(5);
+/// From the start of the first container until docker calls all of them healthy: that includes the
+/// time for which node1 must be stable before it asks for leadership.
+const START_MAX: Duration = Duration::from_secs(8);
 
-pub async fn within_five_seconds(containers: &mut Containers) {
+pub async fn in_time(containers: &mut Containers) {
     despite_stalls(async || {
         let took = start(containers).await;
         if took < START_MAX { Ok(()) } else { Err(format!("all were healthy after {took:?}")) }
@@ -40,6 +41,7 @@ async fn start(containers: &mut Containers) -> Duration {
     containers.docker_says(&containers.ids(), "healthy").await;
     let lead = containers.led(&containers.ids()).await;
     let took = start.elapsed();
+    assert_eq!(lead.id, PREFERRED, "docker calls it healthy once it leads");
     println!("    healthy under leader {} in {took:?}", lead.id);
     took
 }
@@ -64,12 +66,13 @@ pub async fn confined(containers: &Containers) {
     }
 }
 
-/// By the command of the README, and by its name alone.
+/// By the command of the manual, and by its name alone.
 pub async fn tool_of_the_image(containers: &Containers) {
-    const README: &str = include_str!("../../README.md");
+    const MANUAL: &str = include_str!("../../docs/drills.md");
     containers.settled().await;
-    let commands = README.lines().filter_map(|line| line.strip_prefix("$ "));
-    let command = commands.filter(|command| command.contains(" /raft-drill ")).collect::<String>();
+    let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("$ "));
+    let command =
+        commands.filter(|command| command.contains("raft-drill hash ")).collect::<String>();
     let told = typed(&command, Path::new("/"), &[]).unwrap_or_else(|error| panic!("{error}"));
     assert!(told.ends_with("all members agree"), "{command}: {told}");
     let version = docker(&["exec", &name(1), "raft-drill", "--version"]);

@@ -1,0 +1,74 @@
+//! `RAFT_PREFERRED_LEADER`: the member takes leadership after its start and after an absence, and
+//! leaves it where an operator has moved it.
+
+use std::time::Duration;
+
+use raft_node::proto::raft::leadership_client::LeadershipClient;
+use raft_node::proto::raft::{Route, TransferRequest};
+use tonic::Code;
+
+use crate::common::cluster::Lead;
+use crate::common::{Cluster, Options, eventually};
+
+const SERVICE: &str = "preferred-leader";
+
+/// Twice as long as a preferred leader waits before it asks.
+const LONG_ENOUGH: Duration = Duration::from_secs(4);
+
+/// Member 1 is preferred, and starts when another one leads.
+async fn start(options: Options) -> (Cluster, Lead) {
+    let mut cluster = Cluster::prepare(options).await;
+    cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
+    for id in [2, 3] {
+        cluster.member(id).start();
+    }
+    let before = cluster.settled_among(&[2, 3]).await;
+    cluster.member(1).start();
+    (cluster, before)
+}
+
+async fn preference_settled(cluster: &mut Cluster) -> Lead {
+    eventually("member 1 to expect no transfer", async || {
+        cluster.client(1).serves(SERVICE).await.then_some(()).ok_or("it does".to_owned())
+    })
+    .await;
+    cluster.settled().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leads_after_its_start_and_respects_move_leader() {
+    let (mut cluster, before) = start(Options::default().patient()).await;
+    assert_eq!(preference_settled(&mut cluster).await, Lead { id: 1, term: before.term + 1 });
+    assert!(!cluster.client(2).serves(SERVICE).await, "only a preferred leader knows the service");
+
+    cluster.lead_with(2, &[1, 2, 3]).await;
+    let moved = cluster.settled().await;
+    let header = cluster.client(2).status().await.expect("a status").header.expect("a header");
+    let route = Some(Route { cluster: header.cluster_id, from: 3, to: 2 });
+    let mut leader = LeadershipClient::new(cluster.client(2).peer_channel());
+    let refused = leader.transfer(TransferRequest { route }).await.expect_err("3 is not preferred");
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    tokio::time::sleep(LONG_ENOUGH).await;
+    assert_eq!(preference_settled(&mut cluster).await, moved);
+
+    cluster.stop(1).await;
+    cluster.member(1).start();
+    assert_eq!(preference_settled(&mut cluster).await, Lead { id: 1, term: moved.term + 1 });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leads_again_after_a_pause() {
+    let (mut cluster, _) = start(Options::default()).await;
+    let led_after = async |cluster: &mut Cluster, term: u64| {
+        eventually("member 1 to lead", async || match cluster.lead_by(2).await? {
+            lead if lead.id == 1 && lead.term > term => Ok(lead),
+            lead => Err(format!("{lead:?}")),
+        })
+        .await
+    };
+    let first = led_after(&mut cluster, 0).await;
+    cluster.member(1).freeze();
+    let meanwhile = cluster.replaced(first).await;
+    cluster.member(1).thaw();
+    led_after(&mut cluster, meanwhile.term).await;
+}

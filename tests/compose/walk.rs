@@ -1,0 +1,71 @@
+//! The commands of the README's quick start, with the output that it shows.
+
+use std::path::Path;
+
+use crate::cluster::Containers;
+use crate::docker::{PROJECT, has_wait, typed};
+
+const README: &str = include_str!("../../README.md");
+const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
+
+const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
+const LEADS: &str = " leads in term ";
+
+/// Twice in a row: the second time begins with node1 stopped, and with the data of the first. Then
+/// the teardown, after which the ids of an earlier cluster are gone.
+pub async fn twice(containers: &mut Containers) {
+    containers.clear().expect("nothing in the way");
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path().join(PROJECT);
+    std::fs::create_dir(&directory).expect("a directory");
+    std::fs::write(directory.join("docker-compose.yml"), COMPOSE_FILE).expect("a file");
+    let first = walk(containers, &directory).await;
+    let second = walk(containers, &directory).await;
+    assert!([first, second].concat().is_sorted_by(|a, b| a < b), "terms {first:?}, {second:?}");
+
+    std::fs::write(directory.join(".env"), "NODE1_ID=6\nNODE2_ID=7\n").expect("a file");
+    let teardown = README.split('`').find(|code| code.contains(" down --volumes"));
+    run(teardown.expect("the README has a teardown"), &directory);
+    walk(containers, &directory).await;
+    containers.settled().await;
+}
+
+/// The terms before and after the stop.
+async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
+    let block = README.split("```console").nth(1).and_then(|rest| rest.split("\n```").next());
+    let mut terms = Vec::new();
+    for step in block.expect("the README begins with the walk").split("\n$ ").skip(1) {
+        let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
+        println!("    $ {command}");
+        if command.contains(" up ") {
+            up(containers, command, directory).await;
+            continue;
+        }
+        let printed = run(command, directory);
+        let Some((leader, term)) = printed.split_once(LEADS) else {
+            assert_eq!(printed, shown, "{command}");
+            continue;
+        };
+        // Either of the others may win.
+        assert_eq!(leader == "node1", shown.starts_with("node1"), "{printed}, not {shown}");
+        terms.push(term.parse().expect("a term"));
+    }
+    let terms: [u64; 2] = terms.try_into().expect("the walk asks twice who leads");
+    assert!(terms[0] < terms[1], "no election: {terms:?}");
+    terms
+}
+
+/// The image under test exists already. For docker-compose 1.29 this does what `--wait` does.
+async fn up(containers: &Containers, command: &str, directory: &Path) {
+    let command = command.replace("--build", "--no-build");
+    if has_wait() {
+        run(&command, directory);
+    } else {
+        run(&command.replace("--wait", "--detach"), directory);
+        containers.docker_says(&containers.ids(), "healthy").await;
+    }
+}
+
+fn run(command: &str, directory: &Path) -> String {
+    typed(command, directory, &SHELL).unwrap_or_else(|error| panic!("{error}"))
+}
