@@ -139,7 +139,7 @@ pub fn run(config: &Config) -> ExitCode {
         "starting"
     );
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
-    memory::log_budgets(config);
+    memory::follow_limit(config);
     port::raise_descriptor_limit(config.client_limits.connections);
     // This comes early because process 1 of a container ignores signals by default, and one that
     // arrives while the log is read must not be lost.

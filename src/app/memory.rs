@@ -16,10 +16,17 @@ use super::settings::write_memory_bytes;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Logs the budgets, if the memory limit has lowered their defaults.
-pub(super) fn log_budgets(config: &Config) {
+/// Under a lower limit, the pages that were freed in four seconds can be too large a part of it.
+const PATIENT_FROM_BYTES: u64 = 2 << 30;
+const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
+
+/// Adapts the allocator to the memory limit, and logs the budgets if it has lowered their defaults.
+pub(super) fn follow_limit(config: &Config) {
     if !config.memory_limit.is_tight() {
         return;
+    }
+    if config.memory_limit.bytes() < Some(PATIENT_FROM_BYTES) {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, SHORT_PURGE_DELAY_MS);
     }
     info!(
         memory_limit_bytes = config.memory_limit.bytes(),
