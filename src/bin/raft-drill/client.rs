@@ -26,6 +26,8 @@ pub struct Members {
 /// `put`'s arguments.
 #[derive(Args)]
 pub struct PutArgs {
+    // The id `key` is that of the certificate's key.
+    #[arg(id = "KEY")]
     key: String,
     value: String,
     #[command(flatten)]
@@ -35,6 +37,7 @@ pub struct PutArgs {
 /// `get`'s arguments.
 #[derive(Args)]
 pub struct GetArgs {
+    #[arg(id = "KEY")]
     key: String,
     #[command(flatten)]
     members: Members,
