@@ -29,7 +29,7 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
             match version {
                 // Above `memory.high` the process lives, but is throttled until it hardly runs.
                 Version::V2 => {
-                    limits.extend(["memory.max", "memory.high"].map(|n| number(&file(n))))
+                    limits.extend(["memory.max", "memory.high"].map(|n| number(&file(n))));
                 }
                 Version::V1 => {
                     limits.push(number(&file("memory.limit_in_bytes")));

@@ -34,7 +34,6 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     let identity = identity(reader);
     let addresses = addresses(reader);
     let timing = timing(reader);
-    let preferred_leader = reader.get("RAFT_PREFERRED_LEADER", value::switch);
     let memory_limit = memory::read(reader, cgroup_limit);
     let limits = limits(reader, memory_limit);
     let largest_request = limits.as_ref().map_or(0, |limits| limits.max_request_bytes as u64);
@@ -44,21 +43,16 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     let cluster_token = reader.get("RAFT_CLUSTER_TOKEN", value::cluster_token);
     let log_filter = reader.get("RAFT_LOG", value::log_filter);
     let log_format = reader.get("RAFT_LOG_FORMAT", value::log_format);
-    let slow_request_ms =
-        reader.get("RAFT_SLOW_REQUEST_MS", |raw| value::milliseconds(0..=SLOW_REQUEST_MS_MAX, raw));
     let allowed_hosts = reader.get("RAFT_ALLOWED_HOSTS", value::hosts);
     let data_dir = reader.raw("RAFT_DATA_DIR").map(PathBuf::from);
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
-    let restore_bump_revision = reader.get("RAFT_RESTORE_BUMP_REVISION", |raw| {
-        value::integer(0..=BUMP_REVISION_MAX, "revisions", raw)
-    });
+    let restore_bump_revision = bump_revision(reader);
     let bootstrap = recovery::bootstrap(reader);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
     let traces = traces::read(reader);
     let members = members(reader, identity.as_ref(), addresses.as_ref());
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id));
-    schemes(reader);
 
     let (identity, addresses, timing, limits) = (identity?, addresses?, timing?, limits?);
     let members = members?;
@@ -88,7 +82,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
         heartbeat_interval_ms: timing.heartbeat_ms,
         election_timeout_min_ms: timing.election_min_ms,
         election_timeout_max_ms: timing.election_max_ms,
-        preferred_leader: preferred_leader?,
+        preferred_leader: timing.preferred_leader,
         memory_limit,
         quota_bytes: limits.quota_bytes,
         response_memory_bytes: limits.response_memory_bytes,
@@ -103,9 +97,15 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
         shutdown_grace_ms: limits.shutdown_grace_ms,
         log_filter: log_filter?,
         log_format: log_format?,
-        slow_request_ms: slow_request_ms?,
+        slow_request_ms: limits.slow_request_ms,
         traces,
         warnings: std::mem::take(&mut reader.warnings),
+    })
+}
+
+fn bump_revision(reader: &mut Reader) -> Option<u64> {
+    reader.get("RAFT_RESTORE_BUMP_REVISION", |raw| {
+        value::integer(0..=BUMP_REVISION_MAX, "revisions", raw)
     })
 }
 
@@ -127,6 +127,7 @@ struct Addresses {
 }
 
 fn addresses(reader: &mut Reader) -> Option<Addresses> {
+    schemes(reader);
     let peer_listen = reader.get("RAFT_PEER_LISTEN", value::listen);
     let client_listen = reader.get("RAFT_CLIENT_LISTEN", value::listen);
     let (peer_listen, client_listen) = (peer_listen?, client_listen?);
@@ -261,14 +262,15 @@ fn client_address(client_listen: SocketAddr, peer_advertise: &HostPort) -> HostP
     address.parse().expect("a host and a port")
 }
 
-#[expect(clippy::struct_field_names, reason = "units stand last in every name")]
 struct Timing {
+    preferred_leader: bool,
     heartbeat_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,
 }
 
 fn timing(reader: &mut Reader) -> Option<Timing> {
+    let preferred_leader = reader.get("RAFT_PREFERRED_LEADER", value::switch);
     let bounded = |raw: &str| value::milliseconds(1..=MINUTE_MS, raw);
     let heartbeat_ms = reader.get("RAFT_HEARTBEAT_INTERVAL_MS", bounded);
     let election_min_ms = reader.get("RAFT_ELECTION_TIMEOUT_MIN_MS", bounded);
@@ -300,7 +302,12 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
             ),
         );
     }
-    Some(Timing { heartbeat_ms, election_min_ms, election_max_ms })
+    Some(Timing {
+        preferred_leader: preferred_leader?,
+        heartbeat_ms,
+        election_min_ms,
+        election_max_ms,
+    })
 }
 
 struct Limits {
@@ -312,6 +319,7 @@ struct Limits {
     watch_progress_interval_ms: u64,
     corrupt_check_interval_ms: u64,
     scrub_interval_ms: u64,
+    slow_request_ms: u64,
 }
 
 fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
@@ -336,6 +344,8 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     });
     let scrub_interval_ms = reader
         .get("RAFT_SCRUB_INTERVAL_MS", |raw| value::milliseconds(0..=CORRUPT_CHECK_MS_MAX, raw));
+    let slow_request_ms =
+        reader.get("RAFT_SLOW_REQUEST_MS", |raw| value::milliseconds(0..=SLOW_REQUEST_MS_MAX, raw));
     let (quota_bytes, max_request_bytes) = (quota_bytes?, max_request_bytes?);
     if max_request_bytes > quota_bytes {
         reader.fault("RAFT_MAX_REQUEST_BYTES", format!("at most RAFT_QUOTA_BYTES={quota_bytes}"));
@@ -362,6 +372,7 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
         watch_progress_interval_ms: watch_progress_interval_ms?,
         corrupt_check_interval_ms: corrupt_check_interval_ms?,
         scrub_interval_ms: scrub_interval_ms?,
+        slow_request_ms: slow_request_ms?,
     })
 }
 

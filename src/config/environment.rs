@@ -12,6 +12,7 @@ use std::path::Path;
 use figment::value::{Dict, Map};
 use figment::{Metadata, Profile, Provider};
 
+use super::fault::has_comment;
 use super::variables::{Kind, VARIABLES, Variable};
 use super::{Fault, PREFIX, names, value};
 
@@ -94,16 +95,21 @@ impl Environment {
 
     fn path<'a>(&mut self, name: &str, raw: &'a str) -> &'a str {
         let path = bare(raw);
-        let is_home = path.starts_with('~');
-        if (path != raw || is_home) && has_content(Path::new(raw)) {
+        let expected = if path.starts_with('~') {
+            Some("a path without `~`, which only a shell expands: write the full path")
+        } else if path.starts_with(['"', '\'']) || path.ends_with(['"', '\'']) {
+            Some("a path with matching quotes, or without any")
+        } else {
+            has_comment(path).then_some("a path")
+        };
+        if (path != raw || expected.is_some()) && has_content(Path::new(raw)) {
             self.warnings.push(format!(
                 "{name}={raw:?} exists under exactly this name, with its quotes, blanks or `~`, \
                  and is used. Stop the member, rename it and correct the variable"
             ));
             return raw;
         }
-        if is_home {
-            let expected = "a path without `~`, which only a shell expands: write the full path";
+        if let Some(expected) = expected {
             self.faults.push(Fault::new(name, raw, expected));
         } else if path.starts_with('$') {
             self.warnings

@@ -45,8 +45,17 @@ impl fmt::Display for Fault {
             (true, false) => format!("={shown:?} (the default)"),
             (false, _) => format!("={shown:?}"),
         };
-        write!(f, "{}{origin}: expected {}", self.variable, self.expected)
+        write!(f, "{}{origin}: expected {}", self.variable, self.expected)?;
+        if has_comment(&self.value) {
+            f.write_str("; a comment needs a line of its own")?;
+        }
+        Ok(())
     }
+}
+
+/// Whether a value seems to end in a comment, which docker and systemd do not remove.
+pub(super) fn has_comment(value: &str) -> bool {
+    value.contains(" #") || value.contains("\t#")
 }
 
 /// Everything that is wrong with the environment: never empty, one line each.

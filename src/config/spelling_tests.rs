@@ -106,6 +106,9 @@ fn ambiguous_values_name_the_cause() {
         ("RAFT_PEERS", "1=HTTPS://a:1", "RAFT_PEER_TLS_CERT_FILE"),
         ("RAFT_CLIENT_ADVERTISE", "http://node1", "has no port"),
         ("RAFT_LOG_FORMAT", "\"json'", "text or json"),
+        ("RAFT_NODE_ID", "2  # the second", "a line of its own"),
+        ("RAFT_DATA_DIR", "/no/data # the volume", "a line of its own"),
+        ("RAFT_DATA_DIR", "\"/no/data", "matching quotes"),
     ] {
         let line = fault(&[(name, value)], name);
         assert!(line.contains(cause), "{line}");
