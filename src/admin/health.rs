@@ -32,6 +32,10 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     if !serializable && admin.server.require_leader().is_err() {
         return Err("RAFT NO LEADER".to_owned());
     }
+    // This form is a liveness probe, and a restart would not help a member that waits for data.
+    if serializable && admin.server.refuse_without_data().is_err() {
+        return Ok(());
+    }
     let consistency =
         if serializable { Consistency::Serializable } else { Consistency::Linearizable };
     probes::read(&admin.server, consistency).await.map_err(|error| format!("RANGE ERROR:{error}"))
