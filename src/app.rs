@@ -111,7 +111,7 @@ use crate::api::health_client;
 use crate::config::Config;
 use crate::dial::Dialer;
 use crate::kv::Store;
-use crate::node::startup::Verdict;
+use crate::node::startup::{FIRST_INDEX, Verdict};
 use crate::storage::{Fence, FenceReason, RealDisk};
 use crate::tls::Dialling;
 
@@ -230,7 +230,9 @@ fn run_with_directory(
                 let handle = node.handle().clone();
                 node.abandon();
                 // A client may have written since the verdict. Then the directory must stay.
-                if fence.reason == FenceReason::Emptied && !handle.with_store(Store::is_unused) {
+                let is_unused = handle.status().last_index <= FIRST_INDEX
+                    || handle.with_store(Store::is_unused);
+                if fence.reason == FenceReason::Emptied && !is_unused {
                     fence.reason = FenceReason::Superseded;
                     let written =
                         RealDisk::open(&config.data_dir).and_then(|dir| fence.write(&dir));

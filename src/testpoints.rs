@@ -212,6 +212,7 @@ instruments! {
         RollbackUnnoticed = "a member goes on with less than it acknowledged",
         CloneUnnoticed = "a clone goes on although the original answers it",
         RivalIgnored = "a clone goes on although a peer reaches the original",
+        CloneRebuilt = "an outdated clone counts as a rolled-back member",
         EmptyStoreServed = "a member that waits for its data answers reads",
 
         // The store.

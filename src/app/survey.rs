@@ -278,7 +278,7 @@ impl Survey {
             let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
             let (own_last, peer_last) = (local.log.last, theirs.last);
             let reason = fence.reason.as_str();
-            warn!(reason, peer, addr, %own_last, %peer_last, "a peer's report fences this directory");
+            warn!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
         }
         Some(local)
     }

@@ -123,7 +123,7 @@ impl Reporter {
             }
             Notice::Contradicted { leader, entry, committed } => {
                 let leader = leader.get();
-                warn!(target: RAFT, leader, %entry, %committed, "a committed entry is contradicted");
+                warn!(target: RAFT, leader, %entry, %committed, "committed entry contradicted");
             }
             Notice::QuorumLost { silent, ticks } => {
                 let silent = ids(&silent);

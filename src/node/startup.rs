@@ -25,6 +25,7 @@ use crate::testpoints::{Mutant, mutant};
 use compare::Relation;
 use rejections::Rejections;
 
+pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
 pub use route::{Directory, Route, route};
 
@@ -153,6 +154,9 @@ pub struct Startup {
     /// For each peer process, the first sign that it reaches another process of this directory.
     rivals: BTreeMap<NodeId, (u64, Answers)>,
     rejections: Rejections,
+    /// This directory lacks what the member acknowledged. So does that of a clone, which must not
+    /// be rebuilt in place of the original.
+    is_behind: bool,
     /// The origin of the history to which this member has yielded.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
@@ -168,6 +172,7 @@ impl Startup {
             answers: BTreeMap::new(),
             rivals: BTreeMap::new(),
             rejections: Rejections::default(),
+            is_behind: false,
             superseded_by: None,
             verdict: None,
             settings,
@@ -211,6 +216,8 @@ impl Startup {
         let has_waited = has_asked || now_ms >= FIRST_ROUND_MS_MAX;
         if self.verdict.is_some() {
             Participation::Stopped
+        } else if self.is_behind {
+            Participation::Waiting
         } else if log.has_history() || self.settings.initial.is_empty() {
             allowed(has_waited, Participation::Full)
         } else if self.cluster_exists {
@@ -400,7 +407,9 @@ impl Startup {
             }
             return own.leads.then_some(Warning::Contradicts);
         }
-        if compare::is_rolled_back(own, theirs) {
+        self.is_behind |= compare::is_rolled_back(own, theirs);
+        let is_member = theirs.answers.get(&own.id).is_some_and(|one| one.process == own.process);
+        if self.is_behind && (is_member || mutant(Mutant::CloneRebuilt)) {
             self.fence(FenceReason::RolledBack, theirs);
         }
         if own.knows(theirs) && theirs.knows(own) {

@@ -12,7 +12,7 @@ use crate::{hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 32] = [
+const TRIALS: [(Mutant, Trial); 33] = [
     (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_leader_that_stays),
     (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_leader_that_stays),
     (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_leader_that_stays),
@@ -31,6 +31,7 @@ const TRIALS: [(Mutant, Trial); 32] = [
     (Mutant::RollbackUnnoticed, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
     (Mutant::CloneUnnoticed, scenarios::a_clone_that_reaches_the_original_stops),
     (Mutant::RivalIgnored, scenarios::a_clone_that_reaches_only_a_peer_stops),
+    (Mutant::CloneRebuilt, scenarios::an_outdated_clone_does_not_replace_the_original),
     (Mutant::EmptyStoreServed, scenarios::an_emptied_founder_is_rebuilt),
     (Mutant::UnknownSenderFollowed, hostile::a_host_that_is_no_member_moves_nothing),
     (Mutant::ClusterUnchecked, hostile::a_host_that_is_no_member_moves_nothing),

@@ -6,7 +6,7 @@ use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
 
 /// The entry of the first leader, or the backup with which a cluster begins. Empty directories can
 /// produce that much by themselves.
-const FIRST_INDEX: Index = Index(1);
+pub(crate) const FIRST_INDEX: Index = Index(1);
 
 /// The log and the membership of a replica at one moment.
 #[derive(Clone, Debug, Default)]

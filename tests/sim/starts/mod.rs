@@ -37,6 +37,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         scenarios::two_histories_of_one_term_are_told_apart,
         scenarios::a_clone_that_reaches_the_original_stops,
         scenarios::a_clone_that_reaches_only_a_peer_stops,
+        scenarios::an_outdated_clone_does_not_replace_the_original,
         scenarios::slow_disks_elect_a_leader_that_stays,
         random::a_minority_of_bad_directories_loses_nothing,
         random::histories_that_meet_never_both_go_on,

@@ -240,6 +240,20 @@ pub fn a_clone_that_reaches_only_a_peer_stops() -> Result<(), Failed> {
     })
 }
 
+pub fn an_outdated_clone_does_not_replace_the_original() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let [_, original, _] = roles(&world)?;
+        let copy = world.copy(original);
+        world.run_ms(1000);
+        let clone = world.clone_host(original);
+        world.put_back(clone, copy);
+        world.cut(&[clone], &[original]);
+        assert_recovers(&mut world, &[0, 1, 2])?;
+        assert_fenced(&world, &[clone], FenceReason::Cloned)
+    })
+}
+
 /// Elects a leader of three with syncs of these ticks, after the previous one has died. Returns how
 /// many terms that and the next half minute took.
 fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
