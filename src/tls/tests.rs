@@ -192,7 +192,8 @@ async fn a_host_names_a_member_only_where_that_is_configured() {
     }
 }
 
-/// `rustls` sends only DNS names, so the client here is `openssl`, where that is installed.
+/// `rustls` sends only DNS names, so the client here is `openssl`. Without it the test is ignored;
+/// with `REQUIRE_OPENSSL=1` that is a failure.
 #[tokio::test]
 async fn no_server_name_ends_a_handshake() {
     let fixture = Fixture::new();
@@ -207,7 +208,8 @@ async fn no_server_name_ends_a_handshake() {
             command.arg("-cert").arg(&cert).arg("-key").arg(&key);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
             let Ok(mut client) = command.spawn() else {
-                return;
+                assert!(std::env::var_os("REQUIRE_OPENSSL").is_none(), "no openssl");
+                return eprintln!("IGNORED: no openssl");
             };
             let accepted = tokio::time::timeout(Duration::from_mins(1), listener.accept()).await;
             let (stream, _) = accepted.expect("in time").expect("a connection");
