@@ -10,7 +10,7 @@ use crate::docker::{PROJECT, docker, typed};
 const MANUAL: &str = include_str!("../../docs/security.md");
 
 /// The section, by its heading.
-const SECTION: &str = "## TLS with compose";
+const SECTION: &str = "### With compose";
 
 /// What the commands need, beside each other as in the repository.
 const FILES: [(&str, &str); 4] = [
@@ -32,7 +32,7 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
         std::fs::write(path, text).expect("a file");
     }
     let section = MANUAL.split(SECTION).nth(1).expect("the section is there");
-    let section = section.split("\n## ").next().expect("a part");
+    let section = section.split("\n#").next().expect("a part");
     let commands: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
