@@ -2,11 +2,12 @@
 //!
 //! Times depend on the load of the machine; valgrind's counts do not. A count that grows by more
 //! than [`GROWTH_PERCENT_MAX`] fails the test. If the growth is acceptable, the same commit has a
-//! new `counts.txt`, which `cargo test --test instructions -- write` creates.
+//! new `counts.txt`, which `CARGO_INCREMENTAL=0 cargo test --test instructions -- write` creates.
 //!
 //! Each workload runs twice, with few operations and with many, and the difference counts. So it
-//! does not include what a process does once. The counts are valid for the tests' build and the
-//! compiler that `counts.txt` names; with another compiler they are printed and not compared.
+//! does not include what a process does once. The counts are valid for the compiler that
+//! `counts.txt` names, in a build that is not incremental, as that of CI: an incremental one
+//! inlines other functions. In any other build they are printed and not compared.
 //! Without valgrind the tests are ignored, and with `REQUIRE_VALGRIND=1` they fail.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test says what it counted")]
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
 
 /// Replaces `counts.txt`.
 fn write() -> ExitCode {
+    assert!(!is_incremental(), "set CARGO_INCREMENTAL=0");
     let mut text = compiler() + "\n";
     for (name, _) in WORKLOADS {
         let count = count(name).expect("valgrind counts");
@@ -64,7 +66,7 @@ fn compare() -> ExitCode {
     }
     let baseline = std::fs::read_to_string(baseline_path()).expect("counts.txt");
     let (of_compiler, counts) = baseline.split_once('\n').expect("a compiler, then counts");
-    let same_compiler = of_compiler == compiler();
+    let same_build = of_compiler == compiler() && !is_incremental();
     let counts: BTreeMap<String, u64> = counts
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -72,7 +74,7 @@ fn compare() -> ExitCode {
         .collect();
     let trial = |(name, _): &Workload| {
         let (name, before) = (*name, counts.get(*name).copied());
-        let test = move || judge(name, before.filter(|_| same_compiler));
+        let test = move || judge(name, before.filter(|_| same_build));
         Trial::test(name, test).with_ignored_flag(!found && !required)
     };
     libtest_mimic::run(&arguments, WORKLOADS.iter().map(trial).collect()).exit_code()
@@ -81,7 +83,7 @@ fn compare() -> ExitCode {
 fn judge(name: &str, before: Option<u64>) -> Result<(), Failed> {
     let now = count(name)?;
     let Some(before) = before else {
-        println!("{name}: {now} instructions each; no count of this compiler to compare with");
+        println!("{name}: {now} instructions each; no count of this build to compare with");
         return Ok(());
     };
     println!("{name}: {now} instructions each, {before} before");
@@ -115,6 +117,10 @@ fn instructions(name: &str, operations: u64) -> Result<u64, Failed> {
 
 fn baseline_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/instructions/counts.txt")
+}
+
+fn is_incremental() -> bool {
+    option_env!("CARGO_INCREMENTAL") != Some("0")
 }
 
 fn compiler() -> String {
