@@ -286,6 +286,10 @@ impl<T: Replies> Replica<T> {
 
     fn tick(&mut self, late: bool) {
         self.now += 1;
+        // No election is overdue while none may begin, so the first requests wait for it.
+        if self.is_waiting() {
+            self.leaderless_since = self.now;
+        }
         if late {
             self.raft.tick_late();
         } else {

@@ -69,6 +69,14 @@ async fn emptied_without_the_third(options: Options) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_write_waits_while_a_new_member_listens() {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    cluster.member(1).start();
+    cluster.member(1).logged("serving").await;
+    cluster.new_client(1).put("first", "v").await.expect("it is not refused");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_founder_of_a_grown_cluster_is_rebuilt() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;

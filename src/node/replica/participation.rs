@@ -99,6 +99,10 @@ impl<T: Replies> Replica<T> {
         }
     }
 
+    pub(super) fn is_waiting(&self) -> bool {
+        self.gate.participation == Participation::Waiting
+    }
+
     pub(super) fn is_fenced(&self) -> bool {
         self.gate.participation == Participation::Stopped
     }
