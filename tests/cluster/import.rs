@@ -1,0 +1,1 @@
+//! Members that start on etcd's data directories.

@@ -1,0 +1,1 @@
+//! Members started with the flags, variables and config file of etcd.
