@@ -38,34 +38,30 @@ pub mod api;
 
 pub mod gateway;
 
-pub mod backup;
-
 pub mod admin;
 
-pub mod config;
+pub mod backup;
 
-pub mod metrics;
+pub mod net;
+
+pub mod telemetry;
+
+pub mod config;
 
 pub mod proto;
 
 pub mod testpoints;
 
-pub mod address;
+pub mod app;
 
-pub mod peer_claim;
-
-pub mod dial;
-
-pub mod tls;
-
-pub mod log_limit;
-
-pub mod stages;
-
-pub mod json_nesting;
-
+mod moved;
 mod platform;
 
-pub mod trace;
-
-pub mod app;
+// The paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::{
+    net::{address, dial, tls},
+    proto::json_nesting,
+    raft::peer_claim,
+    telemetry::{log_limit, metrics, stages, trace},
+};

@@ -25,8 +25,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use serde::Serialize;
 
-use crate::metrics::{Format, HealthChecks};
 use crate::server::{Overview, Server};
+use crate::telemetry::metrics::{Format, HealthChecks};
 
 /// The response of `/version`.
 #[derive(Clone, Copy, Debug, Serialize)]

@@ -7,8 +7,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::address::HostPort;
-use crate::dial::{DialError, Dialer};
+use crate::net::address::HostPort;
+use crate::net::dial::{DialError, Dialer};
 
 /// Longer than a healthy node takes, and shorter than the usual time limits of probes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);

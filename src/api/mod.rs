@@ -4,52 +4,13 @@
 //! error, and fills the header of the response. Before any handler, every call passes `admission`,
 //! `client_service` and `multiplex`, which check, limit and count it. Handlers have no state.
 
-mod admission;
-mod arrival;
-mod assembly;
-mod audit;
-mod auth;
-mod client_connection;
-mod client_service;
-mod cluster;
-mod compression;
-mod convert;
-mod counted;
-mod diagnostics;
-mod election;
-mod encode;
-mod error;
-mod header;
+pub(crate) mod etcd;
 mod health;
 pub mod health_client;
-mod identity;
-mod json_lines;
-mod kv;
-mod leader;
-mod leadership;
-mod lease;
-mod lock;
-mod logs;
-mod maintenance;
-mod membership;
-mod messages;
-mod methods;
-mod multiplex;
-mod peer_requests;
-mod range_stream;
-mod registration;
-mod request_memory;
-mod slow_log;
-mod snapshot;
-mod stream;
-pub(crate) mod survey;
+pub(crate) mod peer;
+pub(crate) mod pipeline;
 #[cfg(test)]
 mod tests;
-mod timed;
-mod txn_ops;
-mod unary;
-mod watch;
-mod watch_response;
 
 use std::sync::Arc;
 
@@ -58,8 +19,7 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
-use crate::dial::Dialer;
-use crate::metrics::{RpcName, Rpcs};
+use crate::net::dial::Dialer;
 use crate::proto;
 use crate::proto::etcdserverpb::auth_server::AuthServer;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
@@ -73,26 +33,28 @@ use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::server::{MESSAGE_BYTES_MAX, Membership, Server};
+use crate::telemetry::metrics::{RpcName, Rpcs};
 
-pub use admission::Names;
-pub use audit::AuditLog;
-pub use client_connection::ClientConnection;
-pub use client_service::{ClientService, ClientServiceFuture};
-pub use cluster::{Scheme, Schemes};
-pub use leader::{lease_requests, lease_times};
-pub use logs::CallLogs;
-pub use multiplex::Multiplexer;
-pub use registration::RequestVote;
-pub use slow_log::SlowLog;
-pub use snapshot::Snapshots;
+pub use crate::net::listener::client_connection::ClientConnection;
+pub use etcd::cluster::{Scheme, Schemes};
+pub use etcd::snapshot::Snapshots;
+pub use peer::leader::{lease_requests, lease_times};
+pub use peer::registration::RequestVote;
+pub use pipeline::audit::AuditLog;
+pub(crate) use pipeline::http_server::serve_http;
+pub use pipeline::logs::CallLogs;
+pub use pipeline::origin::Names;
+pub use pipeline::router::Multiplexer;
+pub use pipeline::service::{ClientService, ClientServiceFuture};
+pub use pipeline::slow_log::SlowLog;
 
 /// What a handler does with a request before it calls the node, for tests with arbitrary bytes.
 #[cfg(feature = "sim")]
 pub mod bare {
     use tonic::Status;
 
-    use super::convert;
-    use super::error::to_status;
+    use super::etcd::convert;
+    use super::etcd::error::to_status;
     use crate::kv;
     use crate::proto::etcdserverpb as pb;
 
@@ -148,14 +110,14 @@ const HEALTH: &str = HealthServer::<health::HealthService>::NAME;
 
 /// The services of the client port, by full name.
 const CLIENT_SERVICES: &[&str] = &[
-    kv::KvCalls::NAME,
-    watch::WatchService::NAME,
-    LeaseServer::<lease::LeaseService>::NAME,
-    ClusterServer::<cluster::ClusterService>::NAME,
-    MaintenanceServer::<maintenance::MaintenanceService>::NAME,
-    AuthServer::<auth::AuthService>::NAME,
-    LockServer::<lock::LockService>::NAME,
-    ElectionServer::<election::ElectionService>::NAME,
+    etcd::kv::KvCalls::NAME,
+    etcd::watch::WatchService::NAME,
+    LeaseServer::<etcd::lease::LeaseService>::NAME,
+    ClusterServer::<etcd::cluster::ClusterService>::NAME,
+    MaintenanceServer::<etcd::maintenance::MaintenanceService>::NAME,
+    AuthServer::<etcd::auth::AuthService>::NAME,
+    LockServer::<etcd::lock::LockService>::NAME,
+    ElectionServer::<etcd::election::ElectionService>::NAME,
     HEALTH,
     REFLECTION,
     REFLECTION_ALPHA,
@@ -165,11 +127,11 @@ const CLIENT_SERVICES: &[&str] = &[
 const PEER_SERVICES: &[&str] = &[
     "raft.v1.Raft",
     "raft.v1.Survey",
-    LeaderServer::<leader::LeaderService>::NAME,
-    LeadershipServer::<leadership::LeadershipService>::NAME,
-    DiagnosticsServer::<diagnostics::DiagnosticsService>::NAME,
-    MembershipServer::<membership::MembershipService>::NAME,
-    NodeRegistrationServer::<registration::Registration>::NAME,
+    LeaderServer::<peer::leader::LeaderService>::NAME,
+    LeadershipServer::<peer::leadership::LeadershipService>::NAME,
+    DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,
+    MembershipServer::<peer::membership::MembershipService>::NAME,
+    NodeRegistrationServer::<peer::registration::Registration>::NAME,
     HEALTH,
     REFLECTION,
     REFLECTION_ALPHA,
@@ -190,24 +152,24 @@ pub fn client_service(
     schemes: Schemes,
     logs: CallLogs,
 ) -> ClientService {
-    let context = header::Context::new(server.clone());
+    let context = etcd::context::Context::new(server.clone());
     let (handle, monitor) = (server.handle().clone(), server.health().clone());
-    let services = Routes::new(cluster::ClusterService::server(context.clone(), schemes))
-        .add_service(maintenance::MaintenanceService::server(context.clone()))
-        .add_service(watch::WatchService::new(context.clone()))
-        .add_service(lease::LeaseService::server(context.clone()))
-        .add_service(auth::AuthService::server(context.clone()))
-        .add_service(lock::LockService::server(context.clone()))
-        .add_service(election::ElectionService::server(context.clone()))
+    let services = Routes::new(etcd::cluster::ClusterService::server(context.clone(), schemes))
+        .add_service(etcd::maintenance::MaintenanceService::server(context.clone()))
+        .add_service(etcd::watch::WatchService::new(context.clone()))
+        .add_service(etcd::lease::LeaseService::server(context.clone()))
+        .add_service(etcd::auth::AuthService::server(context.clone()))
+        .add_service(etcd::lock::LockService::server(context.clone()))
+        .add_service(etcd::election::ElectionService::server(context.clone()))
         .add_service(health::HealthService::server(handle, CLIENT_SERVICES, Some(monitor)));
     let services = with_reflection(services, proto::CLIENT_DESCRIPTORS, CLIENT_SERVICES);
-    let kv = kv::KvCalls::new(context);
+    let kv = etcd::kv::KvCalls::new(context);
     ClientService::new(Multiplexer::new(server, rpcs, logs, kv, services, http), names)
 }
 
 /// The names of all calls of the client port, in the order in which they are counted.
 pub fn rpc_names() -> impl Iterator<Item = RpcName> {
-    methods::METHODS.iter().map(|method| RpcName {
+    pipeline::methods::METHODS.iter().map(|method| RpcName {
         service: method.service,
         method: method.name,
         kind: method.kind,
@@ -224,14 +186,14 @@ pub fn peer_routes(
 ) -> Routes {
     let handle = membership.handle().clone();
     let services = services
-        .add_service(leader::LeaderService::server(handle.clone()))
-        .add_service(leadership::LeadershipService::server(handle.clone(), dialer.clone()))
-        .add_service(diagnostics::DiagnosticsService::server(handle.clone()))
-        .add_service(membership::MembershipService::server(membership.clone(), dialer))
-        .add_service(registration::Registration::server(membership, request_vote))
+        .add_service(peer::leader::LeaderService::server(handle.clone()))
+        .add_service(peer::leadership::LeadershipService::server(handle.clone(), dialer.clone()))
+        .add_service(peer::diagnostics::DiagnosticsService::server(handle.clone()))
+        .add_service(peer::membership::MembershipService::server(membership.clone(), dialer))
+        .add_service(peer::registration::Registration::server(membership, request_vote))
         .add_service(health::HealthService::server(handle, PEER_SERVICES, None));
     let services = with_reflection(services, proto::PEER_DESCRIPTORS, PEER_SERVICES);
-    let receive = axum::middleware::map_request(peer_requests::receive);
+    let receive = axum::middleware::map_request(peer::limits::receive);
     Routes::from(services.into_axum_router().layer(receive))
 }
 

@@ -6,8 +6,8 @@
 
 use std::path::PathBuf;
 
-use crate::address::HostPort;
 use crate::config::Config;
+use crate::net::address::HostPort;
 use crate::node::recovery;
 use crate::raft::NodeId;
 use crate::storage;

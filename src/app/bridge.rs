@@ -9,23 +9,24 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::api;
+use crate::node;
 use crate::node::driver::PeerSender;
-use crate::node::received::Receiving;
+use crate::node::workers::received::Receiving;
 use crate::node::{Event, Members, PeerTable, ReplyChannels};
-use crate::peer_claim::{Claim, ClaimCheck};
+use crate::platform::threads::off_loop;
 use crate::proto::raft::LeaseQuestion;
+use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::{DirectoryId, Index, Message, NodeId, SnapshotMeta};
 use crate::server::Membership;
 use crate::storage::{Disk, PeerDirectories, RealDisk, SnapshotReader, SnapshotStore};
 use crate::transport::{
     Delivery, Inbox, LeaseReply, SnapshotSink, SnapshotSource, Snapshots, Transport,
 };
-use crate::{api, node};
 
 use super::advice::Advice;
 use super::round_trips::RoundTrips;
 use super::survey::Rejection;
-use super::threads::off_loop;
 use super::{exit, peer_calls};
 
 /// The recorded data directories of the members. Both directions share them.
@@ -313,7 +314,7 @@ mod tests {
     use super::*;
     use crate::kv::{Machine, SnapshotCursor};
     use crate::node::recovery::recover;
-    use crate::node::snapshot_stream;
+    use crate::node::workers::snapshot_stream;
     use crate::raft::{Configuration, EntryId, Term};
     use crate::storage::testing::SimDisk;
     use crate::storage::{Identity, Options};

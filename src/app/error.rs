@@ -4,16 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::address::HostPort;
 use crate::backup;
 use crate::config::LastMember;
 use crate::kv::SnapshotError;
+use crate::net::address::HostPort;
 use crate::node::recovery;
+use crate::platform::threads::SystemError;
 use crate::raft::{EntryId, NodeId};
 use crate::storage;
 
 use super::exit;
-use super::threads::SystemError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

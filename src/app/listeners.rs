@@ -3,9 +3,9 @@
 use std::net::{SocketAddr, TcpListener};
 
 use crate::config::Config;
+use crate::net::listener;
 
 use super::error::StartError;
-use super::port;
 
 /// The listeners of both ports.
 pub(super) struct Listeners {
@@ -23,5 +23,5 @@ impl Listeners {
 }
 
 fn listen(variable: &'static str, addr: SocketAddr) -> Result<TcpListener, StartError> {
-    port::listen(addr).map_err(|source| StartError::Listen { variable, addr, source })
+    listener::listen(addr).map_err(|source| StartError::Listen { variable, addr, source })
 }

@@ -15,9 +15,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Config, LogFormat};
-use crate::metrics::LOG_LINES_LOST;
-
-use super::threads::{SystemError, start_thread};
+use crate::platform::threads::{SystemError, start_thread};
+use crate::telemetry::metrics::LOG_LINES_LOST;
 
 /// The size of the buffer. Lines that do not fit are dropped.
 const PENDING_BYTES_MAX: usize = 1 << 20;
@@ -41,7 +40,7 @@ pub fn start(config: &Config) -> Result<(), SystemError> {
     let buffer = LOG.get_or_init(Buffer::default);
     start_thread("log", || buffer.write_out(&mut io::stderr()))?;
     let filter: Targets = config.log_filter.parse().expect("the configuration is checked");
-    let log = tracing_subscriber::registry().with(filter);
+    let log = tracing_subscriber::registry().with(crate::moved::with_old_targets(&filter));
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(buffer)
         .log_internal_errors(false)

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::metrics::Metrics;
 use crate::raft::NodeId;
+use crate::telemetry::metrics::Metrics;
 
 /// A round trip is too long if it takes more than the shortest election time-out divided by this. A
 /// leader steps down if it gets no replies within a time-out, so little time would be left for

@@ -3,10 +3,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::metrics::{self, Metrics};
-use crate::tls;
+use crate::kv;
+use crate::net::tls;
+use crate::server;
+use crate::telemetry::metrics::{self, Metrics};
 use crate::transport::{self, PeerCalls};
-use crate::{kv, server};
 
 use super::security::Security;
 

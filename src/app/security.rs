@@ -8,13 +8,13 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::dial::Dialer;
-use crate::tls::{self, Dialling, PeerIdentity, Role, Watcher};
+use crate::net::dial::Dialer;
+use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
+use crate::platform::threads::start_thread;
 use crate::transport::{self, PeerSecret};
 
 use super::authentication;
 use super::error::StartError;
-use super::threads::start_thread;
 
 /// How often the files are checked. New ones are used after the second check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

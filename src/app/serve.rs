@@ -13,34 +13,39 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::{error, info};
 
+use crate::admin;
+use crate::api;
 use crate::api::ClientConnection;
 use crate::config::{AutoCompaction, Config};
-use crate::metrics::Metrics;
+use crate::gateway;
+use crate::net::dial;
+use crate::net::listener::{
+    ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr,
+};
+use crate::net::tls::{PeerConnection, PresentedCertificate};
+use crate::node::client::reply_batcher::{self, ReplyBatch};
+use crate::node::client::{proposal_batcher, read_batcher};
 use crate::node::driver::{Driver, DriverParts, Identity};
-use crate::node::reply_batcher::{self, ReplyBatch};
-use crate::node::{Event, Handle, ReplyChannels, proposal_batcher, read_batcher};
+use crate::node::{Event, Handle, ReplyChannels};
+use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
+use crate::server;
 use crate::storage::{PeerDirectories, RealDisk, SnapshotStore};
-use crate::tls::{PeerConnection, PresentedCertificate};
-use crate::trace::Tracer;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::Tracer;
+use crate::transport;
 use crate::transport::PeerCalls;
-use crate::{admin, api, dial, gateway, server, transport};
 
 use super::advice::Advice;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
 use super::peer_calls::CallsByTransport;
-use super::port::{
-    ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr, serve_http,
-};
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::security::Security;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::survey::{self, SurveyParts};
-use super::threads::{SystemError, end_runtime, runtime, start_thread};
-use super::{
-    authentication, backups, exit, load, memory, preferred_leader, publish, scrub, traces,
-};
+use super::tasks::{backups, load, memory, preferred_leader, publish, scrub, traces};
+use super::{authentication, exit};
 
 /// Most long lists that wait to be sorted or freed.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
@@ -264,7 +269,7 @@ impl Clients {
             let asked = async { drop(drain_asked.await) };
             runtime.block_on(async {
                 tokio::select! {
-                    () = serve_http(service, incoming, asked) => {}
+                    () = api::serve_http(service, incoming, asked) => {}
                     Ok(()) = ended => {}
                 }
             });

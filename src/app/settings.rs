@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::admin;
+use crate::api;
 use crate::config::Config;
-use crate::metrics::{self, Metrics};
-use crate::node::admission::ADMITTED_BYTES_MAX;
+use crate::node::client::admission::ADMITTED_BYTES_MAX;
 use crate::node::{
     LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
 };
 use crate::raft::{self, DirectoryId, Index, LogCacheLimits, NodeId, Role, Term};
-use crate::{admin, api};
+use crate::telemetry::metrics::{self, Metrics};
 
 use super::bootstrap::Bootstrap;
 

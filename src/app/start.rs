@@ -8,18 +8,19 @@ use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::Config;
-use crate::metrics::Metrics;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::startup::Verdict;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
+use crate::platform::threads::runtime;
 use crate::raft::{Configuration, NodeId};
+use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
 use super::bootstrap::Bootstrap;
+use super::bootstrap::recover::{Opened, recover};
 use super::error::StartError;
 use super::listeners::Listeners;
-use super::recover::{Opened, recover};
 use super::security::Security;
 use super::serve::{Clients, Consensus, Network};
 use super::settings::{
@@ -27,7 +28,6 @@ use super::settings::{
     write_memory_bytes,
 };
 use super::survey::SurveyParts;
-use super::threads::runtime;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 

@@ -12,11 +12,11 @@ use tokio::time::timeout_at;
 use tracing::{info, warn};
 
 use crate::node::{Event, Handle, Member};
+use crate::platform::threads::start_thread;
 use crate::raft::{NodeId, Role};
 
 use super::serve::{Clients, Consensus};
 use super::start::Node;
-use super::threads::start_thread;
 use super::workers::Workers;
 
 /// How long the log line about the transfer waits until the new leader is known.

@@ -14,17 +14,18 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tracing::{error, info, warn};
 
-use crate::address::HostPort;
-use crate::api::survey::{self, Call, SurveyService};
+use crate::api::peer::survey::{self, Call, SurveyService};
 use crate::config::{BootstrapPolicy, Config};
 use crate::kv::Store;
+use crate::net::address::HostPort;
 use crate::node::startup::{
     Formation, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Settings, Source,
     Startup, Verdict, Warning,
 };
 use crate::node::{Event, Handle, ReplyChannels, ViewReply};
-use crate::peer_claim::PeerRejection;
+use crate::platform::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
+use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{DirectoryId, Index, NodeId};
 use crate::storage::{self, RealDisk};
 use crate::transport;
@@ -32,7 +33,6 @@ use crate::transport;
 use super::bootstrap::Bootstrap;
 use super::bridge::SharedDirectories;
 use super::error::list;
-use super::threads::off_loop;
 
 /// Maximum calls, and maximum rejections, that wait for the task.
 pub(super) const QUEUE_MAX: usize = 64;

@@ -9,19 +9,19 @@ use std::thread::JoinHandle;
 use tokio::sync::{mpsc, watch};
 
 use crate::kv::Machine;
-use crate::metrics::Metrics;
-use crate::node::applier::{self, Applier, ApplierHandle};
-use crate::node::persister::{self, Persister, WalHandle};
-use crate::node::reply_batcher::ReplyBatch;
-use crate::node::snapshotter::Snapshotter;
+use crate::node::client::reply_batcher::ReplyBatch;
+use crate::node::workers::applier::{self, Applier, ApplierHandle};
+use crate::node::workers::persister::{self, Persister, WalHandle};
+use crate::node::workers::snapshotter::Snapshotter;
 use crate::node::{DiskSpace, Event, ReplyChannels};
+use crate::platform::threads::{SystemError, start_thread};
 use crate::raft::{Configuration, EntryId};
 use crate::storage::{RealDisk, SnapshotStore, Wal};
+use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
 use super::error::StartError;
 use super::exit;
-use super::threads::{SystemError, start_thread};
 
 /// Most removed files that wait to be freed: 2 GiB of log. Each takes a descriptor.
 pub(super) const REMOVED_MAX: usize = 32;

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use crate::address::HostPort;
+use crate::net::address::HostPort;
 
 use super::{
     AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, memory, reachable,

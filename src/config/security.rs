@@ -4,9 +4,9 @@
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use super::Reader;
-use super::value;
-use crate::tls::{ClientAuth, PeerIdentity, Settings};
+use crate::net::tls::{ClientAuth, PeerIdentity, Settings};
+
+use super::{Reader, value};
 
 /// What is said about who may connect.
 pub(super) struct Security {

@@ -3,8 +3,9 @@
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
+use crate::net::tls::ClientAuth;
+
 use super::*;
-use crate::tls::ClientAuth;
 
 pub(super) fn config(pairs: &[(&str, &str)]) -> Config {
     Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))

@@ -1,6 +1,6 @@
 //! Variables for traces of requests.
 
-use crate::address::HostPort;
+use crate::net::address::HostPort;
 
 use super::{Reader, value};
 

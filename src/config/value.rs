@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use crate::address::{HostPort, is_host};
-use crate::tls::{ClientAuth, MinVersion};
+use crate::net::address::{HostPort, is_host};
+use crate::net::tls::{ClientAuth, MinVersion};
 
 use super::Peer;
 

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::json_nesting::Nesting;
+use crate::proto::json_nesting::Nesting;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 
 use super::json::HEAD_BYTES;

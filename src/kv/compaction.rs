@@ -12,9 +12,9 @@
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::error::Error;
-use super::revision::Revision;
-use super::revision_log::Change;
 use super::store::Store;
+use super::store::revision::Revision;
+use super::store::revision_log::Change;
 
 impl Store {
     /// The logical part. As in etcd, compacting to the same revision twice is an error.

@@ -15,7 +15,7 @@ use crate::testpoints::{Mutant, mutant};
 
 use super::command::Command;
 use super::error::Error;
-use super::key_map::Bounds;
+use super::store::key_map::Bounds;
 use super::store::{Store, Write};
 use super::types::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest,

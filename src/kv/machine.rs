@@ -6,21 +6,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::testpoints::{Mutant, mutant};
 
-use super::answer::{AT_ONCE_KEYS, Answer};
 use super::auth::{self, AuthResponse, AuthSwitch, Envelope};
 use super::command::Command;
 use super::corruption::HashCheck;
 use super::error::Error;
-use super::found::Found;
-use super::hash::{HashCheckScan, HashScan};
-use super::lease;
-use super::outline::{Notes, Outline};
+use super::read::answer::{AT_ONCE_KEYS, Answer};
+use super::read::found::Found;
+use super::read::hash::{HashCheckScan, HashScan};
+use super::read::outline::{Notes, Outline};
 use super::store::Store;
-use super::txn;
 use super::types::{
     AlarmResponse, CompactionResponse, HashCheckResponse, HashReportResponse,
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Response,
 };
+use super::{lease, txn};
 
 /// The position of a command in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

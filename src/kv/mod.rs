@@ -48,47 +48,24 @@
 //!   transaction if the deletion has no end (`range_end` of one zero byte). Here that is rejected
 //!   like any other such pair.
 
-mod auth_read;
 mod command;
 mod machine;
 mod types;
-mod write_request;
 
-mod codec;
 mod error;
-mod snapshot_error;
-mod validate;
 
 // The parts of the store.
 mod alarm;
 mod auth;
 mod corruption;
-mod counts;
-mod defrag;
-mod key;
-mod key_index;
-mod key_map;
-mod lease_index;
-mod pins;
-mod revision;
-mod revision_log;
-mod slab;
 mod store;
 
 // What reads and commands do with it.
-mod answer;
 mod compaction;
-mod found;
-mod hash;
 mod lease;
-mod live_scan;
-mod live_snapshot;
-mod outline;
-mod range;
-mod sections;
+mod read;
 mod snapshot;
 mod txn;
-mod txn_scan;
 mod watch;
 
 #[cfg(any(test, feature = "sim"))]
@@ -97,27 +74,29 @@ pub mod testing;
 mod tests;
 
 pub use alarm::ALARMS_MAX;
-pub use answer::{Answer, AnswerLost, AnswerScan, Estimate};
+pub use auth::read::AuthRead;
 pub use auth::{
     Access, Auth, AuthAnswer, AuthRequest, AuthResponse, AuthSwitch, Credential, Envelope,
     Identity, Origin, Permission, PermissionKind, ROOT, UserRecord,
 };
-pub use auth_read::AuthRead;
-pub use codec::DecodeError;
 pub use command::Command;
-pub use counts::OperationCounts;
+pub use command::codec::DecodeError;
+pub use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
+pub use command::write_request::WriteRequest;
 pub use error::Error;
-pub use found::{Found, KeyValueRef, Piece};
-pub use hash::{HashCheckScan, HashScan, StoreHash};
 pub use lease::{LEASE_TTL_MAX_S, LeaseChange};
-pub use live_scan::LiveScan;
-pub use live_snapshot::{LiveKeys, LiveSnapshot};
 pub use machine::{LogPosition, Machine, StoreFigures};
-pub use range::RangeScan;
+pub use read::answer::{Answer, AnswerLost, AnswerScan, Estimate};
+pub use read::found::{Found, KeyValueRef, Piece};
+pub use read::hash::{HashCheckScan, HashScan, StoreHash};
+pub use read::live_scan::LiveScan;
+pub use read::range::RangeScan;
+pub use read::txn_scan::TxnScan;
+pub use snapshot::error::SnapshotError;
+pub use snapshot::live::{LiveKeys, LiveSnapshot};
 pub use snapshot::{SnapshotCursor, SnapshotImport};
-pub use snapshot_error::SnapshotError;
 pub use store::Store;
-pub use txn_scan::TxnScan;
+pub use store::counts::OperationCounts;
 pub use types::{
     Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, CompactionRequest,
     CompactionResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
@@ -127,6 +106,4 @@ pub use types::{
     LeaseState, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, Response,
     ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
-pub use validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
 pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
-pub use write_request::WriteRequest;

@@ -9,9 +9,9 @@
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::error::Error;
-use super::key_index::{self, Version};
-use super::outline::{Notes, Outline};
-use super::range::RangeScan;
+use super::read::outline::{Notes, Outline};
+use super::read::range::RangeScan;
+use super::store::key_index::{self, Version};
 use super::store::{Store, Write};
 use super::types::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, LeaseId, PutRequest, PutResponse,

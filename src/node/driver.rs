@@ -20,23 +20,22 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
 use tracing::{info, warn};
 
-use crate::metrics::{Metrics, mirror};
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
 use crate::storage::Disk;
+use crate::telemetry::metrics::{Metrics, mirror};
 
-use super::applier;
+use super::client::large_writes::LargeWrites;
+use super::client::reply::{ProposalReply, Reply, ReplyChannels};
 use super::clock::{Ticker, Watchdog};
-use super::disk_space::DiskSpace;
-use super::entry_times::EntryTimes;
 use super::event::{Effect, Event, PeerTable};
-use super::large_writes::LargeWrites;
-use super::persister;
 use super::replica::Replica;
-use super::reply::{ProposalReply, Reply, ReplyChannels};
-use super::report::Reporter;
+use super::status::entry_times::EntryTimes;
+use super::status::report::Reporter;
+use super::status::timeline::Timeline;
+use super::status::timeouts::TimeoutReport;
 use super::status::{MatchIndexes, Status};
-use super::timeline::Timeline;
-use super::timeouts::TimeoutReport;
+use super::workers::disk_space::DiskSpace;
+use super::workers::{applier, persister};
 
 /// Most events of one source in one iteration. Bounds how long the others wait.
 const BURST_MAX: usize = 256;

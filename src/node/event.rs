@@ -13,9 +13,9 @@ use crate::raft::{
     SnapshotMeta, SoftState,
 };
 
+use super::client::reply::{Replies, Reply};
 use super::error::RequestError;
-use super::lessor::LeaseTime;
-use super::reply::{Replies, Reply};
+use super::replica::lessor::LeaseTime;
 use super::startup::{LogView, Participation};
 
 /// An input of [`Replica`](super::Replica).

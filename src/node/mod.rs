@@ -24,58 +24,45 @@
 //! The threads report by events, and the driver does not wait for them, with two exceptions that it
 //! documents. Messages leave through [`driver::PeerSender`]: the transport is not known here.
 
-pub mod admission;
-pub mod applier;
+pub(crate) mod client;
 pub mod clock;
-mod committed;
-pub mod disk_space;
 pub mod driver;
-pub mod entry_times;
 pub mod error;
 pub mod event;
 #[cfg(any(test, feature = "sim"))]
 mod for_tests;
-pub mod handle;
-pub mod intake;
-pub mod large_writes;
-mod leadership;
-pub mod lessor;
-pub mod load;
-pub mod members;
-pub mod pending;
-pub mod pending_proposals;
-pub mod persister;
-pub mod proposal_batcher;
-pub mod read_batcher;
-pub mod reads;
-pub mod received;
 pub mod recovery;
 pub mod replica;
-pub mod reply;
-pub mod reply_batcher;
-mod report;
-pub mod snapshot_stream;
-pub mod snapshotter;
 pub mod startup;
 pub mod status;
-mod throttle;
-pub mod timeline;
-mod timeouts;
+pub(crate) mod workers;
 
 #[cfg(test)]
 mod tests;
 
-pub use disk_space::DiskSpace;
-pub use entry_times::{EntryTime, EntryTimes, Interval};
+pub use client::handle::{Handle, Limits};
+pub use client::reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
 pub use error::RequestError;
 pub use event::{Effect, Event, LeaseRequest, PeerTable, ViewReply};
 #[cfg(any(test, feature = "sim"))]
 pub use for_tests::TestEnds;
-pub use handle::{Handle, Limits};
-pub use lessor::{LeaseTime, LessorConfig};
-pub use load::{CallSample, LoadHistory, LoadSample};
-pub use members::{Member, Members};
+pub use replica::lessor::{LeaseTime, LessorConfig};
 pub use replica::{Replica, ReplicaConfig};
-pub use reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
+pub use status::entry_times::{EntryTime, EntryTimes, Interval};
+pub use status::load::{CallSample, LoadHistory, LoadSample};
+pub use status::members::{Member, Members};
+pub use status::timeline::Timeline;
 pub use status::{MatchIndexes, MemberReport, Status, TimelineEvent};
-pub use timeline::Timeline;
+pub use workers::disk_space::DiskSpace;
+
+// The paths of release 0.1.0.
+#[doc(hidden)]
+pub use client::{
+    admission, handle, large_writes, proposal_batcher, read_batcher, reply, reply_batcher,
+};
+#[doc(hidden)]
+pub use replica::{intake, lessor, pending, pending_proposals, pending_reads as reads};
+#[doc(hidden)]
+pub use status::{entry_times, load, members, timeline};
+#[doc(hidden)]
+pub use workers::{applier, disk_space, persister, received, snapshot_stream, snapshotter};

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
-#[cfg(feature = "sim")]
-use super::state_encoding::StateEncoder;
 use super::types::{NodeId, Proposal, RequestId};
+
+#[cfg(feature = "sim")]
+use super::testing::state_encoding::StateEncoder;
 
 /// The forwarded requests that were handled in the present term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

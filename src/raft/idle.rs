@@ -5,7 +5,7 @@
 //! while anything is in progress, it is zero.
 
 use super::node::RaftNode;
-use super::progress::{Progress, ProgressState};
+use super::replication::progress::{Progress, ProgressState};
 use super::role::{Follower, Leader, RoleState};
 use super::types::NodeId;
 

@@ -4,7 +4,7 @@
 //! A message may be lost, duplicated, delayed or reordered. The transport has checked that it comes
 //! from the same cluster.
 
-use super::change::{Change, ChangeError};
+use super::membership::change::{Change, ChangeError};
 use super::types::{Entry, EntryId, Index, NodeId, Proposal, RequestId, SnapshotMeta, Term};
 
 /// A message between two members.

@@ -109,61 +109,47 @@ pub mod status;
 mod standing;
 mod step;
 
-mod check_quorum;
-mod commit;
 mod election;
-mod follower;
 mod halt;
 mod idle;
 mod replication;
-mod snapshot;
 
-mod proposal;
 mod read_index;
-mod transfer;
 
-mod change;
-mod joint_consensus;
-mod reconfigure;
-mod rejoin;
-
-mod detector;
 mod forwarded_requests;
 mod log;
 mod membership;
-mod pending_reads;
-mod progress;
 mod role;
 
+pub mod peer_claim;
 mod quorum;
 mod rng;
 
 #[cfg(any(test, feature = "sim"))]
-pub mod durable;
-#[cfg(any(test, feature = "sim"))]
-pub mod invariants;
-#[cfg(feature = "sim")]
-mod node_encoding;
-#[cfg(feature = "sim")]
-pub mod state_encoding;
-
-#[cfg(test)]
 mod testing;
 
-pub use change::{
+pub use config::{Config, Restored};
+pub use election::transfer::TransferError;
+pub use membership::change::{
     ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change, ChangeError, MEMBERS_MAX,
     REMOVED_MAX, TargetRole,
 };
-pub use config::{Config, Restored};
 pub use message::{Body, Message, Refusal};
 pub use node::RaftNode;
 pub use notice::{Cause, Notice};
 pub use quorum::is_quorum;
 pub use ready::{Persist, ReadState, Ready, Role, SoftState};
-pub use snapshot::LogCacheLimits;
+pub use replication::snapshot::LogCacheLimits;
 pub use status::{PeerState, PeerStatus, Status};
-pub use transfer::TransferError;
 pub use types::{
     Attributes, Configuration, DirectoryId, Entry, EntryId, HardState, Index, NodeId, Payload,
     PersistSeq, Proposal, RequestId, SnapshotMeta, Term, is_current,
 };
+
+// The paths of release 0.1.0.
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub use testing::state_encoding;
+#[cfg(any(test, feature = "sim"))]
+#[doc(hidden)]
+pub use testing::{durable, invariants};

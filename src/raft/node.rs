@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::testpoints::{Mutant, mutant};
 
 use super::config::{Config, Restored};
-use super::detector::Detector;
+use super::election::detector::Detector;
 use super::forwarded_requests::ForwardedRequests;
 use super::log::Log;
 use super::membership::Membership;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::Refusal;
-use super::pending_reads::{ForwardedReads, ReadRounds};
-use super::progress::Progress;
+use super::read_index::pending_reads::{ForwardedReads, ReadRounds};
+use super::replication::progress::Progress;
 use super::types::{Index, NodeId, RequestId};
 
 /// The role of a member, with its state.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::node::RaftNode;
-use super::progress::ProgressState;
 use super::ready::Role;
+use super::replication::progress::ProgressState;
 use super::role::RoleState;
 use super::types::{Configuration, Entry, EntryId, Index, NodeId, Term};
 

@@ -9,8 +9,8 @@
 
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
-use super::change::{ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change};
 use super::election::VoteRequest;
+use super::membership::change::{ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change};
 use super::message::{Body, Message, Refusal};
 use super::node::RaftNode;
 use super::notice::Notice;

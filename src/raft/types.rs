@@ -269,7 +269,7 @@ pub struct Configuration {
     /// each of them replaces.
     pub promoting: BTreeMap<NodeId, Option<NodeId>>,
     /// Removed members. Their ids are never used again, since delayed messages of theirs may
-    /// arrive. At most [`REMOVED_MAX`](super::change::REMOVED_MAX) of them, the highest.
+    /// arrive. At most [`REMOVED_MAX`](super::membership::change::REMOVED_MAX) of them, the highest.
     pub removed: BTreeSet<NodeId>,
     /// Every id up to this one that is not a member's counts as removed. It bounds `removed`.
     pub removed_upto: u64,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::address::HostPort;
+use crate::net::address::HostPort;
 use crate::node::{Handle, Member, RequestError};
 use crate::raft::{
     Change, ChangeError, Configuration, DirectoryId, NodeId, TargetRole, Term, is_current,

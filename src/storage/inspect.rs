@@ -13,16 +13,15 @@ use crate::raft::types::{Configuration, EntryId, HardState, Index, Payload, Snap
 
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
-use super::fence::Fence;
 use super::identity::Identity;
-use super::identity_file;
-use super::new_cluster::{self, NewCluster};
-use super::peer_directories::{self, DirectoriesFile};
-use super::record::LogRecord;
-use super::segment::{self, GroupReader, Next};
+use super::meta::fence::Fence;
+use super::meta::new_cluster::{self, NewCluster};
+use super::meta::peer_directories::{self, DirectoriesFile};
+use super::meta::{identity_file, restart_count, restored};
 use super::snapshot::{self, SnapshotReader};
-use super::state::LogState;
-use super::{restart_count, restored};
+use super::wal::record::LogRecord;
+use super::wal::segment::{self, GroupReader, Next};
+use super::wal::state::LogState;
 
 /// A segment of the log.
 #[derive(Debug)]

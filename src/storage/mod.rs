@@ -22,24 +22,10 @@ pub mod disk;
 mod data_dir;
 mod descriptors;
 mod error;
-mod fence;
-mod frame;
 mod identity;
-mod identity_file;
 pub mod inspect;
-mod new_cluster;
-mod numbers;
-mod options;
-mod peer_directories;
-mod record;
-mod recovery;
-mod restart_count;
-mod restored;
-mod segment;
-mod small_file;
+mod meta;
 mod snapshot;
-mod spare;
-mod state;
 mod wal;
 
 #[cfg(any(test, feature = "sim"))]
@@ -50,17 +36,17 @@ mod tests;
 pub use data_dir::{DataDir, OpenedDataDir, begin_again, cluster, has_data, open};
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use error::Error;
-pub use fence::{Fence, FenceReason};
 pub use identity::Identity;
-pub use identity_file::read as identity;
-pub use new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
-pub use numbers::{FORCE_REFUSALS, NumberFile, ORIGIN};
-pub use options::Options;
-pub use peer_directories::{
+pub use meta::fence::{Fence, FenceReason};
+pub use meta::identity_file::read as identity;
+pub use meta::new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
+pub use meta::numbers::{FORCE_REFUSALS, NumberFile, ORIGIN};
+pub use meta::peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,
 };
-pub use recovery::{Record, Recovery};
-pub use restored::{read as restored_from, write as restore_from};
+pub use meta::restored::{read as restored_from, write as restore_from};
 pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotReader, SnapshotStore, SnapshotWriter};
-pub use spare::{SpareJob, SpareSegment};
 pub use wal::Wal;
+pub use wal::options::Options;
+pub use wal::recovery::{Record, Recovery};
+pub use wal::spare::{SpareJob, SpareSegment};

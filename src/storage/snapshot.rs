@@ -23,7 +23,7 @@ use crate::testpoints::{Mark, Mutant, mark, mutant};
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
 use super::identity::Identity;
-use super::record;
+use super::wal::record;
 
 /// The length of every chunk but the last.
 pub const CHUNK_BYTES: usize = 256 << 10;

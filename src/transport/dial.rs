@@ -6,12 +6,13 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::Config;
-use super::large_messages::{self, PeerChannel};
-use crate::address::HostPort;
-use crate::dial::describe;
+use crate::net::address::HostPort;
+use crate::net::dial::describe;
 use crate::proto::raft::raft_client::RaftClient;
 use crate::raft::types::NodeId;
+
+use super::Config;
+use super::large_messages::{self, PeerChannel};
 
 /// After a connection that lasted so long, the waits between dials begin again with the shortest.
 const GOOD_CONNECTION: Duration = Duration::from_secs(1);

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::decode::Error;
-use crate::log_limit::LogLimit;
 use crate::raft::types::NodeId;
+use crate::telemetry::log_limit::LogLimit;
+
+use super::decode::Error;
 
 /// The refusal of one sender for one reason is logged this often.
 const REFUSALS_PERIOD: Duration = Duration::from_mins(1);

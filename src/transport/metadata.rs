@@ -21,9 +21,10 @@
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-use super::Config;
-pub use crate::peer_claim::PeerRejection;
 use crate::raft::types::DirectoryId;
+
+use super::Config;
+pub use crate::raft::peer_claim::PeerRejection;
 
 // `instance` is the word of the protocol for a directory id: all releases use it.
 const DIRECTORY_ID: &str = "raft-instance";

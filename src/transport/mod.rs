@@ -84,11 +84,11 @@ use tonic::Status;
 use tonic::transport::Server;
 use tracing::info;
 
-use crate::dial::Dialer;
-use crate::peer_claim::{Claim, ClaimCheck};
+use crate::net::dial::Dialer;
 use crate::proto::raft::LeaseQuestion;
 use crate::proto::raft::raft_server::RaftServer;
 use crate::raft::message::{Body, Message};
+use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term};
 
 pub use address_token::{AddressToken, TokenHash};

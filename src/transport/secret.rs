@@ -18,8 +18,8 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Routes;
 use tracing::warn;
 
-use crate::log_limit::LogLimit;
-use crate::tls::PeerConnection;
+use crate::net::tls::PeerConnection;
+use crate::telemetry::log_limit::LogLimit;
 
 const HEADER: &str = "raft-secret";
 

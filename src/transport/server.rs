@@ -16,6 +16,13 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use crate::net::tls::{MemberStream, PeerConnection};
+use crate::proto::raft as wire;
+use crate::proto::raft::raft_server::Raft;
+use crate::raft::message::Message;
+use crate::raft::peer_claim::{Claim, ClaimCheck};
+use crate::raft::types::NodeId;
+
 use super::decode::{self, Decoder, Lane};
 use super::detour::Streamed;
 use super::log::Line;
@@ -23,12 +30,6 @@ use super::peers::{Peer, Peers};
 use super::queue::Frames;
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, encode, metadata, snapshot};
-use crate::peer_claim::{Claim, ClaimCheck};
-use crate::proto::raft as wire;
-use crate::proto::raft::raft_server::Raft;
-use crate::raft::message::Message;
-use crate::raft::types::NodeId;
-use crate::tls::{MemberStream, PeerConnection};
 
 /// A stream without a first frame is closed after this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);

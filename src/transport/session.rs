@@ -19,6 +19,12 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, info, warn};
 
+use crate::proto::raft as wire;
+use crate::proto::raft::raft_client::RaftClient;
+use crate::raft::message::Message;
+use crate::raft::peer_claim::Claim;
+use crate::raft::types::DirectoryId;
+
 use super::decode::{Decoder, Error, Lane};
 use super::detour::Streamed;
 use super::dial::{self, Backoff, explain};
@@ -28,11 +34,6 @@ use super::log::{ADDRESS_HINT, CLUSTER_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT
 use super::peers::{Inputs, Peer, Peers};
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, Work, metadata, snapshot};
-use crate::peer_claim::Claim;
-use crate::proto::raft as wire;
-use crate::proto::raft::raft_client::RaftClient;
-use crate::raft::message::Message;
-use crate::raft::types::DirectoryId;
 
 /// Most calls at a time. For one more, the oldest is cancelled.
 const CALLS_UNDER_WAY_MAX: usize = 16;

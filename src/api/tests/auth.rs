@@ -18,13 +18,11 @@ use tower::ServiceExt;
 
 use crate::api::{ClientConnection, ClientService};
 use crate::kv::{Access, Error, RangeRequest};
-use crate::proto::authpb;
-use crate::proto::etcdserverpb as pb;
+use crate::net::tls::PresentedCertificate;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::v3electionpb as election;
+use crate::proto::{authpb, etcdserverpb as pb, v3electionpb as election};
 use crate::server::{Caller, PasswordWork, Passwords, Tokens};
-use crate::tls::PresentedCertificate;
 
 use super::{METHODS, TestServer, assert_refused, get, member, put};
 

@@ -7,11 +7,11 @@ use futures_util::FutureExt;
 use tokio_stream::StreamExt;
 use tonic::{Code, Request, Streaming};
 
-use crate::metrics::Format;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::raft::NodeId;
+use crate::telemetry::metrics::Format;
 
 use super::auth::{enable, login, with_users};
 use super::{TestServer, assert_refused, member, put};

@@ -13,8 +13,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tracing::warn;
 
-use crate::address::HostPort;
-use crate::dial::Dialer;
+use crate::net::address::HostPort;
+use crate::net::dial::Dialer;
 
 /// The longest that the first logins wait for a member that does not answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);

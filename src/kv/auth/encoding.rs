@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 
-use super::super::codec::{DecodeError, Reader, put_bytes};
+use crate::kv::command::codec::{DecodeError, Reader, put_bytes};
+
 use super::requests::{AuthRequest, Permission, PermissionKind};
 
 impl PermissionKind {

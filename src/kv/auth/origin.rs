@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::codec::{DecodeError, Reader, put_bytes, put_u64};
+use crate::kv::command::codec::{DecodeError, Reader, put_bytes, put_u64};
+
 use super::super::command::Command;
 
 /// The versions of the format, one for each origin.

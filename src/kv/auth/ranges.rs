@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::super::key::Key;
+use crate::kv::store::key::Key;
 
 /// Ranges in order, which neither touch nor overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,8 +4,9 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use super::super::codec::{Reader, put_bytes, put_u64};
-use super::super::snapshot_error::SnapshotError;
+use crate::kv::command::codec::{Reader, put_bytes, put_u64};
+use crate::kv::snapshot::error::SnapshotError;
+
 use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Role, User, permissions};
 
 /// A user, for exchange with other formats.

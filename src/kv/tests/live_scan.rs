@@ -1,7 +1,8 @@
 //! Scans of the existing keys in the order of their last changes.
 
+use crate::kv::read::live_scan::{LiveScan, STEP_BYTES};
+
 use super::*;
-use crate::kv::live_scan::{LiveScan, STEP_BYTES};
 
 fn scanned(node: &Node, scan: &mut LiveScan, keys_max: usize) -> Vec<(u32, KeyValue)> {
     let mut found = Vec::new();

@@ -4,12 +4,13 @@ use std::sync::RwLock;
 
 use bytes::Bytes;
 
-use super::*;
 use crate::kv::{Command, PutRequest, SnapshotCursor};
-use crate::node::persister::{Job, Persister};
-use crate::node::snapshotter::{self, Saving};
+use crate::node::workers::persister::{Job, Persister};
+use crate::node::workers::snapshotter::{self, Saving};
 use crate::raft::{DirectoryId, HardState, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};
 use crate::storage::testing::SimDisk;
+
+use super::*;
 
 /// The only member of its cluster.
 fn node_id() -> NodeId {

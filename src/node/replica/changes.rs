@@ -8,7 +8,7 @@
 use crate::raft::{Change, ChangeError, Configuration, Refusal, RequestId, Term};
 
 use super::super::error::RequestError;
-use super::super::pending::{Pending, Tick};
+use super::pending::{Pending, Tick};
 
 /// Most changes that wait at once; more are refused.
 const WAITING_MAX: usize = 64;

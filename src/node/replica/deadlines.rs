@@ -1,12 +1,12 @@
 //! Requests that have expired, and the errors that they get.
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
 use super::super::event::Effect;
-use super::super::pending::Tick;
-use super::super::reply::{Replies, Reply};
 use super::Replica;
+use super::pending::Tick;
 use super::reads::ReadWaiter;
 
 impl<T: Replies> Replica<T> {

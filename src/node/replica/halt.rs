@@ -1,11 +1,11 @@
 //! Requests while the state machine has halted before an entry that this version does not
 //! understand. Consensus continues: see `raft::halt`.
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
-use super::super::reply::{Replies, Reply};
 use super::Replica;
 use super::reads::ReadWaiter;
 

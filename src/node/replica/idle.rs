@@ -1,8 +1,8 @@
 //! How long this member can sleep: see [`RaftNode::idle_ticks`](crate::raft::RaftNode::idle_ticks).
 
+use crate::node::client::reply::Replies;
 use crate::testpoints::{Mark, mark};
 
-use super::super::reply::Replies;
 use super::{CatchUp, Replica};
 
 impl<T: Replies> Replica<T> {

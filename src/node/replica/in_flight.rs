@@ -10,10 +10,9 @@
 
 use std::collections::VecDeque;
 
+use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::{Mutant, mutant};
-
-use super::super::persister::GROUP_BYTES_MAX;
 
 /// For each of these many bytes, a disk may take as long again as for a small batch: by default 3.5
 /// MB/s.

@@ -13,16 +13,15 @@ use std::collections::BTreeMap;
 use crate::kv::{
     Command, LeaseChange, LeaseCheckpointRequest, LeaseId, LeaseRevokeRequest, LeaseState,
 };
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{Entry, Index, Payload, Proposal, RequestId, Role, SoftState};
-
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
-use super::super::lessor::{Due, LeaseTime, Lessor, LessorConfig, Renewal};
-use super::super::pending::{Pending, Tick};
-use super::super::reply::{Replies, Reply};
 use super::Replica;
+use super::lessor::{Due, LeaseTime, Lessor, LessorConfig, Renewal};
+use super::pending::{Pending, Tick};
 use super::reads::{PendingLeaseRequest, ReadWaiter};
 
 /// Checkpoints in one command.

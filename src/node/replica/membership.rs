@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{Change, Configuration, NodeId, SnapshotMeta};
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, PeerTable};
-use super::super::pending::Tick;
-use super::super::reply::{Replies, Reply};
 use super::changes::Changes;
+use super::pending::Tick;
 use super::{Replica, ReplicaConfig};
 
 /// The state of the membership in addition to the core's.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::node::client::reply::Replies;
 use crate::raft::{Body, DirectoryId, EntryId, Index, Message, NodeId, Payload, Role};
 use crate::testpoints::{Mutant, mutant};
 
-use super::super::reply::Replies;
 use super::super::startup::{LogView, Participation, Probe};
 use super::Replica;
 

@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
-use super::super::pending::Tick;
-use super::super::pending_proposals::SubmitLimits;
-use super::super::reply::{Replies, Reply};
 use super::Replica;
+use super::pending::Tick;
+use super::pending_proposals::SubmitLimits;
 
 /// The longest delay before a proposal for which the leader had no room is submitted again.
 const BUSY_TICKS: Tick = 2;

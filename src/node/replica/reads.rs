@@ -1,14 +1,14 @@
 //! What waits for a read index: linearizable reads, requests about leases, and the member's own
 //! catching up at its start.
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{ReadState, Term};
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
-use super::super::pending::Tick;
-use super::super::reads::Repeats;
-use super::super::reply::{Replies, Reply};
+use super::pending::Tick;
+use super::pending_reads::Repeats;
 use super::{CatchUp, Replica};
 
 /// A caller that waits for a read index.

@@ -4,12 +4,12 @@
 //! It numbers its requests from the beginning again. Up to that entry, the log may bring requests
 //! of the old directory under the same numbers, which would be taken for the outcome of its own.
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
 use crate::testpoints::{Mutant, mutant};
 
 use super::super::error::RequestError;
 use super::super::event::Event;
-use super::super::reply::{Replies, Reply};
 use super::Replica;
 
 impl<T: Replies> Replica<T> {

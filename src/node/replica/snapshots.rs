@@ -1,12 +1,12 @@
 //! When a snapshot is due, which followers wait for one, and which received ones are removed.
 
+use crate::node::client::reply::Replies;
 use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, SnapshotMeta};
 use crate::testpoints::{Mark, mark};
 
 use super::super::event::Effect;
-use super::super::pending::Tick;
-use super::super::reply::Replies;
 use super::Replica;
+use super::pending::Tick;
 
 /// The state of this member's own snapshots.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! Leadership transfers that an operator requested (thesis §3.10). The caller waits until another
 //! member leads.
 
+use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{NodeId, Role};
 
 use super::super::error::RequestError;
 use super::super::event::Effect;
-use super::super::reply::{Replies, Reply};
 use super::Replica;
 
 impl<T: Replies> Replica<T> {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::peer_claim::PeerRejection;
+use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{Configuration, NodeId, is_quorum};
 
 use super::SURVEY_INTERVAL_MS;
@@ -71,7 +71,9 @@ impl Rejections {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer_claim::PeerRejection::{ClusterHasData, ClusterLeft, OtherDirectory, Removed};
+    use crate::raft::peer_claim::PeerRejection::{
+        ClusterHasData, ClusterLeft, OtherDirectory, Removed,
+    };
 
     fn ids(raw: &[u64]) -> BTreeSet<NodeId> {
         raw.iter().map(|id| NodeId::new(*id).expect("positive")).collect()

@@ -1,11 +1,12 @@
 //! Snapshots that a follower ignores, and one that its leader cannot read.
 
-use super::*;
-use crate::node::persister::{Job, Persister};
 use crate::node::recovery::recover;
+use crate::node::workers::persister::{Job, Persister};
 use crate::raft::Body;
 use crate::storage::testing::SimDisk;
 use crate::storage::{self, Identity, Options, SnapshotStore};
+
+use super::*;
 
 const SNAPSHOT_BYTES: usize = 100_000;
 

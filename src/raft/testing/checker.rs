@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::super::durable::Durable;
-use super::super::invariants::{
+use super::super::{Configuration, HardState, Index, Message, NodeId, ReadState, RequestId, Role};
+use super::durable::Durable;
+use super::invariants::{
     self, Committed, Leaders, Requests, Watermarks, Written, assert_holds, configuration_in,
     is_quorum,
 };
-use super::super::{Configuration, HardState, Index, Message, NodeId, ReadState, RequestId, Role};
 use super::member::Member;
 
 /// What was observed so far.

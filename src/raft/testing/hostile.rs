@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 
-use super::super::durable::Durable;
 use super::super::rng::Rng;
 use super::super::{
     Body, Configuration, Entry, EntryId, Index, Message, NodeId, Payload, Proposal, RaftNode,
     Refusal, RequestId, SnapshotMeta, Term,
 };
+use super::durable::Durable;
 use super::member::Member;
 use super::{config, id};
 

@@ -5,11 +5,11 @@
 
 use std::collections::VecDeque;
 
-use super::super::durable::Durable;
 use super::super::{
     Config, Configuration, DirectoryId, Entry, EntryId, Index, Persist, RaftNode, Restored,
     SnapshotMeta, Term,
 };
+use super::durable::Durable;
 
 /// One member.
 #[derive(Clone, Debug)]

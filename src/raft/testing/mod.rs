@@ -1,23 +1,40 @@
-//! Tests of several parts of this module together.
+//! The instruments that verify the core. None of them is in a production build.
 //!
+//! - `invariants` and `durable` check Raft's properties, for the simulator and the model checker;
+//! - `state_encoding` and `node_encoding` give the model checker a node's state as bytes;
 //! - `script` runs the golden scripts in `testdata`, each of which shows one behaviour;
 //! - `hostile` sends random messages to a node.
 
+#[cfg(test)]
 mod checker;
+pub mod durable;
+#[cfg(test)]
 mod hostile;
+pub mod invariants;
+#[cfg(test)]
 mod member;
+#[cfg(feature = "sim")]
+pub(crate) mod node_encoding;
+#[cfg(test)]
 mod script;
+#[cfg(test)]
 mod show;
+#[cfg(feature = "sim")]
+pub mod state_encoding;
 
+#[cfg(test)]
 use super::types::DirectoryId;
+#[cfg(test)]
 use super::{Config, NodeId};
 
 /// Member `raw`.
+#[cfg(test)]
 pub(super) fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("tests number members from 1")
 }
 
 /// Small limits, so that tests reach them.
+#[cfg(test)]
 pub(super) fn config(raw: u64, seed: u64) -> Config {
     Config {
         id: id(raw),

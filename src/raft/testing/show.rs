@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use super::super::progress::ProgressState;
+use crate::raft::replication::progress::ProgressState;
+
 use super::super::role::RoleState;
 use super::super::{
     Body, Configuration, Entry, Message, NodeId, Payload, Persist, RaftNode, RequestId, Role,

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Map, Value, json};
 
-use crate::tls::KeyError;
+use crate::net::tls::KeyError;
 
 use super::super::Error;
 use super::claims::Claims;

@@ -6,7 +6,7 @@ use ring::hmac;
 use rustls::SignatureScheme as Scheme;
 use rustls::sign::SigningKey;
 
-use crate::tls::{PublicKey, private_key};
+use crate::net::tls::{PublicKey, private_key};
 
 use super::jwt::{JwtError, JwtOptions};
 

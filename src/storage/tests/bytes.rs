@@ -1,10 +1,12 @@
 //! The code writes the dumps in `testdata/dumps.md` byte for byte, and the tables in `docs/wal.md`
 //! and `docs/snapshot.md` match the dumps.
 
-use super::model::*;
 use crate::raft::types::{Configuration, Entry, Payload, SnapshotMeta};
 use crate::storage::testing::SimDisk;
-use crate::storage::{DataDir, Options, frame};
+use crate::storage::wal::frame;
+use crate::storage::{DataDir, Options};
+
+use super::model::*;
 
 const DUMPS: &str = include_str!("testdata/dumps.md");
 const WAL: &str = include_str!("../../../docs/wal.md");

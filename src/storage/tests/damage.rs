@@ -1,9 +1,11 @@
 //! Corrupted and missing files: acknowledged data is recovered, or the start fails with the reason.
 
-use super::model::*;
 use crate::storage::testing::rng::Rng;
 use crate::storage::testing::{Fault, SimDisk};
-use crate::storage::{Error, Options, frame};
+use crate::storage::wal::frame;
+use crate::storage::{Error, Options};
+
+use super::model::*;
 
 const LAST_GROUPS: [usize; 3] = [3, 300, 1100];
 

@@ -1,10 +1,11 @@
 //! A full disk: the log continues in its reserve, then waits, and uses no space that others need.
 
-use super::model::*;
-use crate::peer_claim::{Claim, ClaimCheck};
+use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, Term};
 use crate::storage::testing::SimDisk;
 use crate::storage::{self, DataDir, Error, Options, PeerDirectories, Rejoined};
+
+use super::model::*;
 
 /// A log with its next segment and its reserve made.
 fn ready(disk: &SimDisk) -> DataDir<SimDisk> {

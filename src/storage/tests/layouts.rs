@@ -1,10 +1,13 @@
 //! Configurations in the layout of commit 392f18e, and layouts that this program does not know.
 
-use super::model::*;
 use crate::raft::types::{Configuration, Entry, Payload, RequestId, SnapshotMeta};
-use crate::storage::record::{self, LogRecord};
+use crate::storage::meta::small_file;
 use crate::storage::testing::SimDisk;
-use crate::storage::{Error, frame, inspect, small_file};
+use crate::storage::wal::frame;
+use crate::storage::wal::record::{self, LogRecord};
+use crate::storage::{Error, inspect};
+
+use super::model::*;
 
 /// Voter 1, with these removed members and addresses; and its bytes in the short layout.
 fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, Vec<u8>) {

@@ -1,10 +1,12 @@
 //! The rules of the log: which records replace others, and which are removed.
 
-use super::model::*;
 use crate::raft::types::{Configuration, Entry, Payload};
-use crate::storage::spare::Zeros;
+use crate::storage::disk::Access;
 use crate::storage::testing::SimDisk;
-use crate::storage::{Disk, DiskFile, Error, Options, Record, disk::Access};
+use crate::storage::wal::spare::Zeros;
+use crate::storage::{Disk, DiskFile, Error, Options, Record};
+
+use super::model::*;
 
 #[test]
 fn a_conflicting_entry_replaces_the_tail() {

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, read_to_string};
 use std::os::unix::fs::PermissionsExt;
 
 use crate::raft::types::{DirectoryId, Term};
-use crate::storage::spare::{SpareJob, Zeros};
+use crate::storage::wal::spare::{SpareJob, Zeros};
 use crate::storage::{self, Disk as _, Error, Identity, Options, RealDisk, Rejoined};
 
 use super::model::*;

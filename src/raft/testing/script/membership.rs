@@ -2,7 +2,8 @@
 
 use goldenscript::ArgumentConsumer;
 
-use super::super::super::durable::Durable;
+use crate::raft::testing::durable::Durable;
+
 use super::super::super::{Change, Configuration, DirectoryId, Role, TargetRole, Term};
 use super::super::member::Member;
 use super::super::{config, id, show};

@@ -1,0 +1,138 @@
+//! Counts the operations of a transaction before it is decoded.
+//!
+//! An operation may arrive in two bytes, and takes more than a hundred once it is decoded. So a
+//! request of the largest size could take more than 100 MiB.
+
+use prost::encoding::{WireType, decode_key, decode_varint};
+use tonic::Status;
+
+use crate::kv;
+
+use super::error::to_status;
+
+/// Most comparisons and operations of a transaction, with those of all nested ones. By etcd's limit
+/// for each list of them, a transaction with one level of nested ones has fewer.
+const OPS_MAX: usize = 32 << 10;
+
+/// Most levels of nested transactions, including the outermost. The decoder reads at most 100
+/// nested messages, and each level has two: an operation, and what it contains.
+const DEPTH_MAX: usize = 50;
+
+// Fields of `TxnRequest`.
+const COMPARE: u32 = 1;
+const SUCCESS: u32 = 2;
+const FAILURE: u32 = 3;
+/// The field of `RequestOp` that contains a transaction.
+const REQUEST_TXN: u32 = 4;
+
+/// Refuses a `TxnRequest` that has too many operations or is malformed. The limits for each list of
+/// operations are checked after it is decoded.
+pub(crate) fn check(request: &[u8]) -> Result<(), Status> {
+    let mut ops_left = OPS_MAX;
+    check_txn(request, DEPTH_MAX, &mut ops_left)
+}
+
+fn check_txn(mut txn: &[u8], depth_max: usize, ops_left: &mut usize) -> Result<(), Status> {
+    let too_many = || to_status(kv::Error::TooManyOps);
+    let depth_left = depth_max.checked_sub(1).ok_or_else(too_many)?;
+    while let Some((number, mut op)) = next_field(&mut txn)? {
+        if ![COMPARE, SUCCESS, FAILURE].contains(&number) {
+            continue;
+        }
+        *ops_left = ops_left.checked_sub(1).ok_or_else(too_many)?;
+        if number == COMPARE {
+            continue;
+        }
+        while let Some((number, inner)) = next_field(&mut op)? {
+            if number == REQUEST_TXN {
+                check_txn(inner, depth_left, ops_left)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Takes the next field that may contain a message, with its number. A field that is longer than
+/// its message is an error: the decoder notices that only after it has read the field.
+fn next_field<'m>(message: &mut &'m [u8]) -> Result<Option<(u32, &'m [u8])>, Status> {
+    let malformed = || Status::internal("the transaction is malformed");
+    while !message.is_empty() {
+        let (number, wire_type) = decode_key(message).map_err(|_| malformed())?;
+        let length = match wire_type {
+            WireType::Varint => decode_varint(message).map(|_| 0),
+            WireType::SixtyFourBit => Ok(8),
+            WireType::ThirtyTwoBit => Ok(4),
+            WireType::LengthDelimited => decode_varint(message),
+            // The fields in a group count as if they were beside it.
+            WireType::StartGroup | WireType::EndGroup => Ok(0),
+        };
+        let length = length.ok().and_then(|length| usize::try_from(length).ok());
+        let bytes = *message;
+        let split = length.and_then(|length| bytes.split_at_checked(length));
+        let (content, rest) = split.ok_or_else(malformed)?;
+        *message = rest;
+        if wire_type == WireType::LengthDelimited {
+            return Ok(Some((number, content)));
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use tonic::Code;
+
+    use super::*;
+    use crate::proto::etcdserverpb as pb;
+    use crate::proto::etcdserverpb::request_op::Request;
+
+    /// An operation without content, as a field of `TxnRequest`.
+    const EMPTY: [u8; 2] = [0x12, 0];
+
+    fn nested(inner: pb::TxnRequest) -> pb::TxnRequest {
+        let op = pb::RequestOp { request: Some(Request::RequestTxn(inner)) };
+        pb::TxnRequest { success: vec![op], ..Default::default() }
+    }
+
+    fn assert_too_many(request: &[u8]) {
+        let refused = check(request).expect_err("too many");
+        assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
+    }
+
+    #[test]
+    fn operations_are_counted_at_every_depth() {
+        check(&EMPTY.repeat(OPS_MAX)).expect("as many as there may be");
+        assert_too_many(&EMPTY.repeat(OPS_MAX + 1));
+        let many = pb::TxnRequest::decode(&EMPTY.repeat(OPS_MAX)[..]).expect("decoded");
+        assert_too_many(&nested(many).encode_to_vec());
+        let compares = vec![pb::Compare::default(); OPS_MAX + 1];
+        let request = pb::TxnRequest { compare: compares, ..Default::default() };
+        assert_too_many(&request.encode_to_vec());
+        // Within a group that the decoder skips.
+        assert_too_many(&[&[0x7b], &EMPTY.repeat(OPS_MAX + 1)[..], &[0x7c]].concat());
+    }
+
+    #[test]
+    fn transactions_are_nested_as_deep_as_they_can_be_decoded() {
+        let put = pb::RequestOp { request: Some(Request::RequestPut(pb::PutRequest::default())) };
+        let innermost = pb::TxnRequest { success: vec![put], ..Default::default() };
+        let of_depth = |depth| (1..depth).fold(innermost.clone(), |txn, _| nested(txn));
+        let deepest = of_depth(DEPTH_MAX).encode_to_vec();
+        check(&deepest).expect("not too deep");
+        pb::TxnRequest::decode(&deepest[..]).expect("decoded");
+        let deeper = of_depth(DEPTH_MAX + 1).encode_to_vec();
+        assert_too_many(&deeper);
+        pb::TxnRequest::decode(&deeper[..]).expect_err("too deep for the decoder");
+    }
+
+    #[test]
+    fn a_field_that_leaves_its_message_is_refused() {
+        // An operation of three bytes, whose transaction has 1024.
+        let request = [&[0x12, 3, 0x22, 0x80, 8][..], &EMPTY.repeat(512)].concat();
+        assert_eq!(check(&request).expect_err("malformed").code(), Code::Internal);
+        for cut in [&[0x12][..], &[0x12, 1], &[0x0d, 1, 2, 3], &[0x80]] {
+            check(cut).expect_err("cut short");
+        }
+    }
+}

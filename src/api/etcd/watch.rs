@@ -1,0 +1,341 @@
+//! `etcdserverpb.Watch`: one stream with any number of watches.
+//!
+//! The stream of responses also reads the requests, so it needs no task of its own. If a client
+//! does not read the responses, its requests wait. As in etcd, the end of the requests does not end
+//! the stream.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::{Future, Ready, ready};
+use std::pin::Pin;
+use std::task::{Context as TaskContext, Poll};
+
+use bytes::Bytes;
+use futures_util::future::poll_immediate;
+use futures_util::stream;
+use tonic::body::Body;
+use tonic::server::{Grpc, NamedService, StreamingService};
+use tonic::{Request, Response, Status, Streaming};
+use tower::Service;
+
+use crate::api::pipeline::router;
+use crate::kv::KeySet;
+use crate::net::listener::client_connection::ClientConnection;
+use crate::node::RequestError;
+use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::watch_create_request::FilterType;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::server::{Caller, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
+
+use super::context::Context;
+use super::error::to_status;
+use super::identity::caller;
+use super::watch_response::{Events, FRAME_BYTES, Handover, WatchCodec, Writer, event_len};
+
+/// The service. This is what `tonic` would generate, but with another codec and another body.
+#[derive(Clone)]
+pub(crate) struct WatchService {
+    context: Context,
+}
+
+type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type Empty = stream::Empty<Result<pb::WatchResponse, Status>>;
+
+impl NamedService for WatchService {
+    const NAME: &'static str = "etcdserverpb.Watch";
+}
+
+impl Service<http::Request<Body>> for WatchService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Boxed<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let service = self.clone();
+        Box::pin(async move {
+            let message_bytes_max = service.context.decode_bytes_max();
+            let mut grpc = Grpc::new(WatchCodec).max_decoding_message_size(message_bytes_max);
+            let mut response = grpc.streaming(service, request).await;
+            if let Some(handover) = response.extensions_mut().remove::<Handover>() {
+                *response.body_mut() = handover.into_body();
+            }
+            Ok(response)
+        })
+    }
+}
+
+impl StreamingService<pb::WatchRequest> for WatchService {
+    type Response = pb::WatchResponse;
+    type ResponseStream = Empty;
+    type Future = Ready<Result<Response<Empty>, Status>>;
+
+    fn call(&mut self, request: Request<Streaming<pb::WatchRequest>>) -> Self::Future {
+        ready(self.watch(request))
+    }
+}
+
+impl WatchService {
+    pub(crate) fn new(context: Context) -> Self {
+        Self { context }
+    }
+
+    fn watch(
+        &self,
+        request: Request<Streaming<pb::WatchRequest>>,
+    ) -> Result<Response<Empty>, Status> {
+        let connection = request.extensions().get::<ClientConnection>();
+        if connection.is_some_and(|connection| !connection.has_room_for_watches()) {
+            return Err(to_status(RequestError::TooManyRequests));
+        }
+        let requires_leader = router::requires_leader(request.metadata().as_ref());
+        let watches = self.context.server.watch(requires_leader).map_err(to_status)?;
+        // In a box, because it is moved at each response.
+        let conversation = Box::new(Conversation {
+            caller: caller(&request),
+            context: self.context.clone(),
+            requests: Some(request.into_inner()),
+            watches,
+            writer: Writer::default(),
+            fragments: VecDeque::new(),
+            within_message: false,
+            handled: 0,
+            is_busy: false,
+            failure: None,
+        });
+        let frames = stream::unfold(Some(conversation), |conversation| async {
+            let mut conversation = conversation?;
+            match conversation.frame().await {
+                Ok(frame) => Some((Ok(frame), Some(conversation))),
+                Err(status) => Some((Err(status), None)),
+            }
+        });
+        let mut response = Response::new(stream::empty());
+        response.extensions_mut().insert(Handover::new(frames));
+        Ok(response)
+    }
+}
+
+/// After so many responses or requests, the stream looks for both again.
+const HANDLED_MAX: usize = 64;
+
+struct Conversation {
+    caller: Caller,
+    context: Context,
+    /// `None` after the client's last request.
+    requests: Option<Streaming<pb::WatchRequest>>,
+    watches: WatchStream,
+    writer: Writer,
+    /// The messages of a response in parts that are not begun yet.
+    fragments: VecDeque<(pb::WatchResponse, Events)>,
+    /// Whether the next response continues the current message.
+    within_message: bool,
+    /// The number of responses and requests since the stream last looked for both.
+    handled: usize,
+    /// Whether the next frame may be there at once, since the last one was full or came from
+    /// history.
+    is_busy: bool,
+    /// An error in the requests, which ends the stream after the frame that was begun before it.
+    failure: Option<Status>,
+}
+
+impl Conversation {
+    /// The next frame: as many messages as there are, or a part of a large one. An error ends the
+    /// stream, also an error in the requests.
+    async fn frame(&mut self) -> Result<Bytes, Status> {
+        if let Some(status) = self.failure.take() {
+            return Err(status);
+        }
+        if self.is_busy {
+            // The server reads frames as long as the client's window is open.
+            tokio::task::yield_now().await;
+        }
+        let bytes_max = self.watches.bytes_max(FRAME_BYTES);
+        let (mut frame, mut was_asked) = (Vec::new(), false);
+        while self.writer.fill(&mut frame, bytes_max) {
+            if let Some((head, events)) = self.fragments.pop_front() {
+                self.writer.begin(&head, events.encoded_len(), &mut frame)?;
+                self.writer.add(events);
+            } else if self.handled < HANDLED_MAX
+                && let Some(response) = self.watches.ready()
+            {
+                self.handled += 1;
+                self.write(response, &mut frame).await?;
+            } else if frame.is_empty() {
+                self.handled = 0;
+                was_asked = self.wait(&mut frame).await?;
+            } else if !(was_asked && self.hear_more().await) {
+                break;
+            }
+        }
+        self.is_busy = frame.len() >= bytes_max || self.watches.reads_history();
+        Ok(self.watches.counted(frame))
+    }
+
+    /// Waits for a request, and handles it, or for a response. True if it was a request.
+    async fn wait(&mut self, frame: &mut Vec<u8>) -> Result<bool, Status> {
+        let hears = self.requests.is_some() && self.watches.takes_requests();
+        tokio::select! {
+            request = heard(&mut self.requests), if hears => {
+                self.take(request?).await;
+                Ok(true)
+            }
+            response = self.watches.next() => {
+                self.write(response.map_err(to_status)?, frame).await?;
+                Ok(false)
+            }
+        }
+    }
+
+    /// Handles a request if one has arrived already, so that one frame answers requests that came
+    /// together. False if there is none.
+    async fn hear_more(&mut self) -> bool {
+        let hears = self.requests.is_some() && self.watches.takes_requests();
+        if !hears || self.handled >= HANDLED_MAX {
+            return false;
+        }
+        self.handled += 1;
+        match poll_immediate(heard(&mut self.requests)).await {
+            Some(Ok(request)) => {
+                self.take(request).await;
+                true
+            }
+            Some(Err(status)) => {
+                self.failure = Some(status);
+                false
+            }
+            None => false,
+        }
+    }
+
+    /// Handles a request, or the end of the requests.
+    async fn take(&mut self, request: Option<pb::WatchRequest>) {
+        let Some(request) = request else {
+            self.requests = None;
+            return;
+        };
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => {
+                // Each watch counts as a call, so its user is checked now.
+                let (caller, request) = (self.caller.clone(), create(request));
+                let watches = &mut self.watches;
+                self.context.server.create_watch(&caller, watches, request).await;
+            }
+            Some(RequestUnion::CancelRequest(request)) => self.watches.cancel(request.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.watches.request_progress(),
+            // A request without content, or of a later version of the protocol.
+            None => {}
+        }
+        // Thousands of requests fit into one buffer of the connection.
+        tokio::task::coop::consume_budget().await;
+    }
+
+    /// Begins to write a response.
+    async fn write(&mut self, response: WatchResponse, frame: &mut Vec<u8>) -> Result<(), Status> {
+        let WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more } =
+            response
+        else {
+            let head = self.head(&response);
+            return self.writer.begin(&head, 0, frame);
+        };
+        let events = Events::new(events, prev_kv);
+        if std::mem::replace(&mut self.within_message, more && !fragment) {
+            self.writer.add(events);
+            return Ok(());
+        }
+        let header = Some(self.context.header(revision, term));
+        let head = pb::WatchResponse { header, watch_id: id, ..pb::WatchResponse::default() };
+        if fragment {
+            let part_bytes_max = self.context.server.handle().limits().request_bytes_max;
+            let parts = events.split(part_bytes_max);
+            let last = parts.len() - 1;
+            self.fragments = parts
+                .into_iter()
+                .enumerate()
+                .map(|(place, events)| {
+                    let fragment = more || place < last;
+                    (pb::WatchResponse { fragment, ..head.clone() }, events)
+                })
+                .collect();
+            return Ok(());
+        }
+        let events_len = if more {
+            self.watches.measure(event_len).await.map_err(to_status)?
+        } else {
+            events.encoded_len()
+        };
+        self.writer.begin(&head, events_len, frame)?;
+        self.writer.add(events);
+        Ok(())
+    }
+
+    /// A response, without its events if it has any.
+    fn head(&self, response: &WatchResponse) -> pb::WatchResponse {
+        let header = |revision| Some(self.context.header_now(revision));
+        let blank = pb::WatchResponse::default();
+        match *response {
+            WatchResponse::Created { id, revision } => {
+                pb::WatchResponse { header: header(revision), watch_id: id, created: true, ..blank }
+            }
+            WatchResponse::Rejected { revision, reason } => pb::WatchResponse {
+                header: header(revision),
+                watch_id: NO_WATCH,
+                created: true,
+                canceled: true,
+                cancel_reason: reason.to_owned(),
+                ..blank
+            },
+            WatchResponse::Denied { id, revision, why } => pb::WatchResponse {
+                header: header(revision),
+                watch_id: id.unwrap_or(NO_WATCH),
+                created: id.is_none(),
+                canceled: true,
+                cancel_reason: reason(&to_status(why)),
+                ..blank
+            },
+            WatchResponse::Canceled { id, revision, compact_revision } => pb::WatchResponse {
+                header: header(revision),
+                watch_id: id,
+                canceled: true,
+                compact_revision,
+                ..blank
+            },
+            WatchResponse::Progress { id, revision }
+            | WatchResponse::Events { id, revision, .. } => {
+                pb::WatchResponse { header: header(revision), watch_id: id, ..blank }
+            }
+        }
+    }
+}
+
+/// The text of a status as gRPC in Go writes it. Clients decide by this text whether to log in
+/// again.
+fn reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+async fn heard(
+    requests: &mut Option<Streaming<pb::WatchRequest>>,
+) -> Result<Option<pb::WatchRequest>, Status> {
+    match requests {
+        Some(requests) => requests.message().await.map_err(router::requests_error),
+        None => std::future::pending().await,
+    }
+}
+
+fn create(request: pb::WatchCreateRequest) -> WatchRequest {
+    let wants = |filter: FilterType| !request.filters.contains(&(filter as i32));
+    let kinds = Kinds { put: wants(FilterType::Noput), delete: wants(FilterType::Nodelete) };
+    WatchRequest {
+        keys: KeySet::new(request.key, request.range_end),
+        start_revision: request.start_revision,
+        id: (request.watch_id != 0).then_some(request.watch_id),
+        prev_kv: request.prev_kv,
+        kinds,
+        progress_notify: request.progress_notify,
+        fragment: request.fragment,
+    }
+}

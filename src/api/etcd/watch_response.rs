@@ -1,0 +1,352 @@
+//! Encodes watch responses, and sends them frame by frame as the client's socket takes them.
+//!
+//! A small event is encoded once for all watches that receive it in the same form, and each
+//! response has a copy of those bytes. A large one is copied from the store piece by piece. So a
+//! response of any size takes the memory of a frame.
+//!
+//! tonic would encode each message as a whole. So the handler returns an empty stream and attaches
+//! the frames as a [`Handover`], from which [`WatchService`](super::watch::WatchService) makes the
+//! body.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use http::HeaderMap;
+use http_body::Frame;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use tokio_stream::Stream;
+use tonic::Status;
+use tonic::codec::{BufferSettings, Codec};
+use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
+
+use crate::api::ANSWER_BYTES_MAX;
+use crate::api::pipeline::unary::HEAD_BYTES;
+use crate::kv;
+use crate::proto::{etcdserverpb as pb, mvccpb};
+use crate::server::{Error, SharedEvent};
+
+use super::convert;
+use super::encode::encode_key_value;
+use super::error::to_status;
+
+/// The field `events` of a `WatchResponse`, which comes last.
+const EVENTS: u32 = 11;
+
+/// The fields `kv` and `prev_kv` of an `Event`.
+const KV: u32 = 2;
+const PREV_KV: u32 = 3;
+
+/// The size of a frame, unless memory is short.
+pub(super) const FRAME_BYTES: usize = 32 << 10;
+
+/// The size from which an event is large.
+const LARGE_BYTES: usize = 8 << 10;
+
+/// The size of a stream's buffers at first. There may be many thousand streams, and most are idle.
+/// Those of tonic would take 16 KiB each.
+const BUFFER_BYTES: usize = 256;
+
+/// Consecutive events of a response.
+#[derive(Clone, Debug)]
+pub(crate) struct Events {
+    all: Arc<[Arc<SharedEvent>]>,
+    /// The places of these events.
+    places: Range<usize>,
+    /// Whether they contain the previous values.
+    prev_kv: bool,
+}
+
+impl Events {
+    pub(crate) fn new(all: Arc<[Arc<SharedEvent>]>, prev_kv: bool) -> Self {
+        let places = 0..all.len();
+        Self { all, places, prev_kv }
+    }
+
+    /// The length of these events in a response.
+    pub(crate) fn encoded_len(&self) -> u64 {
+        self.all[self.places.clone()].iter().map(|event| field_len(event, self.prev_kv)).sum()
+    }
+
+    /// Splits them into parts of about `bytes_max` bytes. There is at least one.
+    pub(crate) fn split(self, bytes_max: usize) -> VecDeque<Self> {
+        let Self { all, places, prev_kv } = self;
+        let mut parts = VecDeque::new();
+        let (mut begin, mut bytes) = (places.start, 0);
+        for place in places.clone() {
+            let event_bytes = field_len(&all[place], prev_kv);
+            if place > begin && bytes + event_bytes > bytes_max as u64 {
+                parts.push_back(Self { all: Arc::clone(&all), places: begin..place, prev_kv });
+                (begin, bytes) = (place, 0);
+            }
+            bytes += event_bytes;
+        }
+        parts.push_back(Self { all, places: begin..places.end, prev_kv });
+        parts
+    }
+}
+
+/// Writes messages into frames.
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    /// The events of the current message that are not written yet.
+    events: Option<Events>,
+    /// The rest of a large event, which comes before them.
+    pieces: VecDeque<Bytes>,
+}
+
+impl Writer {
+    /// Begins a message after those that are written completely. Its events have `events_len`
+    /// bytes, and are [added](Self::add) one after the other.
+    pub(crate) fn begin(
+        &mut self,
+        head: &pb::WatchResponse,
+        events_len: u64,
+        frame: &mut Vec<u8>,
+    ) -> Result<(), Status> {
+        assert!(self.events.is_none() && self.pieces.is_empty(), "{self:?} is not written");
+        let len = head.encoded_len() as u64 + events_len;
+        let Some(len) = u32::try_from(len).ok().filter(|len| *len as usize <= ANSWER_BYTES_MAX)
+        else {
+            return Err(to_status(Error::ResponseTooLarge));
+        };
+        frame.reserve(HEAD_BYTES + (FRAME_BYTES + LARGE_BYTES).min(len as usize));
+        frame.put_u8(0);
+        frame.put_u32(len);
+        head.encode_raw(frame);
+        Ok(())
+    }
+
+    /// Adds the next events of the current message.
+    pub(crate) fn add(&mut self, events: Events) {
+        self.events = Some(events);
+    }
+
+    /// Writes events until `frame` has about `bytes_max` bytes. False if there is no room for more.
+    pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes_max: usize) -> bool {
+        if frame.is_empty() && self.events.is_some() {
+            // The last event may exceed the limit.
+            frame.reserve(bytes_max + LARGE_BYTES);
+        }
+        while frame.len() < bytes_max {
+            if let Some(piece) = self.pieces.front_mut() {
+                let len = piece.len().min(bytes_max - frame.len());
+                frame.extend_from_slice(&piece[..len]);
+                piece.advance(len);
+                if piece.is_empty() {
+                    self.pieces.pop_front();
+                }
+                continue;
+            }
+            let Some(Events { all, places, prev_kv }) = &mut self.events else { return true };
+            match places.next().map(|place| &all[place]) {
+                Some(event) if is_large(event) => self.pieces = pieces(event, *prev_kv),
+                Some(event) => frame.extend_from_slice(event.encoded(*prev_kv, encode_event)),
+                None => self.events = None,
+            }
+        }
+        false
+    }
+}
+
+fn is_large(event: &SharedEvent) -> bool {
+    event.size_bytes() >= LARGE_BYTES
+}
+
+fn field_len(event: &SharedEvent, prev_kv: bool) -> u64 {
+    if is_large(event) {
+        event_len(event, prev_kv)
+    } else {
+        event.encoded(prev_kv, encode_event).len() as u64
+    }
+}
+
+/// The length of an event as a field of a response.
+pub(super) fn event_len(event: &kv::Event, prev_kv: bool) -> u64 {
+    message::encoded_len(EVENTS, &convert::event(event, prev_kv)) as u64
+}
+
+/// Encodes an event as a field of a response.
+fn encode_event(event: &kv::Event, prev_kv: bool) -> Bytes {
+    let event = convert::event(event, prev_kv);
+    let mut field = BytesMut::with_capacity(message::encoded_len(EVENTS, &event));
+    message::encode(EVENTS, &event, &mut field);
+    field.freeze()
+}
+
+/// Encodes an event as a field of a response, with the store's own values as pieces.
+fn pieces(event: &kv::Event, prev_kv: bool) -> VecDeque<Bytes> {
+    let whole = convert::event(event, prev_kv);
+    let mut head = Vec::new();
+    encode_key(EVENTS, WireType::LengthDelimited, &mut head);
+    encode_varint(whole.encoded_len() as u64, &mut head);
+    mvccpb::Event { kv: None, prev_kv: None, ..whole }.encode_raw(&mut head);
+    encode_key_value(KV, &event.kv.by_reference(), &mut head);
+    let mut pieces = VecDeque::from([Bytes::from(head), event.kv.value.clone()]);
+    if let Some(before) = event.prev_kv.as_ref().filter(|_| prev_kv) {
+        let mut head = Vec::new();
+        encode_key_value(PREV_KV, &before.by_reference(), &mut head);
+        pieces.extend([Bytes::from(head), before.value.clone()]);
+    }
+    pieces
+}
+
+/// The frames of a stream. An error ends it.
+type Frames = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+
+/// The frames that a handler passes on, as an extension of an empty response.
+#[derive(Clone)]
+pub(crate) struct Handover(Arc<Mutex<Option<Frames>>>);
+
+impl Handover {
+    pub(crate) fn new(frames: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
+        let frames: Frames = Box::pin(frames);
+        Self(Arc::new(Mutex::new(Some(frames))))
+    }
+
+    /// The body of the response.
+    pub(crate) fn into_body(self) -> tonic::body::Body {
+        let frames = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        tonic::body::Body::new(Body { frames })
+    }
+}
+
+/// The body that the HTTP server reads.
+struct Body {
+    /// None after the end.
+    frames: Option<Frames>,
+}
+
+impl http_body::Body for Body {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(frames) = &mut self.frames else { return Poll::Ready(None) };
+        let status = match ready!(frames.as_mut().poll_next(cx)) {
+            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data(frame)))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.frames = None;
+        let mut trailers = HeaderMap::new();
+        status.add_header(&mut trailers)?;
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.frames.is_none()
+    }
+}
+
+type Messages = ProstCodec<pb::WatchResponse, pb::WatchRequest>;
+
+/// Decodes the requests of a stream of watches.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WatchCodec;
+
+impl Codec for WatchCodec {
+    type Encode = pb::WatchResponse;
+    type Decode = pb::WatchRequest;
+    type Encoder = ProstEncoder<pb::WatchResponse>;
+    type Decoder = ProstDecoder<pb::WatchRequest>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        Messages::raw_encoder(BufferSettings::new(BUFFER_BYTES, FRAME_BYTES))
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        Messages::raw_decoder(BufferSettings::new(BUFFER_BYTES, FRAME_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(value: &str) -> Arc<SharedEvent> {
+        let kv = |value: &str| kv::KeyValue {
+            key: "k".into(),
+            value: value.to_owned().into(),
+            version: 7,
+            ..kv::KeyValue::default()
+        };
+        SharedEvent::new(kv::Event {
+            kind: if value.is_empty() { kv::EventKind::Delete } else { kv::EventKind::Put },
+            kv: kv(value),
+            prev_kv: Some(kv(&value.repeat(2))),
+        })
+    }
+
+    fn head() -> pb::WatchResponse {
+        pb::WatchResponse { watch_id: 7, ..pb::WatchResponse::default() }
+    }
+
+    /// A message with `parts`, read from frames of `frame_bytes`.
+    fn sent(parts: &[Events], frame_bytes: usize) -> pb::WatchResponse {
+        let (mut writer, mut frame, mut all) = (Writer::default(), Vec::new(), Vec::new());
+        let len = parts.iter().map(Events::encoded_len).sum();
+        writer.begin(&head(), len, &mut frame).expect("it is not too large");
+        for part in parts {
+            writer.add(part.clone());
+            while !writer.fill(&mut frame, frame_bytes) {
+                assert!(frame.len() < frame_bytes + LARGE_BYTES, "{} bytes", frame.len());
+                all.append(&mut frame);
+            }
+        }
+        all.append(&mut frame);
+        let len = u32::from_be_bytes(all[1..HEAD_BYTES].try_into().expect("four bytes"));
+        assert_eq!((all[0], len as usize), (0, all.len() - HEAD_BYTES));
+        pb::WatchResponse::decode(&all[HEAD_BYTES..]).expect("it is a response")
+    }
+
+    #[test]
+    fn a_response_in_frames_is_what_it_would_be_encoded_as_a_whole() {
+        let large = "v".repeat(3 * LARGE_BYTES);
+        let events: Arc<[_]> = ["1", large.as_str(), "", "2", large.as_str()].map(event).into();
+        for prev_kv in [false, true] {
+            let whole = events.iter().map(|event| convert::event(event, prev_kv)).collect();
+            let expected = pb::WatchResponse { events: whole, ..head() };
+            let all = Events::new(Arc::clone(&events), prev_kv);
+            let lens = events.iter().map(|event| event_len(event, prev_kv));
+            assert_eq!(all.encoded_len(), lens.sum::<u64>());
+            for frame_bytes in [100, FRAME_BYTES, 1 << 20] {
+                assert_eq!(sent(std::slice::from_ref(&all), frame_bytes), expected);
+                let parts: Vec<Events> = all.clone().split(LARGE_BYTES).into();
+                assert_eq!(sent(&parts, frame_bytes), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_small_event_is_encoded_once_for_each_form_and_a_large_one_never() {
+        let (small, large) = (event("shared"), event(&"v".repeat(LARGE_BYTES)));
+        let all = [&small, &large].map(Arc::clone);
+        for prev_kv in [false, true] {
+            sent(&[Events::new(all.clone().into(), prev_kv)], FRAME_BYTES);
+            small.encoded(prev_kv, |_, _| unreachable!("it is there"));
+            assert!(large.encoded(prev_kv, |_, _| Bytes::new()).is_empty());
+        }
+    }
+
+    #[test]
+    fn events_are_split_by_their_length() {
+        let long = "v".repeat(100);
+        let long = long.as_str();
+        let events: Arc<[_]> = [long, long, "short", long].map(event).into();
+        let lens = |events: Events, bytes_max: usize| -> Vec<usize> {
+            events.split(bytes_max).iter().map(|part| part.places.len()).collect()
+        };
+        let all = Events::new(events, false);
+        assert_eq!(lens(all.clone(), 150), [1, 2, 1]);
+        assert_eq!(lens(all, usize::MAX), [4]);
+        assert_eq!(lens(Events::new(Arc::new([]), false), 150), [0]);
+    }
+}

@@ -1,0 +1,101 @@
+//! `raft.v1.Diagnostics` on the peer port: returns the state of this member for the status pages of
+//! others, and the times of log entries for their traces.
+
+use tonic::{Request, Response, Status};
+
+use crate::node::{
+    CallSample, EntryTime, Handle, Interval, LoadSample, MemberReport, TimelineEvent,
+};
+use crate::proto::raft as wire;
+use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
+
+use super::leader;
+
+/// Most entries in one call whose times are returned. No member asks for more.
+const ENTRIES_MAX: usize = 4096;
+
+/// The implementation of the service.
+pub(crate) struct DiagnosticsService {
+    handle: Handle,
+}
+
+impl DiagnosticsService {
+    pub(crate) fn server(handle: Handle) -> DiagnosticsServer<Self> {
+        DiagnosticsServer::new(Self { handle })
+    }
+}
+
+#[tonic::async_trait]
+impl Diagnostics for DiagnosticsService {
+    async fn report(
+        &self,
+        request: Request<wire::ReportRequest>,
+    ) -> Result<Response<wire::ReportReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        leader::check(&self.handle, &extensions, request.route)?;
+        let samples = self.handle.load().after(request.samples_after_ms);
+        Ok(Response::new(reply(self.handle.report(), samples)))
+    }
+
+    async fn entry_times(
+        &self,
+        request: Request<wire::EntryTimesRequest>,
+    ) -> Result<Response<wire::EntryTimesReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        leader::check(&self.handle, &extensions, request.route)?;
+        let asked = &request.indexes[..request.indexes.len().min(ENTRIES_MAX)];
+        let entries = self.handle.entry_times().of(asked).into_iter().map(entry_time).collect();
+        Ok(Response::new(wire::EntryTimesReply { entries }))
+    }
+}
+
+fn reply(report: MemberReport, samples: Vec<LoadSample>) -> wire::ReportReply {
+    let event =
+        |TimelineEvent { at_ms, term, text }| wire::ReportEvent { at_ms, term: term.0, text };
+    let match_indexes = report.match_indexes.iter();
+    let match_indexes = match_indexes
+        .map(|(member, index)| wire::MatchIndex { member: member.get(), index: index.0 })
+        .collect();
+    wire::ReportReply {
+        version: report.version,
+        role: report.role,
+        term: report.term.0,
+        commit_index: report.commit_index.0,
+        applied_index: report.applied_index.0,
+        revision: report.revision,
+        data_bytes: report.data_bytes,
+        quota_bytes: report.quota_bytes,
+        alive: report.alive,
+        ready: report.ready,
+        leader_confirmed: report.leader_confirmed,
+        shutting_down: report.shutting_down,
+        events: report.events.into_iter().map(event).collect(),
+        samples: samples.into_iter().map(load_sample).collect(),
+        uptime_ms: report.uptime.as_millis() as u64,
+        log_bytes: report.log_bytes,
+        match_indexes,
+    }
+}
+
+fn entry_time(time: EntryTime) -> wire::EntryTime {
+    let interval = |Interval { from_ns, to_ns }| wire::Interval { from_ns, to_ns };
+    wire::EntryTime {
+        index: time.index,
+        written: time.written.map(interval),
+        applied: time.applied.map(interval),
+    }
+}
+
+fn load_sample(sample: LoadSample) -> wire::LoadSample {
+    let calls =
+        |CallSample { calls, p50_us, p99_us }| Some(wire::CallSample { calls, p50_us, p99_us });
+    wire::LoadSample {
+        at_ms: sample.at_ms,
+        reads: calls(sample.reads),
+        writes: calls(sample.writes),
+        syncs: calls(sample.syncs),
+        connections: sample.connections,
+        watches: sample.watches,
+        leases: sample.leases,
+    }
+}

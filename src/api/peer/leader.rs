@@ -1,0 +1,82 @@
+//! `raft.v1.Leader` on the peer port: requests of other members to the leader.
+
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::api::etcd::error::to_status;
+use crate::kv::LeaseId;
+use crate::node::{Handle, LeaseRequest, LeaseTime};
+use crate::proto::raft as wire;
+use crate::proto::raft::leader_server::{Leader, LeaderServer};
+
+use super::membership;
+
+/// Most lease requests in one call. No member sends more.
+const QUESTIONS_MAX: usize = 4096;
+
+/// The implementation of the service.
+pub(crate) struct LeaderService {
+    handle: Handle,
+}
+
+impl LeaderService {
+    pub(crate) fn server(handle: Handle) -> LeaderServer<Self> {
+        LeaderServer::new(Self { handle })
+    }
+}
+
+/// Refuses a call that is for another member or cluster, or whose caller is not the member that it
+/// says it is.
+pub(crate) fn check(
+    handle: &Handle,
+    extensions: &Extensions,
+    route: Option<wire::Route>,
+) -> Result<(), Status> {
+    let status = handle.status();
+    let meant = |route: &wire::Route| {
+        (route.cluster, route.to) == (status.cluster_id, status.node_id.get())
+    };
+    match route.filter(meant) {
+        Some(route) => {
+            let address = || membership::address_of(handle, route.from);
+            membership::check_caller(extensions, route.from, address)
+        }
+        None => Err(Status::invalid_argument(format!("not meant for this member: {route:?}"))),
+    }
+}
+
+#[tonic::async_trait]
+impl Leader for LeaderService {
+    async fn lease_times(
+        &self,
+        request: Request<wire::LeaseTimesRequest>,
+    ) -> Result<Response<wire::LeaseTimesReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let wire::LeaseTimesRequest { route, questions } = request;
+        check(&self.handle, &extensions, route)?;
+        if questions.len() > QUESTIONS_MAX {
+            return Err(Status::invalid_argument(format!("more than {QUESTIONS_MAX} questions")));
+        }
+        let times = self.handle.lease_times(lease_requests(questions)).await;
+        let times = lease_times(times.map_err(to_status)?);
+        Ok(Response::new(wire::LeaseTimesReply { times }))
+    }
+}
+
+/// Converts the lease requests of another member.
+pub fn lease_requests(questions: Vec<wire::LeaseQuestion>) -> Vec<LeaseRequest> {
+    let request = |wire::LeaseQuestion { lease, renews }| {
+        let lease = LeaseId(lease);
+        LeaseRequest { lease, keep_alive: renews }
+    };
+    questions.into_iter().map(request).collect()
+}
+
+/// Converts the replies to them.
+pub fn lease_times(times: Vec<Option<LeaseTime>>) -> Vec<wire::LeaseTime> {
+    let time = |LeaseTime { granted_ttl_s, remaining_s }| wire::LeaseTime {
+        found: true,
+        granted_ttl_s,
+        remaining_s,
+    };
+    times.into_iter().map(|found| found.map(time).unwrap_or_default()).collect()
+}

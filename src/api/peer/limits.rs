@@ -1,0 +1,80 @@
+//! The limits that requests to the peer port pass before they are served.
+//!
+//! A request with one message is passed on when all of it has arrived, and that takes neither much
+//! time nor much memory. Any host that reaches the port can check the health of this member, also
+//! without the members' secret.
+
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use http::{Request, Response};
+use tonic::Status;
+
+/// Paths of calls whose callers send any number of messages.
+const STREAMS: [&str; 4] = [
+    "/raft.v1.Raft/AppendEntries",
+    "/raft.v1.Raft/Forward",
+    "/raft.v1.Raft/InstallSnapshot",
+    "/grpc.reflection.",
+];
+
+/// The largest request with one message. The largest that members send is about 4096 leases, and
+/// half as large.
+const BYTES_MAX: usize = 128 << 10;
+
+/// How long such a request may take to arrive.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Waits for the message of a request, if that has one message.
+pub(crate) async fn receive(request: Request<Body>) -> Result<Request<Body>, Response<Body>> {
+    let path = request.uri().path();
+    if STREAMS.iter().any(|start| path.starts_with(start)) {
+        return Ok(request);
+    }
+    let (head, body) = request.into_parts();
+    let refusal = match tokio::time::timeout(ARRIVAL_TIMEOUT, to_bytes(body, BYTES_MAX)).await {
+        Ok(Ok(bytes)) => return Ok(Request::from_parts(head, Body::from(bytes))),
+        Ok(Err(error)) => Status::resource_exhausted(format!("the request is refused: {error}")),
+        Err(_) => Status::deadline_exceeded("the request did not arrive in time"),
+    };
+    Err(refusal.into_http())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use bytes::Bytes;
+    use tonic::Code;
+
+    use super::*;
+
+    const CHECK: &str = "/grpc.health.v1.Health/Check";
+
+    fn request(path: &str, body: Body) -> Request<Body> {
+        Request::post(path).body(body).expect("a request")
+    }
+
+    fn endless() -> Body {
+        Body::from_stream(tokio_stream::pending::<Result<Bytes, Infallible>>())
+    }
+
+    async fn refused(body: Body) -> Code {
+        let refusal = receive(request(CHECK, body)).await.expect_err("refused");
+        Status::from_header_map(refusal.headers()).expect("a status").code()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_single_message_arrives_whole_or_not_at_all() {
+        assert_eq!(refused(endless()).await, Code::DeadlineExceeded);
+        assert_eq!(refused(Body::from(vec![0; BYTES_MAX + 1])).await, Code::ResourceExhausted);
+        let whole = receive(request(CHECK, Body::from("whole"))).await.expect("passed on");
+        assert_eq!(to_bytes(whole.into_body(), BYTES_MAX).await.expect("read"), "whole");
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_passed_on_at_once() {
+        let stream = request("/raft.v1.Raft/AppendEntries", endless());
+        receive(stream).await.expect("passed on");
+    }
+}

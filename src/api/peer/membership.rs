@@ -1,0 +1,295 @@
+//! `raft.v1.Membership.Join`, and the checks that it shares with `NodeRegistration.RegisterNode`.
+
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::api::etcd::error::to_status;
+use crate::net::address::HostPort;
+use crate::net::dial::Dialer;
+use crate::net::tls::PeerConnection;
+use crate::node::{Handle, RequestError};
+use crate::proto::raft as wire;
+use crate::proto::raft::membership_server::{Membership, MembershipServer};
+use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
+use crate::server::{self, LostDirectory, NotRegistered};
+
+/// Most callers that wait for the lookup of a name.
+const LOOKUPS_MAX: usize = 64;
+/// How long each of them waits: half as long as a member waits for its response (`app::bootstrap`).
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+// Every address that is accepted here must fit into the log.
+const _: () = assert!(HostPort::BYTES_MAX <= ADDRESS_BYTES_MAX);
+
+/// The status for a failed registration. The code says whether the node should try again.
+pub(crate) fn refusal(error: NotRegistered) -> Status {
+    let why = match error {
+        NotRegistered::IdInUse { id, address } => {
+            return Status::already_exists(format!(
+                "node {id} is a member already, at {address}: a new machine needs an id that was \
+                 never used; `etcdctl member update` moves a member to another address"
+            ));
+        }
+        NotRegistered::OtherCluster => {
+            return Status::unavailable(
+                "its data are of another cluster, and may be the only copy",
+            );
+        }
+        NotRegistered::MembersEmptied(ids) => {
+            let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
+            return Status::unavailable(format!(
+                "members {} have lost their data since this node met them, so the data directory \
+                 of this node may hold the only copy. Copy the directory if its data may be \
+                 needed, and empty it: then the node is accepted",
+                ids.join(", ")
+            ));
+        }
+        NotRegistered::Request(RequestError::Change(why)) => why,
+        NotRegistered::Request(error) => return to_status(error),
+    };
+    let text = why.to_string();
+    match why {
+        ChangeError::InProgress | ChangeError::LeaderNotReady | ChangeError::InTouch => {
+            Status::unavailable(text)
+        }
+        ChangeError::Exists => Status::already_exists(text),
+        ChangeError::Unknown => Status::not_found(text),
+        ChangeError::WasRemoved
+        | ChangeError::NotLearner
+        | ChangeError::NotCaughtUp
+        | ChangeError::NoQuorum
+        | ChangeError::TooMany
+        | ChangeError::NoChange => Status::failed_precondition(text),
+    }
+}
+
+/// The status for a member that has lost its data directory and could not rejoin. More reasons are
+/// temporary here: a quorum of the others may return, or an operator may correct an address.
+fn refusal_to_rejoin(error: NotRegistered) -> Status {
+    match error {
+        NotRegistered::IdInUse { id, address } => Status::unavailable(format!(
+            "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that if this is its \
+             machine, and otherwise give this one an id that was never used"
+        )),
+        NotRegistered::Request(RequestError::Change(ChangeError::NoQuorum)) => Status::unavailable(
+            "the other members make no quorum: what this one held may be nowhere else",
+        ),
+        other => refusal(other),
+    }
+}
+
+/// The implementation of the service.
+pub(crate) struct MembershipService {
+    membership: server::Membership,
+    dialer: Dialer,
+    /// Has a permit for each caller that may wait for the lookup of a name.
+    lookups: Semaphore,
+}
+
+impl MembershipService {
+    /// The `dialer` is the one that the transport uses.
+    pub(crate) fn server(membership: server::Membership, dialer: Dialer) -> MembershipServer<Self> {
+        MembershipServer::new(Self::new(membership, dialer))
+    }
+
+    fn new(membership: server::Membership, dialer: Dialer) -> Self {
+        Self { membership, dialer, lookups: Semaphore::new(LOOKUPS_MAX) }
+    }
+
+    /// Checks that the member `id`, which has lost its disk, calls from its `address`, unless a
+    /// certificate or the secret shows that a member calls. Every host can learn the id and the
+    /// address of a member that is down, and could take its place for good.
+    ///
+    /// A lookup takes a thread, and goes on when its caller has left. So only the names of members
+    /// are looked up, which this member dials anyway, and each once at a time.
+    async fn check_origin(
+        &self,
+        extensions: &Extensions,
+        id: NodeId,
+        address: &HostPort,
+    ) -> Result<(), Status> {
+        let connection = match extensions.get::<PeerConnection>() {
+            Some(connection) if !connection.is_authenticated() => connection,
+            Some(_) | None => return Ok(()),
+        };
+        self.membership.check_address(id, address).await.map_err(refusal_to_rejoin)?;
+        let Ok(_permit) = self.lookups.try_acquire() else {
+            return Err(Status::unavailable("too many callers wait for the lookup of their names"));
+        };
+        let found = self.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
+            Status::unavailable(format!("the address {address} is not found: {error}"))
+        })?;
+        let caller = connection.address.map(|caller| caller.ip().to_canonical());
+        if found.iter().any(|found| Some(found.to_canonical()) == caller) {
+            return Ok(());
+        }
+        let caller = caller.map_or_else(|| "nowhere".to_owned(), |ip| ip.to_string());
+        Err(Status::unavailable(format!(
+            "the call comes from {caller}, and the member is at {address}: if there is a proxy in \
+             between, the members need TLS or RAFT_PEER_SECRET_FILE"
+        )))
+    }
+}
+
+#[tonic::async_trait]
+impl Membership for MembershipService {
+    async fn join(
+        &self,
+        request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let wire::JoinRequest { id, address, replaces, directory_id, cluster, met } = request;
+        check_caller(&extensions, id, || Some(address.clone()))?;
+        let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+        let replaces = NodeId::new(replaces);
+        if replaces == Some(id) {
+            return Err(Status::invalid_argument(format!("node {id} cannot replace itself")));
+        }
+        let address = parse_address(&address)?;
+        let (directory, term) = if directory_id == 0 {
+            self.membership.register(id, &address, replaces).await.map_err(refusal)?;
+            (DirectoryId(0), Term(0))
+        } else {
+            self.check_origin(&extensions, id, &address).await?;
+            let cluster = Some(cluster).filter(|cluster| *cluster != 0);
+            let met = met.into_iter();
+            let met =
+                met.filter_map(|one| Some((NodeId::new(one.id)?, DirectoryId(one.directory_id))));
+            let lost = LostDirectory { cluster, met: met.collect() };
+            let directory = DirectoryId(directory_id);
+            let rejoined = self.membership.rejoin(id, &address, directory, &lost).await;
+            rejoined.map_err(refusal_to_rejoin)?
+        };
+        let members = self.membership.list().into_iter();
+        let members = members
+            .map(|member| wire::Address { id: member.id.get(), address: member.peer_addr })
+            .collect();
+        Ok(Response::new(wire::JoinReply {
+            cluster: self.membership.handle().status().cluster_id,
+            members,
+            term: term.0,
+            directory_id: directory.0,
+        }))
+    }
+}
+
+/// Refuses a caller whose certificate is not that of the member `id`, at its peer `address`.
+pub(super) fn check_caller(
+    extensions: &Extensions,
+    id: u64,
+    address: impl FnOnce() -> Option<String>,
+) -> Result<(), Status> {
+    let Some(connection) = extensions.get::<PeerConnection>() else { return Ok(()) };
+    let checked = connection.check_member_at(id, address);
+    checked.map_err(|why| Status::permission_denied(why.to_string()))
+}
+
+/// The peer address of the member `id`, if this one knows it.
+pub(super) fn address_of(handle: &Handle, id: u64) -> Option<String> {
+    handle.members().into_iter().find(|member| member.id.get() == id).map(|found| found.peer_addr)
+}
+
+/// Reads the address of a member in a request.
+pub(super) fn parse_address(text: &str) -> Result<HostPort, Status> {
+    let refused = |why| Status::invalid_argument(format!("addr {text:?} {why}"));
+    text.parse::<HostPort>().map_err(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::net::{IpAddr, SocketAddr};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::{Arc, RwLock};
+
+    use tokio::time::timeout;
+    use tonic::Code;
+
+    use super::*;
+    use crate::kv;
+    use crate::node::{Event, Handle, Member, TestEnds};
+
+    const ADDRESS: &str = "node1:5001";
+
+    fn id(raw: u64) -> NodeId {
+        NodeId::new(raw).expect("positive")
+    }
+
+    /// The service in a cluster of member 1, which is at [`ADDRESS`].
+    fn service(dialer: Dialer) -> MembershipService {
+        let member = Member {
+            id: id(1),
+            name: String::new(),
+            peer_addr: ADDRESS.to_owned(),
+            client_addrs: Vec::new(),
+            learner: false,
+        };
+        let machine = Arc::new(RwLock::new(kv::Machine::new()));
+        let (handle, ends) = Handle::for_tests(machine, vec![member]);
+        let TestEnds { mut requests, .. } = ends;
+        tokio::spawn(async move {
+            while let Some(event) = requests.recv().await {
+                if let Event::Read { reply } = event {
+                    let _ = reply.send(Ok(()));
+                }
+            }
+        });
+        MembershipService::new(server::Membership::new(handle), dialer)
+    }
+
+    /// Checks a call from `ip`, without a certificate and without the secret.
+    async fn check(
+        service: &MembershipService,
+        ip: IpAddr,
+        member: u64,
+        address: &str,
+    ) -> Result<(), Code> {
+        let connection = PeerConnection {
+            address: Some(SocketAddr::new(ip, 50_000)),
+            ..PeerConnection::default()
+        };
+        let mut extensions = Extensions::new();
+        extensions.insert(connection);
+        let address = parse_address(address).expect("an address");
+        let checked = service.check_origin(&extensions, id(member), &address).await;
+        checked.map_err(|status| status.code())
+    }
+
+    #[tokio::test]
+    async fn a_member_that_lost_its_disk_calls_from_its_address() {
+        let [here, elsewhere] = [1, 2].map(|last: u8| IpAddr::from([10, 0, 0, last]));
+        let found = SocketAddr::new(here, 0);
+        let service = service(Dialer::with_lookup(move |_| ready(Ok(vec![found]))));
+        assert_eq!(check(&service, here, 1, ADDRESS).await, Ok(()));
+        assert_eq!(check(&service, elsewhere, 1, ADDRESS).await, Err(Code::Unavailable));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_give_up_leave_one_lookup_behind() {
+        let begun = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&begun);
+        let service = service(Dialer::with_lookup(move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+            pending()
+        }));
+        let ip = IpAddr::from([10, 0, 0, 1]);
+        for _ in 0..100 {
+            let check = check(&service, ip, 1, ADDRESS);
+            timeout(LOOKUP_TIMEOUT / 2, check).await.expect_err("the name server is silent");
+        }
+        assert_eq!(check(&service, ip, 1, ADDRESS).await, Err(Code::Unavailable), "it ends");
+        // No other names are looked up.
+        assert_eq!(check(&service, ip, 1, "node2:5001").await, Err(Code::Unavailable));
+        assert_eq!(check(&service, ip, 2, "node2:5001").await, Err(Code::NotFound));
+        assert_eq!(begun.load(Ordering::Relaxed), 1);
+    }
+
+    #[test]
+    fn a_wrong_address_is_the_callers_fault() {
+        let status = parse_address("node1").expect_err("there is no port");
+        assert_eq!(status.code(), Code::InvalidArgument);
+        assert!(status.message().contains("host:port"), "{status}");
+    }
+}

@@ -1,0 +1,9 @@
+//! The gRPC services of the peer port, but for Raft itself, which `transport` serves.
+
+pub(crate) mod diagnostics;
+pub(crate) mod leader;
+pub(crate) mod leadership;
+pub(crate) mod limits;
+pub(crate) mod membership;
+pub(crate) mod registration;
+pub(crate) mod survey;

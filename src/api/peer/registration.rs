@@ -1,0 +1,125 @@
+//! `proto.NodeRegistration` on the peer port: the original service of this project.
+//!
+//! Its messages contain less than those of Raft: a heartbeat has no term, and a vote request says
+//! nothing about the log. So each call does only what its message allows without breaking a rule of
+//! Raft. A registered node becomes a voter, whether it runs already or is started later.
+
+use futures_util::future::BoxFuture;
+use tonic::{Request, Response, Status};
+
+use crate::proto::node::node_registration_server::{NodeRegistration, NodeRegistrationServer};
+use crate::proto::node::{
+    Empty, NodeInfo, NodeList, RegisterResponse, RequestVoteArgs, RequestVoteReply, Signal,
+};
+use crate::raft::{NodeId, Term};
+use crate::server::{Membership, Registered};
+
+use super::membership;
+
+/// Requests this member's vote for a candidate with an empty log, as if that had sent a request.
+pub type RequestVote =
+    Box<dyn Fn(NodeId, Term) -> BoxFuture<'static, Result<bool, Status>> + Send + Sync>;
+
+/// The implementation of the service.
+pub(crate) struct Registration {
+    membership: Membership,
+    request_vote: RequestVote,
+}
+
+impl Registration {
+    pub(crate) fn server(
+        membership: Membership,
+        request_vote: RequestVote,
+    ) -> NodeRegistrationServer<Self> {
+        NodeRegistrationServer::new(Self { membership, request_vote })
+    }
+}
+
+impl Registration {
+    fn is_voter(&self, id: NodeId) -> bool {
+        self.membership.list().iter().any(|member| member.id == id && !member.learner)
+    }
+}
+
+#[tonic::async_trait]
+impl NodeRegistration for Registration {
+    async fn register_node(
+        &self,
+        request: Request<NodeInfo>,
+    ) -> Result<Response<RegisterResponse>, Status> {
+        let (_, extensions, info) = request.into_parts();
+        let id = parse_id(&info.id).ok_or_else(|| {
+            Status::invalid_argument(format!("id {:?} is not a positive integer", info.id))
+        })?;
+        membership::check_caller(&extensions, id.get(), || Some(info.addr.clone()))?;
+        let addr = membership::parse_address(&info.addr)?;
+        let registered = self.membership.register(id, &addr, None);
+        let message = match registered.await.map_err(membership::refusal)? {
+            Registered::Already => format!("node {id} is a member already, at {addr}"),
+            Registered::Added => {
+                format!("node {id} is a member now, at {addr}: it votes once it has caught up")
+            }
+        };
+        Ok(Response::new(RegisterResponse { message }))
+    }
+
+    async fn get_nodes(&self, _: Request<Empty>) -> Result<Response<NodeList>, Status> {
+        let members = self.membership.list().into_iter();
+        let nodes = members
+            .map(|member| NodeInfo { id: member.id.to_string(), addr: member.peer_addr })
+            .collect();
+        Ok(Response::new(NodeList { nodes }))
+    }
+
+    /// Says whether this node is connected to a leader. A leader without a quorum does not count.
+    async fn send_heart_beat(&self, _: Request<Signal>) -> Result<Response<Signal>, Status> {
+        let status = self.membership.handle().status();
+        let flag = match status.leader {
+            Some(leader) if leader == status.node_id => status.leader_confirmed,
+            Some(_) => true,
+            None => false,
+        };
+        Ok(Response::new(Signal { flag }))
+    }
+
+    /// Votes for a candidate with an empty log. Refuses one that is not a voter.
+    async fn request_vote(
+        &self,
+        request: Request<RequestVoteArgs>,
+    ) -> Result<Response<RequestVoteReply>, Status> {
+        let (_, extensions, args) = request.into_parts();
+        let candidate = parse_id(&args.candidate_id);
+        if let Some(candidate) = candidate {
+            let address = || membership::address_of(self.membership.handle(), candidate.get());
+            membership::check_caller(&extensions, candidate.get(), address)?;
+        }
+        let term = u64::try_from(args.candidate_term).ok().map(Term);
+        let vote_granted = match (candidate, term) {
+            (Some(candidate), Some(term)) if self.is_voter(candidate) => {
+                (self.request_vote)(candidate, term).await?
+            }
+            (None | Some(_), None | Some(_)) => false,
+        };
+        Ok(Response::new(RequestVoteReply { vote_granted }))
+    }
+}
+
+/// Reads the id of a member: a positive number, with decimal digits only.
+fn parse_id(text: &str) -> Option<NodeId> {
+    let digits_only = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    if digits_only { text.parse().ok().and_then(NodeId::new) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_positive_decimal_numbers() {
+        assert_eq!(parse_id("7").map(NodeId::get), Some(7));
+        assert_eq!(parse_id(&u64::MAX.to_string()).map(NodeId::get), Some(u64::MAX));
+        for bad in ["", "0", "-1", "+1", " 1", "node1", "0x1", "1.0", "18446744073709551616"] {
+            assert_eq!(parse_id(bad), None, "{bad:?}");
+        }
+    }
+}

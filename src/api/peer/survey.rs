@@ -1,0 +1,188 @@
+//! `raft.v1.Survey`: members exchange reports of their data directories (`node::startup`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::net::address::HostPort;
+use crate::node::startup::{Answers, Probe, Report};
+use crate::proto::raft as wire;
+use crate::proto::raft::survey_client::SurveyClient;
+use crate::proto::raft::survey_server::{Survey, SurveyServer};
+use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
+
+use super::membership::{check_caller, parse_address};
+
+/// The largest report. One of the largest cluster has less than half of this.
+const BYTES_MAX: usize = 64 << 10;
+/// Maximum addresses in a report. They may be written to the disk, and dialled.
+const ADDRESSES_MAX: usize = 128;
+
+/// The report of a caller, and where this member's own goes.
+pub(crate) type Call = (Report, oneshot::Sender<Report>);
+
+/// The implementation of the service.
+pub(crate) struct SurveyService(mpsc::Sender<Call>);
+
+impl SurveyService {
+    /// The service, which passes its calls to `calls`.
+    pub(crate) fn server(calls: mpsc::Sender<Call>) -> SurveyServer<Self> {
+        SurveyServer::new(Self(calls)).max_decoding_message_size(BYTES_MAX)
+    }
+}
+
+#[tonic::async_trait]
+impl Survey for SurveyService {
+    async fn exchange(
+        &self,
+        request: Request<wire::DirectoryReport>,
+    ) -> Result<Response<wire::DirectoryReport>, Status> {
+        let (_, extensions, report) = request.into_parts();
+        let report = decode(report)?;
+        check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
+        let (reply, own) = oneshot::channel();
+        self.0.try_send((report, reply)).map_err(|_| Status::unavailable("too many surveys"))?;
+        let own = own.await.map_err(|_| Status::unavailable("stopping"))?;
+        Ok(Response::new(encode(own)))
+    }
+}
+
+/// Sends `own` with `metadata`, and returns the report of the other side, if it comes in time.
+pub(crate) async fn exchange(
+    channel: Channel,
+    metadata: MetadataMap,
+    own: Report,
+    timeout: Duration,
+) -> Option<Report> {
+    let mut client = SurveyClient::new(channel).max_decoding_message_size(BYTES_MAX);
+    let request = Request::from_parts(metadata, Extensions::new(), encode(own));
+    let response = tokio::time::timeout(timeout, client.exchange(request)).await.ok()?.ok()?;
+    decode(response.into_inner()).ok()
+}
+
+fn encode(report: Report) -> wire::DirectoryReport {
+    let entry = |id: EntryId| wire::EntryId { term: id.term.0, index: id.index.0 };
+    let peer = |(id, directory): (&NodeId, &DirectoryId)| {
+        let answers = report.answers.get(id);
+        wire::KnownPeer {
+            id: id.get(),
+            directory: directory.0,
+            acknowledged: report.acknowledged.get(id).copied().map(entry),
+            process: answers.map_or(0, |answers| answers.process),
+            answers: answers.map_or(0, |answers| answers.count),
+        }
+    };
+    wire::DirectoryReport {
+        peers: report.directories.iter().map(peer).collect(),
+        id: report.id.get(),
+        address: report.address,
+        cluster: report.cluster_id,
+        family: report.family,
+        left: report.left,
+        directory: report.directory.0,
+        process: report.process,
+        origin_ms: report.origin_ms,
+        superseded_by: report.superseded_by,
+        rolled_back: report.is_rolled_back,
+        unused: report.is_unused,
+        leads: report.leads,
+        last: Some(entry(report.last)),
+        committed: Some(entry(report.committed)),
+        probe: report.probe.map(|probe| entry(probe.id)),
+        probe_checksum: report.probe.map_or(0, |probe| probe.checksum),
+        addresses: report.addresses.into_iter().collect(),
+        started: report.started.into_iter().map(NodeId::get).collect(),
+        removed: report.removed.into_iter().map(NodeId::get).collect(),
+    }
+}
+
+fn decode(report: wire::DirectoryReport) -> Result<Report, Status> {
+    let entry = |id: wire::EntryId| EntryId { term: Term(id.term), index: Index(id.index) };
+    let ids = |ids: Vec<u64>| ids.into_iter().filter_map(NodeId::new).collect();
+    let is_address = |address: &String| address.parse::<HostPort>().is_ok();
+    parse_address(&report.address)?;
+    let (mut directories, mut acknowledged, mut answers) =
+        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for peer in report.peers {
+        let Some(id) = NodeId::new(peer.id) else { continue };
+        directories.insert(id, DirectoryId(peer.directory));
+        acknowledged.extend(peer.acknowledged.map(|held| (id, entry(held))));
+        if peer.answers > 0 {
+            answers.insert(id, Answers { process: peer.process, count: peer.answers });
+        }
+    }
+    Ok(Report {
+        id: NodeId::new(report.id).ok_or_else(|| Status::invalid_argument("id is 0"))?,
+        address: report.address,
+        cluster_id: report.cluster,
+        family: report.family,
+        left: report.left,
+        directory: DirectoryId(report.directory),
+        process: report.process,
+        origin_ms: report.origin_ms,
+        superseded_by: report.superseded_by,
+        is_rolled_back: report.rolled_back,
+        is_unused: report.unused,
+        leads: report.leads,
+        last: report.last.map(entry).unwrap_or_default(),
+        committed: report.committed.map(entry).unwrap_or_default(),
+        probe: report.probe.map(|id| Probe { id: entry(id), checksum: report.probe_checksum }),
+        addresses: report.addresses.into_iter().filter(is_address).take(ADDRESSES_MAX).collect(),
+        directories,
+        started: ids(report.started),
+        removed: ids(report.removed),
+        acknowledged,
+        answers,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report() -> Report {
+        let [one, two, three] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
+        let entry = |index| EntryId { term: Term(2), index: Index(index) };
+        Report {
+            id: one,
+            address: "node1:5001".to_owned(),
+            cluster_id: 7,
+            family: Some(8),
+            left: vec![9],
+            directory: DirectoryId(10),
+            process: 11,
+            origin_ms: 12,
+            superseded_by: Some(0),
+            is_rolled_back: true,
+            is_unused: true,
+            leads: true,
+            last: entry(15),
+            committed: entry(14),
+            probe: Some(Probe { id: entry(13), checksum: 16 }),
+            addresses: ["node2:5001".to_owned()].into(),
+            directories: [(two, DirectoryId(17)), (three, DirectoryId(18))].into(),
+            started: [two].into(),
+            removed: [three].into(),
+            acknowledged: [(two, entry(5))].into(),
+            answers: [(two, Answers { process: 19, count: 20 })].into(),
+        }
+    }
+
+    #[test]
+    fn a_report_survives_the_wire() {
+        assert_eq!(decode(encode(report())).expect("valid"), report());
+    }
+
+    #[test]
+    fn only_addresses_pass_as_addresses() {
+        let mut sent = encode(report());
+        sent.addresses.push("node3:5001\nemptied".to_owned());
+        assert_eq!(decode(sent.clone()).expect("valid").addresses, report().addresses);
+        sent.address = "no address".to_owned();
+        decode(sent).expect_err("it names no sender");
+    }
+}

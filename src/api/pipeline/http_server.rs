@@ -1,0 +1,203 @@
+//! Serves HTTP on the connections of the client port.
+//!
+//! tonic has a server, too, which the peer port uses. But that adds seven allocations to each
+//! request: for a copy of its services, for their future, for both bodies, and for the extensions
+//! that contain the connection. Here the HTTP library calls the [`ClientService`] directly, with
+//! the connection as an argument.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::time::Duration;
+
+use http::{Request, Response};
+use hyper::body::Incoming as RequestBody;
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use hyper_util::server::graceful::GracefulShutdown;
+use tokio_stream::StreamExt;
+use tonic::body::Body;
+use tonic::transport::server::Connected;
+use tracing::debug;
+
+use crate::api::{ClientConnection, ClientService, ClientServiceFuture};
+use crate::net::listener::Connection;
+use crate::net::listener::Incoming;
+
+/// How often an idle connection is probed, and how long the reply may take.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The largest headers that are read. This is more than `api` permits, so that a request with
+/// somewhat larger headers gets an error of gRPC. Much larger ones close the connection.
+const HEADER_BYTES_MAX: u32 = 512 << 10;
+
+/// After so many streams that this side had to reset for errors of the client, the connection is
+/// closed. This protects against floods of resets.
+const ERROR_RESETS_MAX: usize = 4096;
+
+/// Most streams that the client has reset before they were accepted. Each takes 1 or 2 kB of memory
+/// until the task of the connection has handled it. Clients may cancel any number of calls: one
+/// that cancels real requests as fast as it can write stays below this limit, since a connection
+/// reads about 64 KiB in a turn.
+const PENDING_RESETS_MAX: usize = 32 * 1024;
+
+/// How much a client may send on one stream before its handler reads it.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+
+/// The same for all streams of a connection, so that one that waits holds up no other. The library
+/// also closes a connection whose unread frames, at 256 bytes each, exceed half of this. The window
+/// of a stream ends before that, even if each frame is an empty message of 5 bytes.
+const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
+
+/// Serves the requests on all `incoming` connections until `stopped` is ready. Then the listener
+/// closes at once, and this waits until the requests in progress are answered and all connections
+/// are closed.
+pub async fn serve_http(
+    service: ClientService,
+    incoming: Incoming<ClientConnection>,
+    stopped: impl Future<Output = ()>,
+) {
+    let builder = builder(incoming.requests_max());
+    let connections = GracefulShutdown::new();
+    let accepting = async {
+        let mut incoming = incoming;
+        // This does not end: `Incoming` handles all errors of the listener, and has no last item.
+        while let Some(Ok(connection)) = incoming.next().await {
+            start(&builder, &connections, connection, service.clone());
+        }
+    };
+    // The listener is dropped at the end of this.
+    tokio::select! {
+        () = stopped => {}
+        () = accepting => {}
+    }
+    connections.shutdown().await;
+}
+
+/// The limits of the client port, for the HTTP library. A connection may have `requests_max`
+/// requests in progress; further ones wait at the client.
+fn builder(requests_max: u32) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    // Without a timer, the headers of HTTP/1 would have no time limit.
+    builder.http1().timer(TokioTimer::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        // As in etcd, the responses of gRPC have no date.
+        .auto_date_header(false)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(requests_max)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_local_error_reset_streams(ERROR_RESETS_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX);
+    builder
+}
+
+/// Starts the task of a connection. The library starts another one for each stream of HTTP/2.
+fn start(
+    builder: &Builder<TokioExecutor>,
+    connections: &GracefulShutdown,
+    connection: Connection<ClientConnection>,
+    service: ClientService,
+) {
+    let requests = Requests { service, connection: connection.connect_info() };
+    let serving = builder.serve_connection(TokioIo::new(connection), requests);
+    let serving = connections.watch(serving.into_owned());
+    tokio::spawn(async move {
+        if let Err(error) = serving.await {
+            debug!(%error, "a connection has failed");
+        }
+    });
+}
+
+/// Answers the requests of one connection.
+struct Requests {
+    service: ClientService,
+    connection: ClientConnection,
+}
+
+impl Service<Request<RequestBody>> for Requests {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ClientServiceFuture;
+
+    fn call(&self, request: Request<RequestBody>) -> ClientServiceFuture {
+        self.service.serve(request, Some(&self.connection))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::{Arc, RwLock};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio::sync::{Barrier, oneshot};
+
+    use super::*;
+    use crate::api::{self, CallLogs, Names, Scheme, Schemes};
+    use crate::kv::Machine;
+    use crate::net::listener::Connections;
+    use crate::net::listener::{IntakeLimits, listen};
+    use crate::node::Handle;
+    use crate::server::{ResponseMemory, Server};
+    use crate::telemetry::metrics::{Constants, Metrics, PortMetrics};
+
+    const PATIENCE: Duration = Duration::from_secs(20);
+
+    /// Has a page that waits twice for the test, at `barrier`, before it answers.
+    fn service(barrier: Arc<Barrier>) -> ClientService {
+        let (handle, _) = Handle::for_tests(Arc::new(RwLock::new(Machine::new())), Vec::new());
+        let (work, _) = std::sync::mpsc::sync_channel(1);
+        let server = Server::new(handle, ResponseMemory::new(1 << 20, work));
+        let page = move || async move {
+            barrier.wait().await;
+            barrier.wait().await;
+            "done"
+        };
+        let pages = |_| axum::Router::new().route("/page", axum::routing::get(page));
+        let rpcs = Arc::clone(&Metrics::of(Constants::default(), api::rpc_names()).rpcs);
+        let schemes = Schemes { peers: Scheme::Http, clients: Scheme::Http };
+        api::client_service(server, pages, rpcs, Names::default(), schemes, CallLogs::default())
+    }
+
+    #[test]
+    fn a_stop_closes_the_listener_at_once_and_lets_requests_end() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
+        let addr = listener.local_addr().expect("its address");
+        let port = Connections::new("clients", 8, PortMetrics::default());
+        let incoming =
+            Incoming::new(&runtime, listener, port, IntakeLimits::PEERS, |_, slot, _| {
+                slot.client_connection().clone()
+            });
+        let incoming = incoming.expect("the system has room");
+        runtime.block_on(async {
+            let barrier = Arc::new(Barrier::new(2));
+            let (stop, stopped) = oneshot::channel::<()>();
+            let service = service(Arc::clone(&barrier));
+            let serving = serve_http(service, incoming, async { drop(stopped.await) });
+            let asking = async {
+                let mut client = TcpStream::connect(addr).await.expect("it listens");
+                let request = b"GET /page HTTP/1.1\r\nhost: localhost\r\n\r\n";
+                client.write_all(request).await.expect("written");
+                barrier.wait().await;
+                drop(stop);
+                while TcpStream::connect(addr).await.is_ok() {}
+                barrier.wait().await;
+                let mut response = String::new();
+                client.read_to_string(&mut response).await.expect("the connection ends");
+                assert!(response.ends_with("done"), "{response}");
+            };
+            let both = async { tokio::join!(serving, asking) };
+            tokio::time::timeout(PATIENCE, both).await.expect("both end");
+        });
+    }
+}

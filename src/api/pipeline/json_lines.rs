@@ -1,0 +1,144 @@
+//! Sends each message of a stream in JSON as one chunk of HTTP/1.1. Clients of etcd's gateway parse
+//! each chunk as one object.
+//!
+//! The gateway writes a line in pieces, so a long one is collected here. It counts as memory of the
+//! client's streams until it is sent.
+
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::request_memory::Held;
+
+/// How the piece begins that ends a failed stream. No message has such a field.
+const ERROR_START: &[u8] = br#"{"error":{"#;
+
+/// The last line of a stream for whose next message there is no memory: `RESOURCE_EXHAUSTED`.
+const NO_MEMORY: &str = concat!(
+    r#"{"error":{"code":8,"message":"no memory for a message (RAFT_REQUEST_MEMORY_BYTES)"}}"#,
+    "\n"
+);
+
+/// A body with one line in each frame.
+pub(crate) struct WholeLines {
+    /// None after its end.
+    pieces: Option<Body>,
+    /// What is left of the latest piece.
+    piece: Bytes,
+    /// The beginning of a line, from earlier pieces.
+    begun: Vec<u8>,
+    memory: Held,
+}
+
+/// A line, and its memory.
+struct Line {
+    bytes: Vec<u8>,
+    _memory: Held,
+}
+
+impl AsRef<[u8]> for Line {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl WholeLines {
+    /// The lines in `pieces`. `memory` must be empty.
+    pub(crate) fn new(pieces: Body, memory: Held) -> Self {
+        Self { pieces: Some(pieces), piece: Bytes::new(), begun: Vec::new(), memory }
+    }
+
+    /// The next line, if it ends in the latest piece.
+    fn next_line(&mut self) -> Option<Bytes> {
+        if self.piece.starts_with(ERROR_START) {
+            // The call has failed, perhaps within a message.
+            self.begun.clear();
+        }
+        let end = self.piece.iter().position(|byte| *byte == b'\n');
+        let part = self.piece.split_to(end.map_or(self.piece.len(), |end| end + 1));
+        if self.begun.is_empty() && end.is_some() {
+            return Some(part);
+        }
+        let bytes = i64::try_from(self.begun.len() + part.len()).unwrap_or(i64::MAX);
+        if self.memory.hold(bytes).is_err() {
+            (self.pieces, self.piece, self.begun) = (None, Bytes::new(), Vec::new());
+            return Some(Bytes::from_static(NO_MEMORY.as_bytes()));
+        }
+        self.begun.extend_from_slice(&part);
+        end.map(|_| {
+            let bytes = mem::take(&mut self.begun);
+            Bytes::from_owner(Line { bytes, _memory: self.memory.split_off() })
+        })
+    }
+}
+
+impl HttpBody for WholeLines {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(line) = self.next_line() {
+                return Poll::Ready(Some(Ok(Frame::data(line))));
+            }
+            let Some(pieces) = &mut self.pieces else { return Poll::Ready(None) };
+            match ready!(Pin::new(pieces).poll_frame(cx)).transpose()? {
+                Some(frame) => self.piece = frame.into_data().unwrap_or_default(),
+                None => self.pieces = None,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::future::poll_fn;
+
+    use super::*;
+    use crate::api::pipeline::request_memory::{ConnectionMemory, RequestKind, RequestMemory};
+    use crate::telemetry::metrics::RequestMetrics;
+
+    /// The frames for these pieces with 10 bytes of memory, and how much of it they take.
+    async fn frames(pieces: &'static [&'static str]) -> (Vec<Bytes>, i64) {
+        let metrics = RequestMetrics::default();
+        let memory = RequestMemory::new(10, RequestMetrics::default(), metrics.clone());
+        let memory = memory.nothing(&ConnectionMemory::default(), RequestKind::Stream);
+        let pieces = tokio_stream::iter(pieces.iter().copied().map(Ok::<_, Infallible>));
+        let mut lines = WholeLines::new(Body::new(axum::body::Body::from_stream(pieces)), memory);
+        let mut frames = Vec::new();
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut lines).poll_frame(cx)).await {
+            frames.push(frame.expect("no error").into_data().expect("data"));
+        }
+        drop(lines);
+        (frames, metrics.memory_bytes.get())
+    }
+
+    #[tokio::test]
+    async fn each_frame_is_one_line() {
+        let (frames, held_bytes) = frames(&["a\nb\nc", "", "d", "e\nf\n"]).await;
+        assert_eq!(frames, ["a\n", "b\n", "cde\n", "f\n"]);
+        assert_eq!(held_bytes, 4, "a collected line counts until it is dropped");
+    }
+
+    #[tokio::test]
+    async fn an_error_replaces_an_unfinished_line() {
+        const ERROR: &str = "{\"error\":{\"code\":14}}\n";
+        assert_eq!(frames(&["a\nb", ERROR]).await.0, ["a\n", ERROR]);
+    }
+
+    #[tokio::test]
+    async fn a_line_without_memory_ends_the_stream_with_an_error() {
+        let (frames, held_bytes) = frames(&["a\n123456", "123456\nb\n", "c\n"]).await;
+        assert_eq!(frames, ["a\n", NO_MEMORY]);
+        assert_eq!(held_bytes, 0);
+    }
+}

@@ -1,0 +1,326 @@
+//! Decides whether a request is served, by its protocol, host name and origin.
+//!
+//! This protects against web pages that attack a member through the browser of a visitor. Such a
+//! page can send requests to `localhost`, or to its own host name, which it can point at this
+//! member (DNS rebinding). Three rules prevent that:
+//!
+//! - gRPC is served only over HTTP/2 and with its own content type. A browser asks the server for
+//!   permission before it sends that for a page.
+//! - Requests on behalf of other sites are refused. Browsers name the site in `Origin` and
+//!   `Sec-Fetch-Site`.
+//! - Browsers are served only under host names that no outsider can point at this member.
+//!
+//! Other clients are served under every name: no page can make them send a request.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::request_memory::Exhausted;
+
+/// Most bytes that the decoded headers of a gRPC call may have: room for a token and little else.
+const HEADER_BYTES_MAX: usize = 32 * 1024;
+
+/// What HTTP/2 adds to the size of each header for its overhead.
+const HEADER_OVERHEAD_BYTES: usize = 32;
+
+/// Ends of host names that nobody can register, since each network gives them a meaning of its own.
+const PRIVATE_ENDS: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
+
+/// The host names under which browsers may call this member. Names that no outsider can own are
+/// always allowed: IP addresses, names without a dot, and private names.
+#[derive(Clone, Debug, Default)]
+pub struct Names {
+    any: bool,
+    own: String,
+    listed: Vec<String>,
+}
+
+impl Names {
+    /// Allows `own`, the name that this member advertises, and the names that the operator has
+    /// `listed`; `*` allows any. All are without ports.
+    pub fn new(own: &str, listed: &[String]) -> Self {
+        let any = listed.iter().any(|name| name == "*");
+        Self { any, own: own.to_owned(), listed: listed.to_vec() }
+    }
+
+    fn allows(&self, host: &str) -> bool {
+        is_private(host) || self.own.eq_ignore_ascii_case(host) || self.lists(host)
+    }
+
+    /// Whether the operator has listed `host`. Pages of such hosts may call this member too.
+    fn lists(&self, host: &str) -> bool {
+        self.any || self.listed.iter().any(|name| name.eq_ignore_ascii_case(host))
+    }
+}
+
+/// Whether no outsider can make `host` point at this member.
+fn is_private(host: &str) -> bool {
+    let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
+    let ip = host.trim_start_matches('[').trim_end_matches(']');
+    !host.contains('.') || IpAddr::from_str(ip).is_ok() || {
+        PRIVATE_ENDS.iter().any(|end| host.ends_with(end))
+    }
+}
+
+/// What a request is, if it may be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// A gRPC call.
+    Grpc,
+    /// Any other request: for a page, a probe, or a call in JSON.
+    Http,
+}
+
+/// Says what `request` is. If it may not be served, gives the response that refuses it.
+pub(super) fn classify<B>(
+    request: &Request<B>,
+    names: &Names,
+) -> Result<Protocol, Box<Response<Body>>> {
+    let headers = request.headers();
+    if let Some(origin) = headers.get(header::ORIGIN)
+        && !is_own(origin, host(request), names)
+    {
+        let why = "requests on behalf of this origin are not allowed (RAFT_ALLOWED_HOSTS)\n";
+        return Err(Box::new(refusal(StatusCode::FORBIDDEN, why)));
+    }
+    if is_grpc(headers) && request.version() == Version::HTTP_2 {
+        return Ok(Protocol::Grpc);
+    }
+    if is_grpc(headers) || names_a_method(request) {
+        let why = "gRPC is served over HTTP/2 with the content type application/grpc\n";
+        return Err(Box::new(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, why)));
+    }
+    if is_cross_site(headers) {
+        return Err(Box::new(refusal(
+            StatusCode::FORBIDDEN,
+            "requests from other sites are not allowed\n",
+        )));
+    }
+    if is_browser(headers) && !host(request).is_some_and(|host| names.allows(host.host())) {
+        let why = "browsers are not served under this name (RAFT_ALLOWED_HOSTS)\n";
+        return Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)));
+    }
+    Ok(Protocol::Http)
+}
+
+/// If the headers of a gRPC call are too large, gives the response that refuses it.
+pub(super) fn check_metadata(headers: &HeaderMap) -> Result<(), Box<Response<Body>>> {
+    let bytes = header_bytes(headers);
+    if bytes <= HEADER_BYTES_MAX {
+        return Ok(());
+    }
+    let why = format!("the metadata has {bytes} bytes, and at most {HEADER_BYTES_MAX} fit");
+    Err(Box::new(Status::resource_exhausted(why).into_http()))
+}
+
+/// The response to a request for which there is no memory.
+pub(super) fn exhausted(protocol: Protocol, exhausted: Exhausted) -> Response<Body> {
+    let why = exhausted.to_string();
+    match protocol {
+        Protocol::Grpc => Status::resource_exhausted(why).into_http(),
+        Protocol::Http => refusal(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
+    }
+}
+
+/// Whether a browser may have sent these headers. Over plain HTTP it sends no `Sec-Fetch-*`, and a
+/// script can replace `User-Agent`; but it cannot remove `Accept-Language`. Node.js sends that too,
+/// with `Sec-Fetch-Mode`, which a browser sends only together with `Sec-Fetch-Site`.
+fn is_browser(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT);
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || headers.contains_key("sec-fetch-site")
+        || headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let Some(kind) = headers.get(header::CONTENT_TYPE) else { return false };
+    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+    rest.is_some_and(|rest| rest.first().is_none_or(|next| b"+;".contains(next)))
+}
+
+/// Whether the path is that of a gRPC method: `POST /package.Service/Method`.
+fn names_a_method<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path().strip_prefix('/').unwrap_or_default();
+    let service = path.split_once('/').map(|(service, _)| service);
+    request.method() == Method::POST && service.is_some_and(|service| service.contains('.'))
+}
+
+/// The size of the headers of a request, as HTTP/2 defines it.
+pub(super) fn header_bytes(headers: &HeaderMap) -> usize {
+    let bytes = |(name, value): (&http::HeaderName, &HeaderValue)| {
+        name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES
+    };
+    headers.iter().map(bytes).sum()
+}
+
+/// The host name that the client used to reach this member.
+fn host<B>(request: &Request<B>) -> Option<Authority> {
+    if let Some(authority) = request.uri().authority() {
+        return Some(authority.clone());
+    }
+    let host = request.headers().get(header::HOST)?;
+    // What is no host name is treated as one that nobody has listed.
+    let unreadable = || Authority::from_static("unreadable.invalid");
+    Some(Authority::try_from(host.as_bytes()).unwrap_or_else(|_| unreadable()))
+}
+
+/// Whether pages of `origin` may call this member: its own pages, and those of the listed names.
+fn is_own(origin: &HeaderValue, host: Option<Authority>, names: &Names) -> bool {
+    let origin = Uri::try_from(origin.as_bytes()).ok().and_then(|uri| uri.into_parts().authority);
+    let Some(origin) = origin else { return names.any };
+    let same = host.is_some_and(|host| host == origin && names.allows(host.host()));
+    same || names.lists(origin.host())
+}
+
+/// Whether a browser says that another site sent the request. Following a link to this member is
+/// allowed.
+fn is_cross_site(headers: &HeaderMap) -> bool {
+    let is = |name: &str, values: &[&str]| {
+        headers.get(name).is_some_and(|value| values.iter().any(|known| value == known))
+    };
+    is("sec-fetch-site", &["cross-site", "same-site"]) && !is("sec-fetch-mode", &["navigate"])
+}
+
+fn refusal(status: StatusCode, why: impl Into<axum::body::Body>) -> Response<Body> {
+    let mut response = Response::new(Body::new(why.into()));
+    *response.status_mut() = status;
+    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(header::CONTENT_TYPE, plain);
+    let nosniff = HeaderValue::from_static("nosniff");
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn classified(
+        version: Version,
+        method: Method,
+        path: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Protocol, u16> {
+        let mut request = Request::builder().version(version).method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(()).expect("a request");
+        let names = Names::new("node1.example.com", &["etcd.example.com".to_owned()]);
+        classify(&request, &names).map_err(|response| response.status().as_u16())
+    }
+
+    fn call(version: Version, content_type: &str) -> Result<Protocol, u16> {
+        let headers = [("content-type", content_type)];
+        classified(version, Method::POST, "/etcdserverpb.KV/Range", &headers)
+    }
+
+    fn page(path: &str, headers: &[(&str, &str)]) -> Result<Protocol, u16> {
+        classified(Version::HTTP_11, Method::GET, path, headers)
+    }
+
+    #[test]
+    fn grpc_is_http2_with_its_content_type() {
+        for kind in ["application/grpc", "application/grpc+proto", "application/grpc; a=b"] {
+            assert_eq!(call(Version::HTTP_2, kind), Ok(Protocol::Grpc), "{kind}");
+            assert_eq!(call(Version::HTTP_11, kind), Err(415), "{kind}");
+        }
+        for kind in ["text/plain", "application/grpc-web", "application/json", ""] {
+            assert_eq!(call(Version::HTTP_2, kind), Err(415), "{kind}");
+            assert_eq!(call(Version::HTTP_11, kind), Err(415), "{kind}");
+        }
+    }
+
+    #[test]
+    fn other_origins_are_refused() {
+        let host = ("host", "localhost:2379");
+        for origin in [
+            "http://evil.example.com",
+            "http://localhost:3000",
+            "http://node1.example.com",
+            "https://localhost.evil",
+            "null",
+        ] {
+            assert_eq!(page("/health", &[host, ("origin", origin)]), Err(403), "{origin}");
+        }
+        for origin in ["http://localhost:2379", "https://etcd.example.com"] {
+            assert_eq!(
+                page("/health", &[host, ("origin", origin)]),
+                Ok(Protocol::Http),
+                "{origin}"
+            );
+        }
+        let rebound = [("host", "evil.example.com"), ("origin", "http://evil.example.com")];
+        assert_eq!(page("/health", &rebound), Err(403));
+    }
+
+    #[test]
+    fn other_sites_may_link_here_and_no_more() {
+        let (host, from) = (("host", "localhost"), ("sec-fetch-site", "cross-site"));
+        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "no-cors")]), Err(403));
+        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "navigate")]), Ok(Protocol::Http));
+        assert_eq!(page("/", &[host, ("sec-fetch-site", "same-origin")]), Ok(Protocol::Http));
+    }
+
+    #[test]
+    fn browsers_are_served_under_known_names_only() {
+        let firefox = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0");
+        for host in [
+            "127.0.0.1:2379",
+            "[::1]:2379",
+            "localhost:2379",
+            "node1:2379",
+            "raft-0.raft.default.svc.cluster.local:2379",
+            "raft.default.svc:2379",
+            "ETCD.example.com:2379",
+            "node1.example.com:2379",
+        ] {
+            assert_eq!(page("/status", &[("host", host), firefox]), Ok(Protocol::Http), "{host}");
+        }
+        for name in ["etcd.default:2379", "127.0.0.1.evil.example.com", "not a name"] {
+            let host = ("host", name);
+            for path in ["/", "/status", "/v3/kv/range", "/metrics", "/readyz"] {
+                for sign in [firefox, ("accept-language", "en"), ("sec-fetch-site", "none")] {
+                    assert_eq!(page(path, &[host, sign]), Err(421), "{name} {path} {sign:?}");
+                }
+                let node_js = [host, ("accept-language", "*"), ("sec-fetch-mode", "cors")];
+                for program in [&[host][..], &[host, ("user-agent", "curl/8.5.0")], &node_js] {
+                    assert_eq!(page(path, program), Ok(Protocol::Http), "{path} {program:?}");
+                }
+            }
+        }
+        assert_eq!(page("/status", &[]), Ok(Protocol::Http), "HTTP/1.0 without a host");
+        assert_eq!(page("/status", &[firefox]), Err(421), "an invalid authority is removed");
+    }
+
+    #[test]
+    fn any_name_is_allowed_where_the_operator_says_so() {
+        let names = Names::new("node1", &["*".to_owned()]);
+        let request = Request::get("/status")
+            .header("host", "evil.example.com")
+            .header("origin", "null")
+            .body(())
+            .expect("a request");
+        assert_eq!(classify(&request, &names).ok(), Some(Protocol::Http));
+    }
+
+    #[test]
+    fn too_much_metadata_is_refused_as_such() {
+        let value = "x".repeat(HEADER_BYTES_MAX);
+        let request = Request::post("/etcdserverpb.KV/Range")
+            .version(Version::HTTP_2)
+            .header("content-type", "application/grpc")
+            .header("token", value)
+            .body(())
+            .expect("a request");
+        assert_eq!(classify(&request, &Names::default()).ok(), Some(Protocol::Grpc));
+        let response = check_metadata(request.headers()).expect_err("too much");
+        let status = Status::from_header_map(response.headers()).expect("a status");
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+    }
+}

@@ -1,0 +1,197 @@
+//! Sets up authentication: the threads that hash passwords, the keys that sign tokens, and the
+//! audit log.
+
+mod clocks;
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::api;
+use crate::config::{AuditLog, Config, TokenKind};
+use crate::net::dial::Dialer;
+use crate::platform::threads::{SystemError, start_thread};
+use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
+
+use super::error::StartError;
+use super::log;
+
+use clocks::Clocks;
+
+/// Most passwords that wait to be hashed or checked: all clients of a large site may start at once,
+/// and etcd's clients do not repeat a login that was refused.
+pub(super) const PASSWORDS_MAX: usize = 4096;
+
+/// The file in the data directory that says which tokens are in use at this member.
+const RENEWALS_FILE: &str = "token-renewals";
+
+/// That file is written so many times in the lifetime of a token. A restart takes so much of it.
+const SAVES_PER_TTL: u32 = 16;
+
+/// What is wrong with the files for tokens and for the audit log. They are used when the client
+/// port is opened, but a node that cannot use them must not have joined a cluster by then.
+pub(super) fn faults(config: &Config) -> Vec<String> {
+    let audit_log = match &config.authentication.audit_log {
+        Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
+        // The reader of a pipe would take the end of this check for the end of the log.
+        Some(AuditLog::File(_) | AuditLog::StandardOutput) | None => Ok(()),
+    };
+    let checked = [configured_tokens(config).map(drop), audit_log];
+    checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
+}
+
+fn is_pipe(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
+}
+
+/// The tokens of a member that serves. It reaches the others with `dialer`.
+pub(super) fn tokens(config: &Config, dialer: Dialer) -> Result<Tokens, StartError> {
+    let clocks = Clocks::new(dialer);
+    let tokens = configured_tokens(config)?
+        .dated_by(move |others| Box::pin(Arc::clone(&clocks).latest(others)));
+    let file = config.data_dir.join(RENEWALS_FILE);
+    // Without the file, clients log in again.
+    let saved = fs::read(&file).unwrap_or_default();
+    if let Some(renewals) = tokens.resume(&saved) {
+        let ttl = Duration::from_millis(config.authentication.token_ttl_ms);
+        let pause = (ttl / SAVES_PER_TTL).min(Duration::from_secs(20));
+        start_thread("tokens", move || keep_renewals(&file, saved, pause, renewals))?;
+    }
+    Ok(tokens)
+}
+
+/// Writes the `renewals` to `file` whenever they differ from the `saved` ones, until they end.
+fn keep_renewals(
+    file: &Path,
+    mut saved: Vec<u8>,
+    pause: Duration,
+    renewals: impl Fn() -> Option<Vec<u8>>,
+) {
+    let (next, mut has_failed) = (file.with_extension("new"), false);
+    let write = |bytes: &[u8]| {
+        let mut options = fs::OpenOptions::new();
+        options
+            .create(true)
+            .write(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&next)?
+            .write_all(bytes)?;
+        fs::rename(&next, file)
+    };
+    loop {
+        thread::sleep(pause);
+        let Some(now) = renewals() else { return };
+        if now == saved {
+            continue;
+        }
+        match write(&now) {
+            Ok(()) => (saved, has_failed) = (now, false),
+            Err(_) if has_failed => {}
+            Err(error) => {
+                has_failed = true;
+                let file = file.display();
+                warn!(%file, %error, "not written: after a restart, clients must log in again");
+            }
+        }
+    }
+}
+
+/// The tokens that `config` asks for.
+fn configured_tokens(config: &Config) -> Result<Tokens, StartError> {
+    let TokenKind::Jwt { sign_method, public_key, private_key, ttl } = &config.authentication.token
+    else {
+        return Ok(Tokens::signed(Duration::from_millis(config.authentication.token_ttl_ms)));
+    };
+    let options = JwtOptions {
+        method: sign_method.clone(),
+        public_key: read(public_key.as_ref())?,
+        private_key: read(private_key.as_ref())?,
+        ttl: *ttl,
+    };
+    Tokens::jwt(&options).map_err(|error| {
+        let files = [("pub-key", public_key), ("priv-key", private_key)].into_iter();
+        let files = files.filter_map(|(option, file)| Some((option, file.as_ref()?.display())));
+        let named =
+            |text: String, (option, file)| text.replace(option, &format!("{option}={file}"));
+        fault(files.fold(error.to_string(), named))
+    })
+}
+
+fn fault(why: String) -> StartError {
+    StartError::File { variable: "RAFT_AUTH_TOKEN", why }
+}
+
+fn read(path: Option<&PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
+    let read = |path: &PathBuf| {
+        fs::read(path).map_err(|error| fault(format!("{}: {error}", path.display())))
+    };
+    path.map(read).transpose()
+}
+
+/// Hashes passwords, on threads of their own.
+pub(super) fn passwords(config: &Config) -> Result<Passwords, SystemError> {
+    Ok(Passwords::new(start_password_threads()?, config.authentication.bcrypt_cost))
+}
+
+/// Starts the threads that hash passwords. There is one for two cores, so that logins do not take
+/// all of them.
+fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
+    let (work, to_do) = sync_channel::<PasswordWork>(PASSWORDS_MAX);
+    let to_do = Arc::new(Mutex::new(to_do));
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    for _ in 0..cores.div_ceil(2) {
+        let to_do = Arc::clone(&to_do);
+        // It ends with the services, which have the other end of the channel.
+        start_thread("passwords", move || {
+            loop {
+                let next = to_do.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let Ok(work) = next else { break };
+                work();
+            }
+        })?;
+    }
+    Ok(work)
+}
+
+/// The audit log, if `config` asks for one.
+pub(super) fn audit_log(config: &Config) -> Result<Option<api::AuditLog>, StartError> {
+    let sink = match &config.authentication.audit_log {
+        None => return Ok(None),
+        Some(AuditLog::StandardOutput) => log::lines("audit", io::stdout())?,
+        Some(AuditLog::File(path)) => log::lines("audit", open_audit_log(path)?)?,
+    };
+    Ok(Some(api::AuditLog::new(sink)))
+}
+
+fn open_audit_log(path: &Path) -> Result<fs::File, StartError> {
+    let file = fs::OpenOptions::new().create(true).append(true).mode(0o600).open(path);
+    let variable = "RAFT_AUDIT_LOG";
+    file.map_err(|error| StartError::File { variable, why: format!("{}: {error}", path.display()) })
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use rustix::process::getpriority_process;
+
+    use super::*;
+
+    #[test]
+    fn passwords_are_hashed_at_the_priority_of_the_process() {
+        let threads = start_password_threads().expect("the system has room");
+        let (tell, told) = channel();
+        let work = Box::new(move || tell.send(getpriority_process(None)).expect("it waits"));
+        threads.send(work).expect("a thread takes it");
+        assert_eq!(told.recv().expect("it runs"), getpriority_process(None));
+    }
+}

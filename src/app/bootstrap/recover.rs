@@ -1,0 +1,58 @@
+//! Reads the data directory. A member without data may begin with a backup first, and one whose
+//! cluster is lost may become a new cluster.
+
+use std::time::Instant;
+
+use tracing::info;
+
+use crate::app::error::StartError;
+use crate::app::security::Security;
+use crate::config::Config;
+use crate::node::recovery::{self, Recovered};
+use crate::raft::{DirectoryId, NodeId};
+use crate::storage::{Identity, Options, PeerDirectories, RealDisk};
+
+use super::{Bootstrap, new_cluster};
+
+/// The content of the data directory.
+pub(crate) struct Opened {
+    pub(crate) recovered: Recovered<RealDisk>,
+    pub(crate) directories: PeerDirectories<RealDisk>,
+}
+
+/// Reads what the member has on its disk. It reads again after a backup or a new cluster took the
+/// place of what was there.
+pub(crate) fn recover(
+    config: &Config,
+    bootstrap: &Bootstrap,
+    disk: &RealDisk,
+    security: &Security,
+) -> Result<Opened, StartError> {
+    let began = Instant::now();
+    let node_id = NodeId::from(config.node_id);
+    let identity = Identity { cluster_id: bootstrap.cluster_id, node_id };
+    let options = Options::for_disk(disk.total_bytes()?);
+    let cache_bytes = config.log_cache_bytes;
+    let read = || recovery::recover(disk, options, identity, &bootstrap.first, cache_bytes);
+    let mut recovered = read()?;
+    if let Some(restore) = bootstrap.restore
+        && restore.begin(config, &mut recovered)?
+    {
+        drop(recovered);
+        recovered = read()?;
+    }
+    if new_cluster::begin(config, bootstrap.cluster_id, disk, &mut recovered, security)? {
+        drop(recovered);
+        recovered = read()?;
+    }
+    info!(
+        data_dir = %config.data_dir.display(),
+        term = recovered.restored.hard_state.term.0,
+        applied = recovered.applied.index.0,
+        took_ms = began.elapsed().as_millis() as u64,
+        "data directory read"
+    );
+    let directories = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?;
+    recovered.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
+    Ok(Opened { recovered, directories })
+}

@@ -1,0 +1,60 @@
+//! Refuses a data directory of etcd. An operator who changes the program and keeps the volume would
+//! otherwise get an empty store beside the data.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tracing::warn;
+
+use crate::app::error::StartError;
+use crate::config::Config;
+
+const DATABASE: &str = "member/snap/db";
+/// One of these is in every directory that a member has used.
+const OWN_FILES: [&str; 2] = ["identity", "instances"];
+
+/// Fails if a member would begin empty in a directory of etcd. Writes nothing.
+pub(in crate::app) fn check(config: &Config) -> Result<(), StartError> {
+    let directory = &config.data_dir;
+    let Some(database) = database_in(directory) else { return Ok(()) };
+    if config.restore.is_some() {
+        return Ok(());
+    }
+    if OWN_FILES.iter().any(|name| directory.join(name).exists()) {
+        let file = database.display();
+        warn!(%file, "the data directory also has etcd's data, which is not read");
+        return Ok(());
+    }
+    let why = format!(
+        "{} has the data of etcd, which cannot be opened in place. To migrate, stop etcd and start \
+         every initial member with an empty RAFT_DATA_DIR and the same file in RAFT_RESTORE: one \
+         of `etcdctl snapshot save`, or {}",
+        directory.display(),
+        database.display()
+    );
+    Err(StartError::File { variable: "RAFT_DATA_DIR", why })
+}
+
+/// etcd's database, if `directory` is etcd's data directory, a part of it, or its parent, as with
+/// etcd's default `NAME.etcd`.
+fn database_in(directory: &Path) -> Option<PathBuf> {
+    let children = fs::read_dir(directory).ok()?.filter_map(Result::ok);
+    let is_snap = directory.canonicalize().is_ok_and(|path| path.ends_with("member/snap"));
+    [DATABASE, "snap/db"]
+        .into_iter()
+        .chain(is_snap.then_some("db"))
+        .map(|path| directory.join(path))
+        .chain(children.map(|child| child.path().join(DATABASE)))
+        .find(|path| path.is_file() || is_closed_database(path))
+}
+
+/// etcd's directories have mode 0700, and the member may run as another user.
+fn is_closed_database(path: &Path) -> bool {
+    let is_of_etcd = |directory: &Path| {
+        let is_named = directory.ends_with("member")
+            || directory.extension().is_some_and(|extension| extension == "etcd");
+        is_named && directory.is_dir()
+    };
+    path.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+        && path.ancestors().skip(2).take(2).any(is_of_etcd)
+}

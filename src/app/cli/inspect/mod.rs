@@ -1,0 +1,131 @@
+//! The command `raft-node inspect`: prints what a data directory, a segment of the log, a snapshot
+//! or a backup contains, and where it is damaged. It takes no lock and writes nothing, so the
+//! member may be running.
+
+mod text;
+mod view;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::{fs, io};
+
+use serde::Serialize;
+
+use crate::app::bootstrap::restore::OnDisk;
+use crate::app::{exit, log};
+use crate::backup::Content;
+use crate::config::{self, Config};
+use crate::storage::{self, RealDisk, inspect};
+
+use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
+
+const JSON: &str = "--json";
+
+/// The content at a path.
+#[derive(Serialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+enum Found {
+    Directory(Box<DirectoryView>),
+    Segment(SegmentView),
+    Snapshot(SnapshotView),
+    Backup(BackupView),
+}
+
+impl Found {
+    fn damages(&self) -> &[DamageView] {
+        match self {
+            Self::Directory(view) => &view.damages,
+            Self::Segment(view) => &view.damages,
+            Self::Snapshot(view) => &view.damages,
+            Self::Backup(view) => &view.damages,
+        }
+    }
+
+    /// Removes all damage that is not in `seen`.
+    fn retain_damages(&mut self, seen: &[DamageView]) {
+        let is_seen = |damage: &DamageView| seen.contains(damage);
+        match self {
+            Self::Directory(view) => {
+                view.damages.retain(is_seen);
+                view.segments.iter_mut().for_each(|one| one.damages.retain(is_seen));
+                view.snapshots.iter_mut().for_each(|one| one.damages.retain(is_seen));
+            }
+            Self::Segment(view) => view.damages.retain(is_seen),
+            Self::Snapshot(view) => view.damages.retain(is_seen),
+            Self::Backup(view) => view.damages.retain(is_seen),
+        }
+    }
+}
+
+/// Runs the command with its arguments. Without a path it reads the data directory that the
+/// environment configures.
+pub fn inspect(arguments: &[&str]) -> ExitCode {
+    let (options, paths): (Vec<&str>, Vec<&str>) =
+        arguments.iter().copied().partition(|argument| argument.starts_with('-'));
+    let as_json = options == [JSON];
+    let path = match (&paths[..], as_json || options.is_empty()) {
+        ([], true) => match Config::from_env() {
+            Ok(config) => config.data_dir,
+            Err(faults) => return complain(exit::CONFIGURATION, &faults.to_string()),
+        },
+        ([path], true) => PathBuf::from(path),
+        _ => return complain(exit::CONFIGURATION, config::USAGE),
+    };
+    let found = match read_twice(&path) {
+        Ok(found) => found,
+        Err(why) => return complain(exit::DISK, &why),
+    };
+    let output = if as_json {
+        serde_json::to_string_pretty(&found).expect("it is made of text and numbers")
+    } else {
+        text::render(&found)
+    };
+    log::print(&mut io::stdout(), output.trim_end());
+    ExitCode::from(if found.damages().is_empty() { exit::CLEAN } else { exit::DISK })
+}
+
+fn complain(code: u8, why: &str) -> ExitCode {
+    log::print(&mut io::stderr(), why);
+    ExitCode::from(code)
+}
+
+/// If there is damage, reads everything again, and keeps only the damage that was found both times.
+/// A running member may change a file while it is read, which can look like damage, but not twice
+/// at the same place.
+fn read_twice(path: &Path) -> Result<Found, String> {
+    let first = read(path)?;
+    if first.damages().is_empty() {
+        return Ok(first);
+    }
+    let mut second = read(path)?;
+    second.retain_damages(first.damages());
+    Ok(second)
+}
+
+fn read(path: &Path) -> Result<Found, String> {
+    let unreadable = |error: io::Error| format!("{}: {error}", path.display());
+    // Opening a data directory that does not exist would create it.
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    let open = |directory: &Path| RealDisk::open(directory).map_err(|error| error.to_string());
+    if metadata.is_dir() {
+        let report = inspect::directory(&open(path)?);
+        let report = report.map_err(|error: storage::Error| error.to_string())?;
+        let has_files = !(report.segments.is_empty() && report.snapshots.is_empty());
+        if report.identity.is_none() && !has_files && report.damages.is_empty() {
+            let why = "no data of a member: the directory is new, or it was emptied";
+            return Err(format!("{}: {why}", path.display()));
+        }
+        return Ok(Found::Directory(Box::new(DirectoryView::of(path, &report))));
+    }
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let disk = open(directory.unwrap_or(Path::new(".")))?;
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    if let Some(report) = inspect::segment(&disk, name) {
+        return Ok(Found::Segment(SegmentView::of(&report)));
+    }
+    if let Some(report) = inspect::snapshot(&disk, name) {
+        return Ok(Found::Snapshot(SnapshotView::of(&report)));
+    }
+    let content = Content::check(&OnDisk::open(path).map_err(unreadable)?);
+    Ok(Found::Backup(BackupView::of(path, metadata.len(), content)))
+}

@@ -1,0 +1,3 @@
+//! The commands of the binary that start no member.
+
+pub(crate) mod inspect;

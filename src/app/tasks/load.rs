@@ -1,0 +1,110 @@
+//! Measures the load from clients regularly, for the plots of the status page.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::kv::Store;
+use crate::node::status::load::SAMPLE_INTERVAL_MS;
+use crate::node::{CallSample, LoadSample, clock};
+use crate::server::Server;
+use crate::telemetry::metrics::{Durations, Metrics, RpcName};
+
+/// Adds a sample to the member's history at the end of each interval.
+pub(crate) async fn sample(operations: Server, metrics: Arc<Metrics>) {
+    let handle = operations.handle();
+    let mut sampler = Sampler::new(&metrics, clock::unix_ms());
+    loop {
+        let left_ms = SAMPLE_INTERVAL_MS - clock::unix_ms() % SAMPLE_INTERVAL_MS;
+        tokio::time::sleep(Duration::from_millis(left_ms)).await;
+        if let Some(calls) = sampler.sample(&metrics, clock::unix_ms()) {
+            handle.load().add([LoadSample {
+                connections: u64::try_from(metrics.clients.open.get()).unwrap_or(0),
+                watches: operations.watches().counts().watches as u64,
+                leases: handle.with_store(Store::lease_count) as u64,
+                ..calls
+            }]);
+        }
+    }
+}
+
+/// Remembers the calls and syncs that had ended at the last sample.
+struct Sampler {
+    at_ms: u64,
+    reads: Durations,
+    writes: Durations,
+    syncs: Durations,
+}
+
+impl Sampler {
+    fn new(metrics: &Metrics, now_ms: u64) -> Self {
+        Self {
+            at_ms: now_ms - now_ms % SAMPLE_INTERVAL_MS,
+            reads: metrics.rpcs.durations(is_read),
+            writes: metrics.rpcs.durations(is_write),
+            syncs: metrics.wal_fsyncs.read(),
+        }
+    }
+
+    /// The load since the last sample. `None` if no interval has ended since then, which happens
+    /// when the clock is slower than the timer.
+    fn sample(&mut self, metrics: &Metrics, now_ms: u64) -> Option<LoadSample> {
+        let now = Self::new(metrics, now_ms);
+        if now.at_ms == self.at_ms {
+            return None;
+        }
+        let reads = summary(&now.reads.since(&self.reads));
+        let writes = summary(&now.writes.since(&self.writes));
+        let syncs = summary(&now.syncs.since(&self.syncs));
+        *self = now;
+        Some(LoadSample { at_ms: self.at_ms, reads, writes, syncs, ..LoadSample::default() })
+    }
+}
+
+/// `RangeStream` does not count, because its duration depends on the client.
+fn is_read(name: &RpcName) -> bool {
+    is_kv(name, &["Range"])
+}
+
+fn is_write(name: &RpcName) -> bool {
+    is_kv(name, &["Put", "Txn", "DeleteRange"])
+}
+
+fn is_kv(name: &RpcName, methods: &[&str]) -> bool {
+    name.service == "etcdserverpb.KV" && methods.contains(&name.method)
+}
+
+fn summary(durations: &Durations) -> CallSample {
+    let quantile_us = |share| durations.quantile(share).as_micros() as u64;
+    CallSample { calls: durations.count(), p50_us: quantile_us(0.5), p99_us: quantile_us(0.99) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api;
+    use crate::telemetry::metrics::Constants;
+
+    #[test]
+    fn a_sample_has_the_calls_and_syncs_since_the_last_one() {
+        let metrics = Metrics::of(Constants::default(), api::rpc_names());
+        let end = |method| {
+            let place = api::rpc_names().position(|name| name.method == method);
+            metrics.rpcs.begin(place.expect("a method")).end(0);
+        };
+        end("Range");
+        metrics.observe_wal_fsync(Duration::from_secs(1));
+        let mut sampler = Sampler::new(&metrics, 12_345);
+        for method in ["Range", "Put", "Txn", "DeleteRange", "LeaseGrant", "Compact"] {
+            end(method);
+        }
+        metrics.observe_wal_fsync(Duration::from_micros(300));
+        assert_eq!(sampler.sample(&metrics, 14_999), None);
+        let sample = sampler.sample(&metrics, 15_001).expect("an interval has ended");
+        assert_eq!((sample.at_ms, sample.reads.calls, sample.writes.calls), (15_000, 1, 3));
+        assert!(sample.reads.p50_us > 0 && sample.reads.p50_us <= sample.reads.p99_us);
+        assert_eq!(sample.syncs.calls, 1);
+        assert!((250..=350).contains(&sample.syncs.p99_us), "{sample:?}");
+        let idle = LoadSample { at_ms: 20_000, ..LoadSample::default() };
+        assert_eq!(sampler.sample(&metrics, 20_000), Some(idle));
+    }
+}

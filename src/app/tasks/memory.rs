@@ -1,0 +1,51 @@
+//! Logs what the memory limit allows, and returns freed memory to the operating system while the
+//! process is idle.
+//!
+//! The allocator returns pages that have been free for four seconds, but it looks for them only
+//! while threads allocate. So an idle member would keep its memory after its data has become
+//! smaller.
+
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, interval};
+use tracing::info;
+
+use crate::app::settings::write_memory_bytes;
+use crate::config::Config;
+
+const EVERY: Duration = Duration::from_secs(1);
+
+/// Under a lower limit, the pages that were freed in four seconds can be too large a part of it.
+const PATIENT_FROM_BYTES: u64 = 2 << 30;
+const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
+
+/// Adapts the allocator to the memory limit, and logs the budgets if it has lowered their defaults.
+pub(crate) fn follow_limit(config: &Config) {
+    if !config.memory_limit.is_tight() {
+        return;
+    }
+    if config.memory_limit.bytes() < Some(PATIENT_FROM_BYTES) {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, SHORT_PURGE_DELAY_MS);
+    }
+    info!(
+        memory_limit_bytes = config.memory_limit.bytes(),
+        quota_bytes = config.quota_bytes,
+        log_cache_bytes = config.log_cache_bytes,
+        write_memory_bytes = write_memory_bytes(config),
+        response_memory_bytes = config.response_memory_bytes,
+        request_memory_bytes = config.client_limits.request_memory_bytes,
+        watch_memory_bytes = config.client_limits.watch_memory_bytes,
+        connections_max = config.client_limits.connections,
+        "the defaults of the quota and of the budgets follow the memory limit"
+    );
+}
+
+/// Makes the allocator look for such pages once a second. It does not end by itself.
+pub(crate) async fn give_back() {
+    let mut turns = interval(EVERY);
+    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turns.tick().await;
+        mimalloc::collect(false);
+    }
+}

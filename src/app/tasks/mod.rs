@@ -1,0 +1,9 @@
+//! The background tasks of a running member.
+
+pub(crate) mod backups;
+pub(crate) mod load;
+pub(crate) mod memory;
+pub(crate) mod preferred_leader;
+pub(crate) mod publish;
+pub(crate) mod scrub;
+pub(crate) mod traces;

@@ -1,0 +1,53 @@
+//! Publishes this member's name and client address to the cluster.
+//!
+//! As in etcd they are in the log, so every member knows those of all others, even of members that
+//! do not run. Each start requests this once. The leader appends nothing if nothing would change.
+
+use std::time::Duration;
+
+use tracing::{debug, info};
+
+use crate::config::Config;
+use crate::node::{Handle, RequestError};
+use crate::raft::{Attributes, Change, ChangeError};
+
+/// The pause after a refusal. It doubles from the first to the second, and varies randomly by half:
+/// members that start together send their requests together, and only one change can be in
+/// progress.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// The name and the address that this member publishes.
+pub(crate) fn attributes(config: &Config) -> Attributes {
+    let (name, client_addr) = (config.node_name.clone(), config.client_advertise.to_string());
+    Attributes { name, client_addr }
+}
+
+/// Publishes `attributes`. Ends when the cluster has accepted them, or when the member stops.
+pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
+    let mut status = handle.watch_status();
+    let id = handle.status().node_id;
+    let mut pause = PAUSE_MIN;
+    loop {
+        let turned = status.wait_for(|status| {
+            status.shutting_down
+                || status.removed
+                || status.leader.is_some() && status.applied_at_start
+        });
+        match turned.await {
+            Ok(status) if !status.shutting_down && !status.removed => {}
+            Ok(_) | Err(_) => return,
+        }
+        let change = Change::Publish { id, attributes: attributes.clone() };
+        match handle.change_membership(vec![change]).await {
+            Ok(()) => {
+                let Attributes { name, client_addr } = &attributes;
+                return info!(name, client_addr, "published");
+            }
+            Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
+            Err(why) => debug!(%why, "not published yet"),
+        }
+        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.5))).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}

@@ -1,0 +1,89 @@
+//! Starts the export of traces, and connects it with the members, which know when they wrote and
+//! applied an entry.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+use crate::config::Config;
+use crate::net::dial::Dialer;
+use crate::node::{EntryTime, Handle, Interval};
+use crate::proto::raft as wire;
+use crate::raft::NodeId;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::{AskMembers, Exporter, MemberTimes, Origin, Tracer};
+use crate::transport::PeerCalls;
+
+/// How long the connection to the collector may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often the collector is asked for a sign of life. Without one, it is dialled again.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a member may take to say what it did.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Starts the exporter, if there is a collector.
+pub(crate) fn start(
+    runtime: &Runtime,
+    config: &Config,
+    handle: &Handle,
+    metrics: &Metrics,
+    peer_calls: &Arc<OnceLock<PeerCalls>>,
+) -> Option<Tracer> {
+    let settings = config.traces.as_ref()?;
+    let dialer = Dialer::plain();
+    let endpoint = dialer
+        .endpoint(&settings.address, CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_while_idle(true);
+    let (handle, peer_calls) = (handle.clone(), Arc::clone(peer_calls));
+    let ask: AskMembers = Box::new(move |entries| {
+        Box::pin(members_times(handle.clone(), Arc::clone(&peer_calls), entries))
+    });
+    let (service, member) = (settings.service_name.clone(), config.node_name.clone());
+    let origin = Origin { service, member };
+    let (exporter, tracer) =
+        Exporter::with_tracer(settings.samples_per_million, origin, ask, metrics.traces.clone());
+    // The connection is made in a task, since it has tasks of its own.
+    runtime.spawn(async move { exporter.run(dialer.connect_lazily(&endpoint)).await });
+    Some(tracer)
+}
+
+/// What every member did with these entries.
+async fn members_times(
+    handle: Handle,
+    peer_calls: Arc<OnceLock<PeerCalls>>,
+    entries: Vec<u64>,
+) -> Vec<MemberTimes> {
+    let own = handle.status().node_id;
+    let (handle, peer_calls, entries) = (&handle, peer_calls.get(), &entries);
+    let times = handle.members().into_iter().map(|member| async move {
+        let entries = match peer_calls {
+            _ if member.id == own => handle.entry_times().of(entries),
+            Some(calls) => peer_times(calls, member.id, entries.clone()).await,
+            None => Vec::new(),
+        };
+        MemberTimes { member: member.name, entries }
+    });
+    join_all(times).await
+}
+
+/// The same of another member: nothing, if it is down or of an earlier release.
+async fn peer_times(calls: &PeerCalls, id: NodeId, entries: Vec<u64>) -> Vec<EntryTime> {
+    let answer = timeout(ANSWER_TIMEOUT, calls.entry_times(id, entries)).await;
+    let times = answer.ok().and_then(Result::ok).unwrap_or_default();
+    times.into_iter().map(entry_time).collect()
+}
+
+fn entry_time(time: wire::EntryTime) -> EntryTime {
+    let interval = |wire::Interval { from_ns, to_ns }| Interval { from_ns, to_ns };
+    EntryTime {
+        index: time.index,
+        written: time.written.map(interval),
+        applied: time.applied.map(interval),
+    }
+}

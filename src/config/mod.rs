@@ -1,0 +1,350 @@
+//! The configuration: environment variables, and nothing else. This is the only module that reads
+//! the environment.
+//!
+//! A node does not start with a wrong configuration. All errors are reported at once, each in one
+//! line with the variable, its value and what was expected. An unknown variable is an error too,
+//! since otherwise a misspelt name would be ignored silently.
+//!
+//! figment layers the environment over the defaults of [`VARIABLES`]. Both contain raw strings,
+//! which the functions in [`value`] parse. figment's own environment provider would guess types (it
+//! read a cluster token of `00123` as a number) and stop at the first error.
+//!
+//! Deliberately absent: flags that configure, configuration files, and resolving names. Errors in a
+//! file that a variable names are reported by the module that reads it.
+
+mod auth;
+mod backups;
+mod cgroup;
+mod check;
+mod clients;
+mod environment;
+mod fault;
+mod memory;
+mod names;
+mod recovery;
+mod security;
+mod traces;
+mod usage;
+mod value;
+mod variables;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use figment::value::{Dict, Map};
+use figment::{Figment, Metadata, Profile, Provider};
+
+use crate::net::address::HostPort;
+use crate::net::tls;
+
+use environment::Environment;
+
+pub use auth::{AuditLog, Authentication, TokenKind};
+pub use backups::Backups;
+pub use clients::ClientLimits;
+pub use fault::{Fault, Faults};
+pub use memory::MemoryLimit;
+pub use recovery::{BootstrapPolicy, ForceNewCluster, LastMember};
+pub use traces::Traces;
+pub use usage::{USAGE, help};
+pub use value::{AutoCompaction, LogFormat};
+pub use variables::{VARIABLES, Variable};
+
+/// Every variable begins with this.
+pub const PREFIX: &str = "RAFT_";
+
+/// One of the first members of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    /// The member's id.
+    pub id: NonZeroU64,
+    /// Where this node reaches it.
+    pub addr: HostPort,
+}
+
+/// What one node is told about itself and its cluster: complete, checked, consistent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// This member (`RAFT_NODE_ID`).
+    pub node_id: NonZeroU64,
+    /// The name shown to people (`RAFT_NODE_NAME`).
+    pub node_name: String,
+    /// The first members, this node among them, ascending by id (`RAFT_PEERS`). None, if it joins.
+    pub peers: Vec<Peer>,
+    /// Peer addresses of the running cluster (`RAFT_JOIN`), which a node without data asks to take
+    /// it in. A first member does so only if it has lost its data.
+    pub join: Vec<HostPort>,
+    /// The member whose place it takes when it joins (`RAFT_REPLACES`).
+    pub replaces: Option<NonZeroU64>,
+    /// Where members are dialled in place of what the log says (`RAFT_PEER_OVERRIDES`).
+    pub peer_overrides: Vec<Peer>,
+    /// Where the peer port is bound (`RAFT_PEER_LISTEN`).
+    pub peer_listen: SocketAddr,
+    /// Where the other members reach this one (`RAFT_PEER_ADVERTISE`).
+    pub peer_advertise: HostPort,
+    /// Where the client port is bound (`RAFT_CLIENT_LISTEN`).
+    pub client_listen: SocketAddr,
+    /// Where clients are told that they reach it (`RAFT_CLIENT_ADVERTISE`).
+    pub client_advertise: HostPort,
+    /// More names by which browsers may call the client port, or `*` (`RAFT_ALLOWED_HOSTS`).
+    pub allowed_hosts: Vec<String>,
+    /// TLS on the client port (`RAFT_TLS_*`).
+    pub client_tls: Option<tls::Settings>,
+    /// TLS between members (`RAFT_PEER_TLS_*`).
+    pub peer_tls: Option<tls::Settings>,
+    /// The file with the secret that members share (`RAFT_PEER_SECRET_FILE`).
+    pub peer_secret_file: Option<PathBuf>,
+    /// Log, snapshots, votes and identity (`RAFT_DATA_DIR`).
+    pub data_dir: PathBuf,
+    /// When empty initial members form a new cluster (`RAFT_BOOTSTRAP`).
+    pub bootstrap: BootstrapPolicy,
+    /// The file with whose data a new cluster begins (`RAFT_RESTORE`).
+    pub restore: Option<PathBuf>,
+    /// Added to the revision of that file (`RAFT_RESTORE_BUMP_REVISION`).
+    pub restore_bump_revision: u64,
+    /// Whether a member continues without the others (`RAFT_FORCE_NEW_CLUSTER`).
+    pub force_new_cluster: Option<ForceNewCluster>,
+    /// Where backups go, if they are made (`RAFT_BACKUP_*`).
+    pub backups: Option<Backups>,
+    /// Part of the cluster id (`RAFT_CLUSTER_TOKEN`).
+    pub cluster_token: String,
+    /// Milliseconds between a leader's heartbeats (`RAFT_HEARTBEAT_INTERVAL_MS`).
+    pub heartbeat_interval_ms: u64,
+    /// Least milliseconds of silence before a pre-vote (`RAFT_ELECTION_TIMEOUT_MIN_MS`).
+    pub election_timeout_min_ms: u64,
+    /// Most milliseconds of silence before a pre-vote (`RAFT_ELECTION_TIMEOUT_MAX_MS`).
+    pub election_timeout_max_ms: u64,
+    /// Whether this member asks for leadership (`RAFT_PREFERRED_LEADER`).
+    pub preferred_leader: bool,
+    /// What the defaults of the quota and of all budgets follow (`RAFT_MEMORY_LIMIT_BYTES`).
+    pub memory_limit: MemoryLimit,
+    /// Data size in bytes past which writes are refused (`RAFT_QUOTA_BYTES`).
+    pub quota_bytes: u64,
+    /// Log kept in memory in bytes, for followers that lag (`RAFT_LOG_CACHE_BYTES`).
+    pub log_cache_bytes: usize,
+    /// Largest client request in bytes (`RAFT_MAX_REQUEST_BYTES`).
+    pub max_request_bytes: usize,
+    /// Between two notifications of progress, in milliseconds (`RAFT_WATCH_PROGRESS_INTERVAL_MS`).
+    pub watch_progress_interval_ms: u64,
+    /// Between two comparisons of all members' data, in milliseconds; 0 for none
+    /// (`RAFT_CORRUPT_CHECK_INTERVAL_MS`).
+    pub corrupt_check_interval_ms: u64,
+    /// Between two readings of the data directory, in milliseconds; 0 for none
+    /// (`RAFT_SCRUB_INTERVAL_MS`).
+    pub scrub_interval_ms: u64,
+    /// What clients may take of this member: each field names its variable.
+    pub client_limits: ClientLimits,
+    /// Which history is kept (`RAFT_AUTO_COMPACTION_MODE`, `RAFT_AUTO_COMPACTION_RETENTION`).
+    pub auto_compaction: AutoCompaction,
+    /// How clients prove who they are, and what is noted of them.
+    pub authentication: Authentication,
+    /// What the large responses under way may hold, in bytes (`RAFT_RESPONSE_MEMORY_BYTES`).
+    pub response_memory_bytes: u64,
+    /// The longest that a stop by SIGTERM may take, in milliseconds (`RAFT_SHUTDOWN_GRACE_MS`).
+    pub shutdown_grace_ms: u64,
+    /// A filter that `tracing_subscriber::filter::Targets` accepts (`RAFT_LOG`).
+    pub log_filter: String,
+    /// How a log line is written (`RAFT_LOG_FORMAT`).
+    pub log_format: LogFormat,
+    /// From how many milliseconds on a request is logged as slow; 0 for none
+    /// (`RAFT_SLOW_REQUEST_MS`).
+    pub slow_request_ms: u64,
+    /// Where traces of requests go, if they are made (`RAFT_TRACING_*`).
+    pub traces: Option<Traces>,
+    /// What is valid in the environment but probably not meant, one line each for the log.
+    pub warnings: Vec<String>,
+}
+
+impl Config {
+    /// The configuration in this process's environment, under the memory limit of its cgroup.
+    pub fn from_env() -> Result<Self, Faults> {
+        let memory_limit = cgroup::memory_limit(|path| std::fs::read_to_string(path).ok());
+        Self::from_os_pairs(std::env::vars_os(), memory_limit)
+    }
+
+    /// The configuration in `pairs` of name and value, as if they were the whole environment.
+    pub fn from_pairs<N, V>(pairs: impl IntoIterator<Item = (N, V)>) -> Result<Self, Faults>
+    where
+        N: Into<OsString>,
+        V: Into<OsString>,
+    {
+        Self::from_os_pairs(
+            pairs.into_iter().map(|(name, value)| (name.into(), value.into())),
+            None,
+        )
+    }
+
+    /// The variables that exist, in the order in which they are documented.
+    pub const fn table() -> &'static [Variable] {
+        &VARIABLES
+    }
+
+    fn from_os_pairs(
+        pairs: impl Iterator<Item = (OsString, OsString)>,
+        cgroup_limit: Option<u64>,
+    ) -> Result<Self, Faults> {
+        let mut reader = Reader::new(Environment::collect(pairs));
+        let read = check::read(&mut reader, cgroup_limit);
+        if reader.faults.is_empty() {
+            Ok(read.expect("a value that cannot be had leaves a fault"))
+        } else {
+            Err(Faults::new(reader.faults))
+        }
+    }
+
+    /// The id of the cluster that the first members form, equal on all of its members and in their
+    /// data directories. One who joins is told it.
+    ///
+    /// FNV-1a (64 bits) over a version tag, the token's length and bytes, and the ids of the first
+    /// members in ascending order, each as eight little-endian bytes; then the 64-bit finaliser of
+    /// murmur3, so that near tokens give far ids. Zero, which stands for "unset" on the wire,
+    /// becomes one.
+    ///
+    /// Addresses are left out on purpose: a member may move, or be reached by different names from
+    /// different places, without being refused. Two clusters with the same ids on one
+    /// network are told apart by `RAFT_CLUSTER_TOKEN`.
+    pub fn cluster_id(&self) -> u64 {
+        let mut hash = Fnv1a::new();
+        hash.write(b"raft-node cluster 1");
+        hash.write(&(self.cluster_token.len() as u64).to_le_bytes());
+        hash.write(self.cluster_token.as_bytes());
+        for peer in &self.peers {
+            hash.write(&peer.id.get().to_le_bytes());
+        }
+        hash.finish().max(1)
+    }
+
+    /// Where this machine reaches the client port.
+    pub fn client_loopback(&self) -> HostPort {
+        reachable(self.client_listen)
+    }
+
+    /// The peer addresses of the other members that are configured, each once.
+    pub fn other_members(&self) -> Vec<HostPort> {
+        let peers = self.peers.iter().chain(&self.peer_overrides);
+        let others = peers.filter(|peer| peer.id != self.node_id).map(|peer| &peer.addr);
+        let mut found = Vec::new();
+        for addr in others.chain(&self.join) {
+            // RAFT_JOIN may be the same on all machines.
+            if *addr != self.peer_advertise && !found.contains(addr) {
+                found.push(addr.clone());
+            }
+        }
+        found
+    }
+}
+
+/// Where this machine reaches a listener: at its address, or at loopback if that stands for every
+/// interface.
+fn reachable(listen: SocketAddr) -> HostPort {
+    let ip = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    // An IPv6 address to listen at may have a zone, and one to dial has none.
+    let address = SocketAddr::new(ip, listen.port()).to_string();
+    address.parse().expect("an IP address and a port that was checked")
+}
+
+/// The Fowler–Noll–Vo hash, variant 1a, of 64 bits: unlike the standard library's, it never
+/// changes.
+struct Fnv1a(u64);
+
+impl Fnv1a {
+    const fn new() -> Self {
+        Self(0xcbf2_9ce4_8422_2325)
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+        }
+    }
+
+    fn finish(&self) -> u64 {
+        let mut hash = self.0;
+        hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+        hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+        hash ^ (hash >> 33)
+    }
+}
+
+/// The fixed defaults of [`VARIABLES`]: written as a user would write them, read by the same code.
+struct Defaults;
+
+impl Provider for Defaults {
+    fn metadata(&self) -> Metadata {
+        Metadata::named("default")
+    }
+
+    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
+        let values = VARIABLES
+            .iter()
+            .filter_map(|variable| Some((variable.name.to_owned(), variable.fixed?.into())));
+        Ok(Profile::Default.collect(values.collect::<Dict>()))
+    }
+}
+
+/// Reads one variable at a time and remembers every fault.
+struct Reader {
+    figment: Figment,
+    set: BTreeMap<&'static str, String>,
+    faults: Vec<Fault>,
+    warnings: Vec<String>,
+}
+
+impl Reader {
+    fn new(environment: Environment) -> Self {
+        let figment = Figment::from(Defaults).merge(&environment);
+        let Environment { set, faults, warnings } = environment;
+        Self { figment, set, faults, warnings }
+    }
+
+    /// The value of `name` by `parse`; `None` when it is neither set nor has a fixed default, or
+    /// when it is wrong, which leaves a fault. `parse` says what it expected.
+    fn get<T>(
+        &mut self,
+        name: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        let raw = self.raw(name)?;
+        match parse(&raw) {
+            Ok(value) => Some(value),
+            Err(expected) => {
+                self.fault(name, expected);
+                None
+            }
+        }
+    }
+
+    /// What `name` is set to, or else its fixed default.
+    fn raw(&self, name: &str) -> Option<String> {
+        self.figment.extract_inner(name).ok()
+    }
+
+    fn is_set(&self, name: &str) -> bool {
+        self.set.contains_key(name)
+    }
+
+    /// Whether an address in `name` is a URL with this scheme.
+    fn has_scheme(&self, name: &str, scheme: &str) -> bool {
+        let start = format!("{scheme}://");
+        self.set.get(name).is_some_and(|raw| raw.to_ascii_lowercase().contains(&start))
+    }
+
+    /// Notes that `name`, as it stands, is not what was `expected`.
+    fn fault(&mut self, name: &str, expected: impl Into<String>) {
+        let raw = self.raw(name).unwrap_or_default();
+        let fault = Fault::new(name, &raw, expected);
+        self.faults.push(if self.is_set(name) { fault } else { fault.of_default() });
+    }
+}
+
+#[cfg(test)]
+mod spelling_tests;
+#[cfg(test)]
+mod tests;

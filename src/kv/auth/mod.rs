@@ -1,0 +1,212 @@
+//! Users, roles and permissions in the replicated state (etcd's `server/auth`).
+//!
+//! A user has roles, and a role has permissions on ranges of keys. A request is permitted if the
+//! permissions of all roles of its user together cover its keys. A user with the role `root` may do
+//! everything. Each change raises the *auth revision*. A request contains the auth revision at
+//! which its user was identified, and is rejected at apply if the revision has changed since. So a
+//! change affects all requests after it in the log, whichever member received them.
+//!
+//! The order of checks and the errors are etcd's. A password is stored as a hash, which is computed
+//! by the member that receives the request. The secret with which members sign tokens is part of
+//! the command that turns authentication on. So a token is valid on all members, but not after
+//! authentication was turned off.
+//!
+//! Deliberately absent: the verification of passwords and tokens, which is in `server`.
+
+mod administration;
+mod encoding;
+mod origin;
+mod permits;
+mod ranges;
+pub(crate) mod read;
+mod requests;
+mod snapshot;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use self::ranges::Ranges;
+
+pub(super) use self::administration::administer;
+pub(super) use self::encoding::{put_request, read_request};
+pub use self::origin::{Envelope, Identity, Origin};
+pub use self::permits::Access;
+pub use self::requests::{AuthAnswer, AuthRequest, AuthResponse, Permission, PermissionKind};
+pub(super) use self::snapshot::AuthTable;
+pub use self::snapshot::UserRecord;
+
+/// The name of the administrator, and of the role that permits everything.
+pub const ROOT: &str = "root";
+
+/// The estimated size in memory of a user, a role or a permission, without names and keys.
+const ENTRY_BYTES: usize = 256;
+
+/// The auth revision before the first change, as in etcd.
+const FIRST_REVISION: u64 = 1;
+
+/// All users and roles, and whether authentication is on.
+#[derive(Debug)]
+pub struct Auth {
+    enabled: bool,
+    revision: u64,
+    /// The secret with which members sign tokens. Empty while authentication is off.
+    secret: Bytes,
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Role>,
+    bytes: u64,
+}
+
+impl Default for Auth {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            revision: FIRST_REVISION,
+            secret: Bytes::new(),
+            users: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            bytes: 0,
+        }
+    }
+}
+
+/// The permissions of a role, by key and end of the range.
+type Role = BTreeMap<(Bytes, Bytes), PermissionKind>;
+
+#[derive(Clone, Debug, Default)]
+struct User {
+    /// The hash in bcrypt's format. Empty if no password matches.
+    password_hash: Bytes,
+    /// Whether the user can only authenticate with its certificate.
+    no_password: bool,
+    roles: BTreeSet<String>,
+    /// The auth revision at which the password was last set. Earlier tokens are invalid.
+    credential: u64,
+    /// The union of the permissions of its roles, computed when it is first needed.
+    allowed: OnceLock<Allowed>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Allowed {
+    reads: Ranges,
+    writes: Ranges,
+}
+
+/// The permissions of `role`, ordered by key.
+fn permissions(role: &Role) -> Vec<Permission> {
+    let permission = |((key, range_end), kind): (&(Bytes, Bytes), &PermissionKind)| Permission {
+        kind: *kind,
+        key: key.clone(),
+        range_end: range_end.clone(),
+    };
+    role.iter().map(permission).collect()
+}
+
+/// What passwords and tokens of a user are verified with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credential {
+    /// The hash in bcrypt's format. Empty if no password matches.
+    pub password_hash: Bytes,
+    /// Whether the user has no password and can only authenticate with its certificate.
+    pub no_password: bool,
+    /// Identifies the password. It changes with each new password, and if the user is deleted and
+    /// added again.
+    pub revision: u64,
+}
+
+impl Auth {
+    /// Whether requests need an identity.
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// The auth revision. Each change of users and roles raises it.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The secret with which members sign tokens. Empty while authentication is off.
+    pub fn secret(&self) -> &Bytes {
+        &self.secret
+    }
+
+    /// What passwords and tokens of user `name` are verified with. None if the user does not exist.
+    pub fn credential(&self, name: &str) -> Option<Credential> {
+        self.users.get(name).map(|user| Credential {
+            password_hash: user.password_hash.clone(),
+            no_password: user.no_password,
+            revision: user.credential,
+        })
+    }
+
+    /// The estimated size in memory, which is equal on all members.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Replaces user `name`, or removes it.
+    fn set_user(&mut self, name: &str, user: Option<User>) {
+        let weight = |user: &User| {
+            let roles: usize = user.roles.iter().map(String::len).sum();
+            (ENTRY_BYTES + name.len() + user.password_hash.len() + roles) as u64
+        };
+        self.bytes += user.as_ref().map_or(0, weight);
+        let before = match user {
+            Some(user) => self.users.insert(name.to_owned(), user),
+            None => self.users.remove(name),
+        };
+        self.bytes -= before.as_ref().map_or(0, weight);
+    }
+
+    /// Replaces role `name`, or removes it. The permissions of its users have to be computed again.
+    fn set_role(&mut self, name: &str, role: Option<Role>) {
+        let weight = |role: &Role| {
+            let ranges = role.keys().map(|(key, end)| ENTRY_BYTES + key.len() + end.len());
+            (ENTRY_BYTES + name.len() + ranges.sum::<usize>()) as u64
+        };
+        self.bytes += role.as_ref().map_or(0, weight);
+        let before = match role {
+            Some(role) => self.roles.insert(name.to_owned(), role),
+            None => self.roles.remove(name),
+        };
+        self.bytes -= before.as_ref().map_or(0, weight);
+        for user in self.users.values_mut().filter(|user| user.roles.contains(name)) {
+            user.allowed = OnceLock::new();
+        }
+    }
+
+    fn allowed<'a>(&self, user: &'a User) -> &'a Allowed {
+        user.allowed.get_or_init(|| {
+            let permissions = || {
+                let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+                roles.flatten().map(|((key, end), kind)| (key, end, *kind))
+            };
+            let of = |allows: fn(PermissionKind) -> bool| {
+                let ranges = permissions().filter(|(_, _, kind)| allows(*kind));
+                Ranges::new(ranges.map(|(key, end, _)| (key.clone(), end.clone())))
+            };
+            Allowed { reads: of(PermissionKind::reads), writes: of(PermissionKind::writes) }
+        })
+    }
+}
+
+/// Whether requests need an identity, readable without the store's lock. Clones are the same
+/// switch.
+#[derive(Clone, Debug, Default)]
+pub struct AuthSwitch(Arc<AtomicU64>);
+
+impl AuthSwitch {
+    /// The auth revision while authentication is on, and none while it is off.
+    pub fn revision(&self) -> Option<u64> {
+        // Set before the response to the change is sent.
+        let revision = self.0.load(Ordering::Acquire);
+        (revision > 0).then_some(revision)
+    }
+
+    pub(super) fn follow(&self, auth: &Auth) {
+        let revision = if auth.enabled { auth.revision } else { 0 };
+        self.0.store(revision, Ordering::Release);
+    }
+}

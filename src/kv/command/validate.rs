@@ -1,0 +1,227 @@
+//! Validation of requests that does not need the store (etcd: `v3rpc/key.go`).
+//!
+//! The API calls it before it proposes a command, so that an invalid request needs no log entry.
+//! [`Machine::apply`](crate::kv::Machine::apply) calls it again, since commands may come from any
+//! source, and a transaction must not fail half-way.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use crate::kv::error::Error;
+use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+
+/// The largest number of comparisons, and of operations in a branch, of a transaction. Those of the
+/// outer transaction also count for a nested one.
+pub const TXN_OPS_MAX: usize = 128;
+
+/// The largest depth of nested transactions that the log may contain, including the outermost. It
+/// is low enough for recursion. The gRPC decoder has a lower limit for those of clients.
+pub const TXN_DEPTH_MAX: usize = 64;
+
+impl RangeRequest {
+    /// Validates the request.
+    pub fn validate(&self) -> Result<(), Error> {
+        key_given(&self.key)
+    }
+
+    /// Whether the request excludes keys by revision.
+    pub fn has_filters(&self) -> bool {
+        let bounds = [
+            self.min_mod_revision,
+            self.max_mod_revision,
+            self.min_create_revision,
+            self.max_create_revision,
+        ];
+        bounds.iter().any(|bound| *bound != 0)
+    }
+}
+
+impl PutRequest {
+    /// Validates the request.
+    pub fn validate(&self) -> Result<(), Error> {
+        key_given(&self.key)?;
+        if self.ignore_value && !self.value.is_empty() {
+            return Err(Error::ValueProvided);
+        }
+        if self.ignore_lease && self.lease != 0 {
+            return Err(Error::LeaseProvided);
+        }
+        Ok(())
+    }
+}
+
+impl DeleteRangeRequest {
+    /// Validates the request.
+    pub fn validate(&self) -> Result<(), Error> {
+        key_given(&self.key)
+    }
+}
+
+impl TxnRequest {
+    /// Validates both branches, at every depth.
+    pub fn validate(&self) -> Result<(), Error> {
+        check_txn(self, TXN_OPS_MAX, TXN_DEPTH_MAX)?;
+        // After `check_txn`, whose limits keep this cheap.
+        check_keys(&self.success)?;
+        check_keys(&self.failure)?;
+        Ok(())
+    }
+}
+
+fn key_given(key: &[u8]) -> Result<(), Error> {
+    if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
+}
+
+fn check_txn(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), Error> {
+    let ops = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    if ops > ops_max || depth_max == 0 {
+        return Err(Error::TooManyOps);
+    }
+    for compare in &txn.compare {
+        key_given(&compare.key)?;
+    }
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Range(request) => request.validate()?,
+            RequestOp::Put(request) => request.validate()?,
+            RequestOp::DeleteRange(request) => request.validate()?,
+            RequestOp::Txn(inner) => check_txn(inner, ops_max - ops, depth_max - 1)?,
+        }
+    }
+    Ok(())
+}
+
+/// The keys that a list of operations may write, whichever branches are executed. A request of the
+/// largest size contains some hundred thousand keys, so sets are joined by moving the smaller one.
+#[derive(Default)]
+struct Writes<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Deletes<'a>,
+}
+
+/// Rejects operations that might put a key twice, or put a key and delete it, at one revision.
+/// These are allowed: deleting a key twice, putting a key in both branches, and deleting in a
+/// nested transaction what an earlier one has put.
+fn check_keys(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
+    let mut writes = Writes::default();
+    for op in ops {
+        match op {
+            RequestOp::DeleteRange(delete) => writes.deletes.insert(delete),
+            RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::Txn(_) => {}
+        }
+    }
+    for op in ops {
+        match op {
+            RequestOp::Txn(inner) => check_inner(&mut writes, inner)?,
+            RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+    for op in ops {
+        match op {
+            RequestOp::Put(put) => {
+                if writes.deletes.cover(&put.key) || !writes.puts.insert(&put.key) {
+                    return Err(Error::DuplicateKey);
+                }
+            }
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) | RequestOp::Txn(_) => {}
+        }
+    }
+    Ok(writes)
+}
+
+fn check_inner<'a>(writes: &mut Writes<'a>, inner: &'a TxnRequest) -> Result<(), Error> {
+    let branches = [check_keys(&inner.success)?, check_keys(&inner.failure)?];
+    // Each branch is compared with the operations before it, but not with the other branch: only
+    // one of them is executed.
+    for branch in &branches {
+        if meet(&writes.puts, &branch.puts) || writes.deletes.cover_any(&branch.puts) {
+            return Err(Error::DuplicateKey);
+        }
+    }
+    for mut branch in branches {
+        if branch.puts.len() > writes.puts.len() {
+            std::mem::swap(&mut branch.puts, &mut writes.puts);
+        }
+        writes.puts.extend(branch.puts);
+        writes.deletes.join(branch.deletes);
+    }
+    Ok(())
+}
+
+fn meet(a: &BTreeSet<&[u8]>, b: &BTreeSet<&[u8]>) -> bool {
+    let (small, large) = if a.len() < b.len() { (a, b) } else { (b, a) };
+    small.iter().any(|key| large.contains(key))
+}
+
+/// Deleted keys: single keys, and ranges that neither touch nor overlap.
+#[derive(Default)]
+struct Deletes<'a> {
+    keys: BTreeSet<&'a [u8]>,
+    /// The end of each range by its beginning. None if it has no end.
+    ranges: BTreeMap<&'a [u8], Option<&'a [u8]>>,
+}
+
+impl<'a> Deletes<'a> {
+    fn insert(&mut self, delete: &'a DeleteRangeRequest) {
+        match &delete.range_end[..] {
+            [] => {
+                self.keys.insert(&delete.key);
+            }
+            [0] => self.insert_range(&delete.key, None),
+            end if end <= &delete.key[..] => {}
+            end => self.insert_range(&delete.key, Some(end)),
+        }
+    }
+
+    fn insert_range(&mut self, begin: &'a [u8], end: Option<&'a [u8]>) {
+        let (mut begin, mut end) = (begin, end);
+        // Merges ranges that overlap or touch, beginning with the last that does not begin after
+        // the end.
+        loop {
+            let last = match end {
+                Some(end) => self.ranges.range(..=end).next_back(),
+                None => self.ranges.last_key_value(),
+            };
+            match last.map(|(from, to)| (*from, *to)) {
+                Some((from, to)) if to.is_none_or(|to| to >= begin) => {
+                    self.ranges.remove(from);
+                    begin = begin.min(from);
+                    end = match (end, to) {
+                        (Some(a), Some(b)) => Some(a.max(b)),
+                        (None, _) | (_, None) => None,
+                    };
+                }
+                Some(_) | None => break,
+            }
+        }
+        self.ranges.insert(begin, end);
+    }
+
+    fn join(&mut self, mut other: Self) {
+        if other.keys.len() > self.keys.len() {
+            std::mem::swap(&mut other.keys, &mut self.keys);
+        }
+        if other.ranges.len() > self.ranges.len() {
+            std::mem::swap(&mut other.ranges, &mut self.ranges);
+        }
+        self.keys.extend(other.keys);
+        for (begin, end) in other.ranges {
+            self.insert_range(begin, end);
+        }
+    }
+
+    fn cover(&self, key: &[u8]) -> bool {
+        let range = self.ranges.range(..=key).next_back();
+        self.keys.contains(key) || range.is_some_and(|(_, end)| end.is_none_or(|end| key < end))
+    }
+
+    fn cover_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
+        if keys.len() <= self.keys.len() + self.ranges.len() {
+            return keys.iter().any(|key| self.cover(key));
+        }
+        let mut ranges = self.ranges.iter().map(|(begin, end)| {
+            (Bound::Included(*begin), end.map_or(Bound::Unbounded, Bound::Excluded))
+        });
+        meet(&self.keys, keys) || ranges.any(|range| keys.range::<[u8], _>(range).next().is_some())
+    }
+}

@@ -1,0 +1,62 @@
+//! Requests that are a command of their own, each with the type of its response. So a caller that
+//! proposes a request gets the response to it, and not to any command.
+
+use crate::kv::auth::{AuthRequest, AuthResponse};
+use crate::kv::read::found::Found;
+use crate::kv::types::{
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
+    DeleteRangeResponse, HashCheckRequest, HashCheckResponse, HashReportRequest,
+    HashReportResponse, LeaseCheckpointRequest, LeaseCheckpointResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest, PutResponse, Response,
+    TxnRequest, TxnResponse,
+};
+
+use super::Command;
+
+/// A request that is a command of its own, with the type of its response.
+pub trait WriteRequest: Into<Command> {
+    /// The type of the response.
+    type Response;
+
+    /// Extracts the response. Panics if `response` belongs to another kind of command.
+    fn from_response(response: Response<Found>) -> Self::Response;
+}
+
+/// Implements [`WriteRequest`] for requests. The variants of [`Command`] and [`Response`] have the
+/// same name.
+macro_rules! write_requests {
+    ($($variant:ident($request:ty) -> $response:ty;)*) => {
+        $(
+            impl From<$request> for Command {
+                fn from(request: $request) -> Self {
+                    Self::$variant(request)
+                }
+            }
+
+            impl WriteRequest for $request {
+                type Response = $response;
+
+                fn from_response(response: Response<Found>) -> $response {
+                    match response {
+                        Response::$variant(response) => response,
+                        other => panic!("a command has a response of its kind, not {other:?}"),
+                    }
+                }
+            }
+        )*
+    };
+}
+
+write_requests! {
+    Put(PutRequest) -> PutResponse;
+    DeleteRange(DeleteRangeRequest) -> DeleteRangeResponse<Found>;
+    Txn(TxnRequest) -> TxnResponse<Found>;
+    Compact(CompactionRequest) -> CompactionResponse;
+    LeaseGrant(LeaseGrantRequest) -> LeaseGrantResponse;
+    LeaseRevoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
+    LeaseCheckpoint(LeaseCheckpointRequest) -> LeaseCheckpointResponse;
+    Alarm(AlarmRequest) -> AlarmResponse;
+    HashCheck(HashCheckRequest) -> HashCheckResponse;
+    HashReport(HashReportRequest) -> HashReportResponse;
+    Auth(AuthRequest) -> AuthResponse;
+}

@@ -1,0 +1,290 @@
+//! The answer to a command: its outcome, and the keys that it read or deleted. The keys are
+//! collected afterwards, and only on the member whose client waits for them.
+//!
+//! So a command blocks the store only while it makes its changes. Later commands do not change the
+//! answer: every change has its place in the history ([`Revision`]), and an answer pins the history
+//! that it has not read yet. So long answers are read in steps, like other reads.
+//!
+//! [`Revision`]: crate::kv::store::revision::Revision
+
+use crate::kv::command::Command;
+use crate::kv::store::Store;
+use crate::kv::store::pins::Pin;
+use crate::kv::store::revision::Revision;
+use crate::kv::txn::{self, Plan, Step};
+use crate::kv::types::{DeleteRangeRequest, RequestOp, Response, ResponseOp};
+
+use super::found::Found;
+use super::outline::{Notes, Outline};
+use super::range::RangeScan;
+
+/// The number of keys that are read while the command is applied. Shorter answers are complete at
+/// once.
+pub(crate) const AT_ONCE_KEYS: usize = 128;
+
+/// The answer to an applied command.
+#[derive(Debug)]
+pub enum Answer {
+    /// The complete answer.
+    Ready(Response<Found>),
+    /// An answer whose keys have yet to be collected.
+    Pending(Box<AnswerScan>),
+}
+
+impl Answer {
+    /// The answer that consists of `outline` and `notes`. Reads up to `keys_max` keys now.
+    pub(crate) fn begin(outline: Outline, notes: Notes, store: &Store, keys_max: usize) -> Self {
+        let mut ranges = Ranges::unpinned(notes.scans);
+        if !ranges.step(store, keys_max) {
+            ranges.pin(store);
+            return Self::Pending(Box::new(AnswerScan { outline, ranges }));
+        }
+        Self::Ready(respond(outline, ranges))
+    }
+
+    /// Reads the whole answer in one step. `store` is the one to which the command was applied.
+    ///
+    /// # Errors
+    ///
+    /// [`AnswerLost`].
+    pub fn read(self, store: &Store) -> Result<Response, AnswerLost> {
+        match self {
+            Self::Ready(response) => Ok(response.listed()),
+            Self::Pending(mut scan) => {
+                let done = scan.step(store, usize::MAX)?;
+                assert!(done, "a step without bound ends the scan");
+                Ok(scan.collect().listed())
+            }
+        }
+    }
+}
+
+/// The command was applied, but a snapshot has replaced the store before its answer was read. The
+/// keys of the answer are lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the answer was lost")]
+pub struct AnswerLost;
+
+/// An answer of which not all keys are read.
+#[derive(Debug)]
+pub struct AnswerScan {
+    outline: Outline,
+    ranges: Ranges,
+}
+
+impl AnswerScan {
+    /// Reads up to `keys_max` more keys. True if none are left.
+    ///
+    /// # Errors
+    ///
+    /// [`AnswerLost`].
+    pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, AnswerLost> {
+        if !self.ranges.are_of(store) {
+            return Err(AnswerLost);
+        }
+        Ok(self.ranges.step(store, keys_max))
+    }
+
+    /// The size in memory of the keys that were read so far.
+    pub fn held_bytes(&self) -> u64 {
+        self.ranges.held_bytes()
+    }
+
+    /// Begins to measure the size that the answer will have.
+    pub fn estimate(&self) -> Estimate {
+        self.ranges.estimate()
+    }
+
+    /// Whether [`Self::collect`] takes long, since it has to sort.
+    pub fn is_long_to_sort(&self) -> bool {
+        self.ranges.are_long_to_sort()
+    }
+
+    /// The answer, once [`Self::step`] has returned true.
+    pub fn collect(self) -> Response<Found> {
+        respond(self.outline, self.ranges)
+    }
+}
+
+/// Measures the size of the response to a read, or to a command as if it were applied now. It runs
+/// the same scans but keeps no keys.
+#[derive(Debug)]
+pub struct Estimate {
+    ranges: Ranges,
+}
+
+impl Estimate {
+    /// Whether an operation of `command` may find more than one key. Otherwise nothing needs to be
+    /// measured.
+    pub fn is_due(command: &Command) -> bool {
+        match command {
+            Command::Put(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseCheckpoint(_)
+            | Command::Alarm(_)
+            | Command::HashCheck(_)
+            | Command::HashReport(_)
+            | Command::Auth(_) => false,
+            Command::DeleteRange(request) => lists_range(request),
+            Command::Txn(request) => reads_ranges(&request.success, &request.failure),
+        }
+    }
+
+    /// Begins to measure the answer to `command`. None if it reads no range, or would be rejected.
+    pub fn new(command: &Command, store: &Store) -> Option<Self> {
+        let mut notes = Notes::default();
+        match command {
+            Command::Put(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::LeaseCheckpoint(_)
+            | Command::Alarm(_)
+            | Command::HashCheck(_)
+            | Command::HashReport(_)
+            | Command::Auth(_) => return None,
+            Command::DeleteRange(request) => note_deletion(request, store, &mut notes),
+            Command::Txn(request) => {
+                note_ranges(&txn::plan(store, request).ok()?, store, &mut notes);
+            }
+        }
+        (!notes.scans.is_empty()).then(|| Ranges::new(notes.scans, store).estimate())
+    }
+
+    /// Begins to measure the results of `scans`. `pin` holds the history that they read.
+    fn of(pin: Option<Pin>, scans: &[RangeScan]) -> Self {
+        let scans = scans.iter().map(RangeScan::measuring).collect();
+        Self { ranges: Ranges { pin, scans, done: 0, done_bytes: 0 } }
+    }
+
+    /// Looks at up to `keys_max` more keys. True if none are left, or if the store was replaced.
+    pub fn step(&mut self, store: &Store, keys_max: usize) -> bool {
+        !self.ranges.are_of(store) || self.ranges.step(store, keys_max)
+    }
+
+    /// The size in memory of the keys that were found so far.
+    pub fn held_bytes(&self) -> u64 {
+        self.ranges.held_bytes()
+    }
+
+    /// The largest size that the response has in memory while it is collected, before it is sorted
+    /// and truncated.
+    pub fn peak_bytes(&self) -> u64 {
+        self.ranges.scans.iter().map(RangeScan::peak_bytes).sum()
+    }
+}
+
+impl RangeScan {
+    /// Begins to measure the size that the result will have.
+    pub fn estimate(&self) -> Estimate {
+        Estimate::of(self.pin.clone(), std::slice::from_ref(self))
+    }
+}
+
+/// Whether any of these operations, at any depth, may find more than one key.
+fn reads_ranges(success: &[RequestOp], failure: &[RequestOp]) -> bool {
+    success.iter().chain(failure).any(|op| match op {
+        RequestOp::Put(_) => false,
+        RequestOp::Range(request) => !request.range_end.is_empty() && !request.count_only,
+        RequestOp::DeleteRange(request) => lists_range(request),
+        RequestOp::Txn(inner) => reads_ranges(&inner.success, &inner.failure),
+    })
+}
+
+fn lists_range(request: &DeleteRangeRequest) -> bool {
+    request.prev_kv && !request.range_end.is_empty()
+}
+
+fn note_ranges(plan: &Plan<'_>, store: &Store, notes: &mut Notes) {
+    for step in &plan.steps {
+        match step {
+            Step::Inner(inner) => note_ranges(inner, store, notes),
+            Step::Op(RequestOp::Range(request)) => {
+                notes.scans.extend(RangeScan::unpinned(request.clone(), store));
+            }
+            Step::Op(RequestOp::DeleteRange(request)) => note_deletion(request, store, notes),
+            Step::Op(RequestOp::Put(_) | RequestOp::Txn(_)) => {}
+        }
+    }
+}
+
+fn note_deletion(request: &DeleteRangeRequest, store: &Store, notes: &mut Notes) {
+    if lists_range(request) {
+        notes.deletion(request, store, Revision::end_of(store.revision));
+    }
+}
+
+/// Ranges that are read one after the other, with one pin.
+#[derive(Debug)]
+pub(crate) struct Ranges {
+    pin: Option<Pin>,
+    scans: Vec<RangeScan>,
+    done: usize,
+    /// The size in memory of the finished scans.
+    done_bytes: u64,
+}
+
+impl Ranges {
+    pub(crate) fn new(scans: Vec<RangeScan>, store: &Store) -> Self {
+        let mut ranges = Self::unpinned(scans);
+        ranges.pin(store);
+        ranges
+    }
+
+    /// Without a pin. The ranges have to be read to the end, or pinned, before the store changes.
+    fn unpinned(scans: Vec<RangeScan>) -> Self {
+        Self { pin: None, scans, done: 0, done_bytes: 0 }
+    }
+
+    pub(crate) fn estimate(&self) -> Estimate {
+        Estimate::of(self.pin.clone(), &self.scans)
+    }
+
+    fn pin(&mut self, store: &Store) {
+        let floor = self.scans.iter().map(RangeScan::floor).min();
+        self.pin = floor.map(|floor| store.pins.pin(floor));
+    }
+
+    /// Whether `store` contains everything that has yet to be read.
+    pub(super) fn are_of(&self, store: &Store) -> bool {
+        self.done == self.scans.len() || self.pin.as_ref().is_some_and(|pin| pin.is_of(&store.pins))
+    }
+
+    pub(crate) fn step(&mut self, store: &Store, keys_max: usize) -> bool {
+        let mut left = keys_max.max(1);
+        while let Some(scan) = self.scans.get_mut(self.done) {
+            if !scan.step_within(store, &mut left) {
+                return false;
+            }
+            self.done_bytes += scan.held_bytes();
+            self.done += 1;
+        }
+        true
+    }
+
+    pub(crate) fn held_bytes(&self) -> u64 {
+        let current = self.scans.get(self.done);
+        self.done_bytes + current.map_or(0, RangeScan::held_bytes)
+    }
+
+    pub(super) fn are_long_to_sort(&self) -> bool {
+        self.scans.iter().any(RangeScan::is_long_to_sort)
+    }
+
+    /// The finished scans, in order. Releases the pin.
+    pub(crate) fn finish(self) -> impl Iterator<Item = RangeScan> {
+        assert!(self.done == self.scans.len(), "ranges are finished when the last step is done");
+        self.scans.into_iter()
+    }
+}
+
+fn respond(outline: Outline, ranges: Ranges) -> Response<Found> {
+    match outline.fill(&mut ranges.finish()) {
+        ResponseOp::Put(put) => Response::Put(put),
+        ResponseOp::DeleteRange(deletion) => Response::DeleteRange(deletion),
+        ResponseOp::Txn(txn) => Response::Txn(txn),
+        ResponseOp::Range(_) => unreachable!("a read is no command"),
+    }
+}

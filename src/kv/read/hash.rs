@@ -1,0 +1,173 @@
+//! A hash of the history, which is equal on members with equal data (etcd: `HashKV`).
+//!
+//! It covers every version between the compacted revision and the given one, ordered by key and
+//! then by age, independent of what compaction has physically removed. The hash function is this
+//! project's own, so values cannot be compared with etcd's.
+
+use std::ops::Bound;
+
+use crate::kv::error::Error;
+use crate::kv::store::Store;
+use crate::kv::store::key::Key;
+use crate::kv::store::key_index::Version;
+use crate::kv::store::pins::Pin;
+use crate::kv::store::revision::Revision;
+
+/// A hash of the history, and the revisions that it covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreHash {
+    /// The hash.
+    pub hash: u32,
+    /// The revision of the store when the hash was computed.
+    pub revision: i64,
+    /// The compacted revision, where the covered history begins. It is -1 before the first
+    /// compaction.
+    pub compact_revision: i64,
+    /// The last covered revision.
+    pub hash_revision: i64,
+}
+
+/// Computes the hash, for the store itself and for its snapshots.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Hasher(crc32fast::Hasher);
+
+impl Hasher {
+    /// Adds the next version.
+    pub(crate) fn add(&mut self, version: &Version) {
+        let (key, value) = (version.key().len() as u64, version.value().len() as u64);
+        let numbers = [
+            key,
+            value,
+            version.main.cast_unsigned(),
+            u64::from(version.sub),
+            version.create.cast_unsigned(),
+            version.version.cast_unsigned(),
+            version.lease.cast_unsigned(),
+        ];
+        let mut fixed = [0; 56];
+        for (place, number) in fixed.chunks_exact_mut(8).zip(numbers) {
+            place.copy_from_slice(&number.to_le_bytes());
+        }
+        self.0.update(&fixed);
+        self.0.update(version.blob());
+    }
+
+    /// Adds a chunk of a section of a snapshot.
+    pub(crate) fn add_section(&mut self, chunk: &[u8]) {
+        self.0.update(chunk);
+    }
+
+    /// The hash of everything that was added.
+    pub(crate) fn finish(self) -> u32 {
+        self.0.finalize()
+    }
+}
+
+/// A step ends after this many bytes, however few keys they were. It takes about a millisecond.
+const STEP_BYTES: usize = 4 << 20;
+
+/// A version takes as long as so many bytes more than it has. Most versions are short.
+const VERSION_OVERHEAD_BYTES: usize = 256;
+
+/// Computes a hash in steps, like a [`RangeScan`](crate::kv::RangeScan).
+#[derive(Debug)]
+pub struct HashScan {
+    asked: i64,
+    result: StoreHash,
+    pin: Pin,
+    /// The key at which the next step begins, and its last version that was hashed already. A key
+    /// may have millions of versions.
+    next: Option<(Key, Option<Revision>)>,
+    hasher: Hasher,
+    done: bool,
+}
+
+impl HashScan {
+    /// Begins to hash the history up to `revision`, or all of it if `revision` is 0.
+    pub fn new(revision: i64, store: &Store) -> Result<Self, Error> {
+        let result = StoreHash {
+            hash: 0,
+            revision: store.revision,
+            compact_revision: store.compacted,
+            hash_revision: store.readable(revision)?,
+        };
+        let pin = store.pins.pin(store.compacted);
+        let hasher = Hasher::default();
+        Ok(Self { asked: revision, result, pin, next: None, hasher, done: false })
+    }
+
+    /// Whether `store` is the one that is being hashed, and not one that has replaced it.
+    pub fn is_of(&self, store: &Store) -> bool {
+        self.pin.is_of(&store.pins)
+    }
+
+    /// Hashes up to `keys_max` more keys. True if none are left. Starts again if a snapshot has
+    /// replaced the store.
+    pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
+        if self.done {
+            return Ok(true);
+        }
+        if !self.pin.is_of(&store.pins) {
+            *self = Self::new(self.asked, store)?;
+        }
+        self.next = self.walk(store, keys_max.max(1));
+        self.done = self.next.is_none();
+        Ok(self.done)
+    }
+
+    /// The hash, once [`Self::step`] has returned true.
+    pub fn finish(self) -> StoreHash {
+        assert!(self.done, "a scan is finished when its last step is done");
+        StoreHash { hash: self.hasher.finish(), ..self.result }
+    }
+
+    fn walk(&mut self, store: &Store, mut left: usize) -> Option<(Key, Option<Revision>)> {
+        let StoreHash { compact_revision, hash_revision, .. } = self.result;
+        let resumed = self.next.take();
+        let start = match &resumed {
+            Some((key, _)) => Bound::Included(key.as_slice()),
+            None => Bound::Unbounded,
+        };
+        let mut bytes = 0;
+        for (key, slot) in store.index.range((start, Bound::Unbounded)) {
+            let mut last = match &resumed {
+                Some((partial, last)) if partial == key => *last,
+                Some(_) | None => None,
+            };
+            if left == 0 {
+                return Some((key.clone(), last));
+            }
+            left -= 1;
+            let record = store.index.record(*slot);
+            for version in record.retained_after(last, compact_revision, hash_revision) {
+                if bytes >= STEP_BYTES {
+                    return Some((key.clone(), last));
+                }
+                self.hasher.add(version);
+                bytes += VERSION_OVERHEAD_BYTES + version.blob().len();
+                last = Some(version.revision());
+            }
+        }
+        None
+    }
+}
+
+/// The scan with which a member computes its hash for a check (see `corruption`). It pins the
+/// history that it needs.
+#[derive(Debug)]
+pub struct HashCheckScan {
+    /// The log index of the command that began the check.
+    pub check: u64,
+    /// The scan.
+    pub scan: HashScan,
+}
+
+impl Store {
+    /// The hash of the history up to `revision`, or of all of it if `revision` is 0, in one step.
+    /// For large stores there is [`HashScan`].
+    pub fn hash(&self, revision: i64) -> Result<StoreHash, Error> {
+        let mut scan = HashScan::new(revision, self)?;
+        while !scan.step(self, usize::MAX)? {}
+        Ok(scan.finish())
+    }
+}

@@ -1,0 +1,151 @@
+//! The keys that exist at one revision, in the order of their last changes, as etcd's database file
+//! contains them.
+//!
+//! The index is ordered by key, and sorting all keys at once would need memory for all of them. So
+//! each pass over the index collects the next [`GATHERED_MAX`] changes, and there are as many
+//! passes as necessary.
+//!
+//! Like every scan it runs in steps, and pins its revision.
+
+use std::collections::BinaryHeap;
+use std::ops::Bound;
+
+use crate::kv::snapshot::error::SnapshotError;
+use crate::kv::store::Store;
+use crate::kv::store::key::Key;
+use crate::kv::store::pins::Pin;
+use crate::kv::store::revision::Revision;
+use crate::kv::types::KeyValue;
+
+/// Each takes 16 bytes.
+const GATHERED_MAX: usize = 1 << 20;
+
+/// A step ends after this many bytes, however few keys they were, since the caller copies them.
+pub(crate) const STEP_BYTES: usize = 1 << 20;
+
+/// Reads the existing keys of one revision in steps, ordered by their last change.
+#[derive(Debug)]
+pub struct LiveScan {
+    revision: i64,
+    pin: Pin,
+    gathered_max: usize,
+    stage: Stage,
+}
+
+/// The last change of a key, and the number of the record that holds it.
+type Located = (Revision, u32);
+
+#[derive(Debug)]
+enum Stage {
+    /// Collects changes in a pass over the index.
+    Gather {
+        /// Changes up to this one were visited in earlier passes.
+        above: Option<Revision>,
+        /// The key at which the pass continues.
+        next: Option<Key>,
+        least: BinaryHeap<Located>,
+        /// Whether more changes were found than fit.
+        more: bool,
+    },
+    /// Visits the collected changes.
+    Visit {
+        sorted: std::vec::IntoIter<Located>,
+        more: bool,
+        last: Option<Revision>,
+    },
+    Done,
+}
+
+impl Stage {
+    fn gather(above: Option<Revision>) -> Self {
+        Self::Gather { above, next: None, least: BinaryHeap::new(), more: false }
+    }
+}
+
+impl LiveScan {
+    /// Begins a scan of `store` as it is now.
+    pub fn new(store: &Store) -> Self {
+        Self::within(store, GATHERED_MAX)
+    }
+
+    /// The same, but collects up to `gathered_max` keys at a time.
+    pub(crate) fn within(store: &Store, gathered_max: usize) -> Self {
+        let (revision, pin) = (store.revision, store.pins.pin(store.revision));
+        Self { revision, pin, gathered_max, stage: Stage::gather(None) }
+    }
+
+    /// The revision of the scan.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Starts again, at the same revision.
+    pub fn rewind(&mut self) {
+        self.stage = Stage::gather(None);
+    }
+
+    /// Reads up to `keys_max` more keys, and calls `visit` with those that are next in order, each
+    /// with the position of its last change within its revision. True if none are left.
+    ///
+    /// # Errors
+    ///
+    /// [`SnapshotError::Replaced`] if a snapshot has replaced the store.
+    pub fn step(
+        &mut self,
+        store: &Store,
+        keys_max: usize,
+        mut visit: impl FnMut(u32, KeyValue),
+    ) -> Result<bool, SnapshotError> {
+        if !self.pin.is_of(&store.pins) {
+            return Err(SnapshotError::Replaced);
+        }
+        let end = Revision::end_of(self.revision);
+        match &mut self.stage {
+            Stage::Gather { above, next, least, more } => {
+                let begin = match next.take() {
+                    Some(key) => Bound::Included(key),
+                    None => Bound::Unbounded,
+                };
+                let begin = begin.as_ref().map(Key::as_slice);
+                for (looked, (key, slot)) in
+                    store.index.range((begin, Bound::Unbounded)).enumerate()
+                {
+                    if looked == keys_max.max(1) {
+                        *next = Some(key.clone());
+                        return Ok(false);
+                    }
+                    let version = store.index.record(*slot).live_at(end);
+                    let at = version.map(crate::kv::store::key_index::Version::revision);
+                    let Some(at) = at.filter(|at| Some(*at) > *above) else { continue };
+                    least.push((at, slot.number()));
+                    if least.len() > self.gathered_max {
+                        *more = true;
+                        least.pop();
+                    }
+                }
+                let (sorted, more) = (std::mem::take(least).into_sorted_vec().into_iter(), *more);
+                self.stage = Stage::Visit { sorted, more, last: None };
+            }
+            Stage::Visit { sorted, more, last } => {
+                let mut bytes = 0;
+                for (at, number) in sorted.take(keys_max.max(1)) {
+                    let record = store.index.numbered(number);
+                    let version = record.and_then(|record| record.live_at(end));
+                    let version = version.expect("what lives at a pinned revision stays");
+                    assert_eq!(version.revision(), at, "a record keeps its number");
+                    visit(version.sub, version.to_key_value());
+                    *last = Some(at);
+                    bytes += version.blob().len();
+                    if bytes >= STEP_BYTES {
+                        break;
+                    }
+                }
+                if sorted.len() == 0 {
+                    self.stage = if *more { Stage::gather(*last) } else { Stage::Done };
+                }
+            }
+            Stage::Done => {}
+        }
+        Ok(matches!(self.stage, Stage::Done))
+    }
+}

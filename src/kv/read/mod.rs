@@ -1,0 +1,9 @@
+//! Reads of the store. One of unknown length is a scan in steps, at a pinned revision.
+
+pub(crate) mod answer;
+pub(crate) mod found;
+pub(crate) mod hash;
+pub(crate) mod live_scan;
+pub(crate) mod outline;
+pub(crate) mod range;
+pub(crate) mod txn_scan;

@@ -1,0 +1,390 @@
+//! Reads a range at one revision, in steps (etcd: `Range`).
+//!
+//! The order of operations is etcd's: fetch, filter, sort, truncate. An unsorted and unfiltered
+//! read fetches one key more than its limit (which sets `more`), and only counts the rest. The same
+//! applies to a request with a sort target other than the key but without a sort order. It then
+//! sorts only what it has fetched, which is odd, but etcd does the same.
+//!
+//! The scan pins its revision, so writes and compactions between steps do not change the result.
+
+use std::ops::Bound;
+
+use crate::kv::error::Error;
+use crate::kv::store::Store;
+use crate::kv::store::key::Key;
+use crate::kv::store::key_index::{self, Version};
+use crate::kv::store::pins::Pin;
+use crate::kv::store::revision::Revision;
+use crate::kv::types::{RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::testpoints::{Mark, mark};
+
+use super::found::{Found, PIECE_KEYS};
+
+/// A read of a range in steps.
+#[derive(Debug)]
+pub struct RangeScan {
+    request: RangeRequest,
+    /// The last change that the scan sees.
+    as_of: Revision,
+    /// The revision of the store when the scan began, for the response.
+    header: i64,
+    /// None if the caller keeps the history.
+    pub(crate) pin: Option<Pin>,
+    /// The first key that was not read yet. None at the beginning of the range.
+    next: Option<Key>,
+    kept: Kept,
+    count: i64,
+    /// The scan ends after the limit, so `count` does not include further keys.
+    ends_at_limit: bool,
+    done: bool,
+}
+
+impl RangeScan {
+    /// Begins to read, and pins the revision.
+    pub fn new(request: RangeRequest, store: &Store) -> Result<Self, Error> {
+        let mut scan = Self::unpinned(request, store)?;
+        scan.pin = Some(store.pins.pin(scan.floor()));
+        Ok(scan)
+    }
+
+    /// Begins to read without a pin. The caller has to finish the scan before the store changes, or
+    /// keep a pin of its own.
+    pub(super) fn unpinned(request: RangeRequest, store: &Store) -> Result<Self, Error> {
+        Self::within_write(request, store, Revision::end_of(store.revision))
+    }
+
+    /// The same within a write, whose last change so far is `so_far`.
+    pub(crate) fn within_write(
+        request: RangeRequest,
+        store: &Store,
+        so_far: Revision,
+    ) -> Result<Self, Error> {
+        let revision = store.readable(request.revision)?;
+        store.counts.range();
+        let as_of = if revision == store.revision { so_far } else { Revision::end_of(revision) };
+        Ok(Self::begin(request, as_of, store))
+    }
+
+    /// Begins to read the state after the change at `as_of`, which must be available.
+    pub(crate) fn begin(request: RangeRequest, as_of: Revision, store: &Store) -> Self {
+        Self {
+            request,
+            as_of,
+            header: store.revision,
+            pin: None,
+            next: None,
+            kept: Kept::default(),
+            count: 0,
+            ends_at_limit: false,
+            done: false,
+        }
+    }
+
+    /// The same scan, but it ends one key after the limit, and `count` only includes the keys up to
+    /// there. Only for requests without a sort order and filters.
+    #[must_use]
+    pub fn ending_at_limit(mut self) -> Self {
+        assert!(!is_sorted(&self.request) && !self.request.has_filters(), "in the keys' order");
+        self.ends_at_limit = true;
+        self
+    }
+
+    /// A scan that continues from here and only measures the result of both. It ends when no more
+    /// keys can be found, without counting the rest of the range.
+    pub(super) fn measuring(&self) -> Self {
+        let Kept { len, bytes, .. } = self.kept;
+        let kept = Kept { len, bytes, measured_only: true, ..Kept::default() };
+        let (request, next) = (self.request.clone(), self.next.clone());
+        Self { request, pin: None, next, kept, ends_at_limit: true, ..*self }
+    }
+
+    /// The revision that has to be pinned for this scan. Within a write it is the one before it.
+    pub(crate) fn floor(&self) -> i64 {
+        let whole = self.as_of == Revision::end_of(self.as_of.main);
+        self.as_of.main - i64::from(!whole)
+    }
+
+    /// Reads up to `keys_max` more keys. True if none are left. If a snapshot has replaced the
+    /// store, the scan starts again, and fails if its revision is not available there.
+    pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, Error> {
+        if self.done {
+            return Ok(true);
+        }
+        if self.pin.as_ref().is_some_and(|pin| !pin.is_of(&store.pins)) {
+            mark(Mark::ReadRestarted);
+            let ends_at_limit = self.ends_at_limit;
+            *self = Self::new(std::mem::take(&mut self.request), store)?;
+            self.ends_at_limit = ends_at_limit;
+        }
+        Ok(self.step_within(store, &mut keys_max.max(1)))
+    }
+
+    /// Reads up to `left` more keys of the same store, and subtracts them from `left`. True if none
+    /// are left.
+    pub(super) fn step_within(&mut self, store: &Store, left: &mut usize) -> bool {
+        if !self.done {
+            self.next = self.walk(store, left);
+            self.done = self.next.is_none();
+        }
+        self.done
+    }
+
+    /// The size in memory of the keys that were found so far.
+    pub fn held_bytes(&self) -> u64 {
+        let Kept { len, bytes, measured_only, .. } = self.kept;
+        match limit(&self.request) {
+            // More keys than the limit were found and have to be sorted. The average size is
+            // assumed for those that will remain.
+            Some(limit) if measured_only && len > limit => bytes / len as u64 * limit as u64,
+            Some(_) | None => bytes,
+        }
+    }
+
+    /// The most that a scan which keeps its keys has in memory for this result at a time.
+    pub(crate) fn peak_bytes(&self) -> u64 {
+        let Kept { len, bytes, .. } = self.kept;
+        match sort_at(&self.request) {
+            Some(kept_max) if len > kept_max => bytes / len as u64 * kept_max as u64,
+            Some(_) | None => bytes,
+        }
+    }
+
+    /// Whether [`Self::collect`] takes long, since it has to sort many keys.
+    pub fn is_long_to_sort(&self) -> bool {
+        is_sorted(&self.request) && self.kept.len > PIECE_KEYS
+    }
+
+    /// The response, once [`Self::step`] has returned true. Needs neither store nor lock.
+    pub fn finish(self) -> RangeResponse {
+        self.collect().listed()
+    }
+
+    /// The same without copying keys and values.
+    pub fn collect(self) -> RangeResponse<Found> {
+        assert!(self.done, "a scan is finished when its last step is done");
+        let limit = limit(&self.request);
+        let more = limit.is_some_and(|limit| self.kept.len > limit);
+        let kvs = self.kept.finish(&self.request, limit.unwrap_or(usize::MAX));
+        RangeResponse { revision: self.header, kvs, more, count: self.count }
+    }
+
+    /// Reads up to `left` keys, and returns the key at which to continue.
+    fn walk(&mut self, store: &Store, left: &mut usize) -> Option<Key> {
+        let (begin, end) = key_index::bounds(&self.request.key, &self.request.range_end)?;
+        let begin = self.next.as_ref().map_or(begin, |key| Bound::Included(key.as_slice()));
+        if sort_at(&self.request).is_none() {
+            self.kept.set_aside();
+        }
+        let fetch_max = fetch_max(&self.request);
+        // Whether a key currently exists is stored in the tree itself.
+        let now = self.as_of == Revision::end_of(store.revision);
+        for (key, slot) in store.index.range((begin, end)) {
+            if *left == 0 {
+                return Some(key.clone());
+            }
+            if self.ends_at_limit && self.kept.len >= fetch_max {
+                return None;
+            }
+            *left -= 1;
+            if now && slot.is_deleted() {
+                continue;
+            }
+            if now && self.kept.len >= fetch_max {
+                self.count += 1;
+                continue;
+            }
+            let Some(version) = store.index.record(*slot).live_at(self.as_of) else {
+                continue;
+            };
+            self.count += 1;
+            if self.kept.len < fetch_max && passes(&self.request, version) {
+                self.kept.keep(&self.request, version);
+            }
+        }
+        None
+    }
+}
+
+/// The keys that a scan has found, or only their number and size.
+#[derive(Debug, Default)]
+struct Kept {
+    found: Vec<Version>,
+    /// Full lists from earlier steps. They stay separate, so that no step has to move all keys.
+    earlier: Vec<Vec<Version>>,
+    /// The number of keys.
+    len: usize,
+    /// Their size in memory.
+    bytes: u64,
+    /// Only `len` and `bytes` are counted, and no keys are kept.
+    measured_only: bool,
+}
+
+impl Kept {
+    fn keep(&mut self, request: &RangeRequest, version: &Version) {
+        self.len += 1;
+        // If the result is sorted by value, values are needed until the end.
+        let bare = request.keys_only && request.sort_target != SortTarget::Value;
+        if self.measured_only {
+            let left_out = if bare { version.value().len() } else { 0 };
+            self.bytes += version.held_bytes() - left_out as u64;
+            return;
+        }
+        let version = if bare { version.without_value() } else { version.clone() };
+        self.bytes += version.held_bytes();
+        self.found.push(version);
+        if sort_at(request).is_some_and(|sort_at| self.found.len() >= sort_at) {
+            shorten(request, &mut self.found);
+            self.len = self.found.len();
+            self.bytes = held_bytes(&self.found);
+        }
+    }
+
+    fn set_aside(&mut self) {
+        if self.found.len() >= PIECE_KEYS {
+            self.earlier.push(std::mem::take(&mut self.found));
+        }
+    }
+
+    /// The result, sorted as `request` specifies and truncated to `limit`.
+    fn finish(self, request: &RangeRequest, limit: usize) -> Found {
+        assert!(!self.measured_only, "what is only measured was not kept");
+        let mut pieces = self.earlier;
+        pieces.push(self.found);
+        let cut = self.len > limit;
+        let bare = request.keys_only && request.sort_target == SortTarget::Value;
+        if is_sorted(request) {
+            let mut all = match <[_; 1]>::try_from(pieces) {
+                Ok([all]) => all,
+                Err(pieces) => pieces.into_iter().flatten().collect(),
+            };
+            sort(request, &mut all);
+            all.truncate(limit);
+            if bare {
+                for version in &mut all {
+                    *version = version.without_value();
+                }
+            }
+            pieces = in_pieces(all);
+        } else if cut {
+            truncate(&mut pieces, limit);
+        }
+        let bytes = if cut || bare {
+            pieces.iter().map(|piece| held_bytes(piece)).sum()
+        } else {
+            self.bytes
+        };
+        Found::new(pieces, bytes)
+    }
+}
+
+fn held_bytes(versions: &[Version]) -> u64 {
+    versions.iter().map(Version::held_bytes).sum()
+}
+
+/// Divides a long list into pieces, which can be freed one by one.
+fn in_pieces(all: Vec<Version>) -> Vec<Vec<Version>> {
+    if all.len() <= PIECE_KEYS {
+        return vec![all];
+    }
+    let mut pieces = Vec::with_capacity(all.len().div_ceil(PIECE_KEYS));
+    let mut all = all.into_iter();
+    while all.len() > 0 {
+        pieces.push(all.by_ref().take(PIECE_KEYS).collect());
+    }
+    pieces
+}
+
+/// Truncates a list in pieces to its first `limit` keys.
+fn truncate(pieces: &mut Vec<Vec<Version>>, limit: usize) {
+    let mut left = limit;
+    for piece in pieces.iter_mut() {
+        piece.truncate(left);
+        left -= piece.len();
+    }
+    pieces.retain(|piece| !piece.is_empty());
+}
+
+/// The number of keys to fetch. Further keys are only counted.
+fn fetch_max(request: &RangeRequest) -> usize {
+    let by_key = request.sort_target == SortTarget::Key;
+    let as_they_come = match request.sort_order {
+        SortOrder::None => true,
+        SortOrder::Ascend => by_key,
+        SortOrder::Descend => false,
+    };
+    match limit(request) {
+        _ if request.count_only => 0,
+        Some(limit) if as_they_come && !request.has_filters() => limit.saturating_add(1),
+        Some(_) | None => usize::MAX,
+    }
+}
+
+/// A sorted read with a limit regularly drops keys that cannot be in its result. This is the number
+/// of found keys at which it does so. None if it does not, or if the limit is so large that each
+/// sort would take long.
+fn sort_at(request: &RangeRequest) -> Option<usize> {
+    let all = fetch_max(request) == usize::MAX;
+    limit(request).filter(|limit| all && *limit <= 1024).map(|limit| 2 * limit + 1024)
+}
+
+fn limit(request: &RangeRequest) -> Option<usize> {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0 && !request.count_only)
+}
+
+fn passes(request: &RangeRequest, version: &Version) -> bool {
+    let within =
+        |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
+    within(version.main, request.min_mod_revision, request.max_mod_revision)
+        && within(version.create, request.min_create_revision, request.max_create_revision)
+}
+
+/// Drops all but the first `limit + 1` sorted keys (one more shows that there are more). The
+/// dropped keys cannot be in the result: equal elements are ordered by key, and keys are found in
+/// that order.
+fn shorten(request: &RangeRequest, found: &mut Vec<Version>) {
+    sort(request, found);
+    if let Some(limit) = limit(request) {
+        found.truncate(limit.saturating_add(1));
+    }
+}
+
+/// Whether the requested order differs from the order of keys.
+fn is_sorted(request: &RangeRequest) -> bool {
+    match request.sort_order {
+        SortOrder::None | SortOrder::Ascend => request.sort_target != SortTarget::Key,
+        SortOrder::Descend => true,
+    }
+}
+
+/// Sorts keys that are in order. Equal elements stay in order of their keys.
+fn sort(request: &RangeRequest, found: &mut [Version]) {
+    if !is_sorted(request) {
+        return;
+    }
+    let compare = |a: &Version, b: &Version| match request.sort_target {
+        SortTarget::Key => a.key().cmp(b.key()),
+        SortTarget::Version => a.version.cmp(&b.version),
+        SortTarget::Create => a.create.cmp(&b.create),
+        SortTarget::Mod => a.main.cmp(&b.main),
+        SortTarget::Value => a.value().cmp(b.value()),
+    };
+    match request.sort_order {
+        SortOrder::None | SortOrder::Ascend => found.sort_by(compare),
+        SortOrder::Descend => found.sort_by(|a, b| compare(b, a)),
+    }
+}
+
+impl Store {
+    /// Reads a range in one step. For ranges of unknown length there is [`RangeScan`].
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        self.find(request).map(RangeResponse::listed)
+    }
+
+    /// The same without copying keys and values.
+    pub fn find(&self, request: &RangeRequest) -> Result<RangeResponse<Found>, Error> {
+        let mut scan = RangeScan::unpinned(request.clone(), self)?;
+        let done = scan.step(self, usize::MAX)?;
+        assert!(done, "a step without bound ends the scan");
+        Ok(scan.collect())
+    }
+}

@@ -1,0 +1,66 @@
+//! Defragmentation: moves the remaining versions together after a compaction, so that whole pages
+//! of memory can be returned to the operating system.
+//!
+//! Versions are allocated in the order of writes. After a compaction, the remaining ones are spread
+//! over all pages, so no page is free. The allocator fills a page before it uses the next one, so
+//! copying all remaining versions frees the old pages. This copies the remaining data once, and
+//! only after compactions have freed at least half as much.
+//!
+//! Like physical compaction it affects nothing but memory, and its progress differs between
+//! members.
+
+use super::key_index::KeyIndex;
+
+/// If compactions have freed less than this, nothing is copied.
+const FREED_BYTES_MIN: u64 = 4 << 20;
+
+/// The largest number of bytes copied in one step, apart from its last version. It takes tens of
+/// microseconds.
+const STEP_BYTES: usize = 256 << 10;
+
+/// The progress of defragmentation.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Defrag {
+    /// The bytes that compactions have freed since the last defragmentation.
+    freed_bytes: u64,
+    /// The next record to be copied, and the place of the next version in it. None while no
+    /// defragmentation is in progress.
+    next: Option<(u32, usize)>,
+}
+
+impl Defrag {
+    /// Counts what a step of a compaction has freed.
+    pub(crate) fn note_freed(&mut self, bytes: u64) {
+        self.freed_bytes += bytes;
+    }
+
+    /// Copies up to `budget` records of `index`. True if none are left.
+    pub(crate) fn step(&mut self, index: &mut KeyIndex, budget: usize) -> bool {
+        let (used_bytes, _) = index.size_bytes();
+        let worthwhile = self.freed_bytes >= FREED_BYTES_MIN && self.freed_bytes > used_bytes / 2;
+        if self.next.is_none() && !worthwhile {
+            return true;
+        }
+        let (mut next, mut place) = self.next.unwrap_or_else(|| {
+            self.freed_bytes = 0;
+            (0, 0)
+        });
+        let end = index.numbers_end();
+        let mut copied_bytes = 0;
+        for _ in 0..budget {
+            if next >= end || copied_bytes >= STEP_BYTES {
+                break;
+            }
+            let left_bytes = STEP_BYTES - copied_bytes;
+            let (bytes, rest) = index.relocate(next, place, left_bytes);
+            copied_bytes += bytes;
+            (next, place) = rest.map_or((next + 1, 0), |place| (next, place));
+        }
+        if next < end {
+            self.next = Some((next, place));
+            return false;
+        }
+        self.next = None;
+        true
+    }
+}

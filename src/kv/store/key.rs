@@ -1,0 +1,128 @@
+//! A key in the index. Short keys are stored in the tree node, so they need no allocation, and a
+//! search reads no other memory.
+
+use std::borrow::Borrow;
+use std::fmt;
+
+/// The length up to which a key needs no allocation: 24 bytes without the tag and the length.
+const INLINE_BYTES: usize = 22;
+
+/// An owned key, ordered by its bytes.
+#[derive(Clone)]
+pub(crate) enum Key {
+    /// A short key, stored in place.
+    Inline {
+        /// The length of the key.
+        length: u8,
+        /// The key, followed by zeros.
+        bytes: [u8; INLINE_BYTES],
+    },
+    /// A long key.
+    Heap(Box<[u8]>),
+}
+
+const _: () = assert!(size_of::<Key>() == 24, "an index entry is to stay small");
+
+impl Key {
+    /// A copy of `key`.
+    pub(crate) fn new(key: &[u8]) -> Self {
+        if key.len() > INLINE_BYTES {
+            return Self::Heap(key.into());
+        }
+        let mut bytes = [0; INLINE_BYTES];
+        bytes[..key.len()].copy_from_slice(key);
+        Self::Inline { length: key.len() as u8, bytes }
+    }
+
+    /// The bytes of the key.
+    pub(crate) fn as_slice(&self) -> &[u8] {
+        match self {
+            Self::Inline { length, bytes } => &bytes[..usize::from(*length)],
+            Self::Heap(bytes) => bytes,
+        }
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        self.as_slice()
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_slice() == other.as_slice()
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        match (self, other) {
+            (Self::Inline { length, bytes }, Self::Inline { length: its_length, bytes: its }) => {
+                (numbers(bytes), length).cmp(&(numbers(its), its_length))
+            }
+            (Self::Heap(_), _) | (_, Self::Heap(_)) => self.as_slice().cmp(other.as_slice()),
+        }
+    }
+}
+
+/// Two numbers that are ordered like `bytes`, and faster to compare. They overlap.
+fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
+    let (first, last) = bytes.first_chunk().zip(bytes.last_chunk()).expect("the array is longer");
+    (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Key({})", self.as_slice().escape_ascii())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_and_long_keys_are_ordered_by_their_bytes() {
+        let long = [b'a'; INLINE_BYTES + 1];
+        let mut keys = [
+            Key::new(b"b"),
+            Key::new(&long),
+            Key::new(&long[1..]),
+            Key::new(b""),
+            Key::new(b"a\0"),
+            Key::new(b"a"),
+        ];
+        keys.sort();
+        let sorted: Vec<&[u8]> = keys.iter().map(Key::as_slice).collect();
+        let expected: [&[u8]; 6] = [b"", b"a", b"a\0", &long[1..], &long, b"b"];
+        assert_eq!(sorted, expected);
+        assert!(matches!(keys[3], Key::Inline { .. }));
+        assert!(matches!(keys[4], Key::Heap(_)));
+    }
+
+    #[test]
+    fn every_byte_and_the_length_count_in_a_comparison() {
+        let mut all = Vec::new();
+        for length in 0..INLINE_BYTES + 2 {
+            all.push(vec![0; length]);
+            for (place, byte) in (0..length).flat_map(|place| [(place, 1), (place, 255)]) {
+                let mut key = vec![0; length];
+                key[place] = byte;
+                all.push(key);
+            }
+        }
+        for (a, b) in all.iter().flat_map(|a| all.iter().map(move |b| (a, b))) {
+            assert_eq!(Key::new(a).cmp(&Key::new(b)), a.cmp(b), "{a:?} and {b:?}");
+        }
+    }
+}

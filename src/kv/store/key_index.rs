@@ -1,0 +1,537 @@
+//! All keys with their versions (etcd: `keyIndex`, which contains revisions only; here it contains
+//! the values too, since all data is in memory).
+//!
+//! An ordered tree maps each key to the number of its record, and the records are in a slab. So the
+//! tree is small (24 bytes of key and 4 of number), a record is exactly one cache line, and the
+//! list of changes refers to a key in 4 bytes. Most keys have one version, which is in the record.
+//! Older ones are in a queue beside it, oldest first.
+//!
+//! The tree also stores whether a key is deleted, so counting existing keys reads the tree only.
+//!
+//! The caller decides which versions may be removed.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::kv::types::KeyValue;
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::key::Key;
+use super::key_map::{Bounds, KeyMap};
+use super::revision::Revision;
+use super::slab::Slab;
+
+/// The estimated size of a version in memory without key and value: its share of tree, slab and
+/// allocator.
+const VERSION_OVERHEAD_BYTES: u64 = 128;
+
+/// Larger versions are not moved: any allocator gives them pages of their own.
+const MOVED_BYTES_MAX: usize = 64 << 10;
+
+/// A larger scratch buffer is not kept.
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
+
+/// One version of a key: a value, or a deletion (a tombstone, with `version` 0).
+#[expect(clippy::struct_field_names, reason = "a version's number is its version, to clients")]
+#[derive(Clone, Debug)]
+pub(crate) struct Version {
+    /// The key followed by the value, in one allocation of exact size. Responses share it.
+    blob: Arc<[u8]>,
+    /// The revision that created the key.
+    pub(crate) create: i64,
+    /// The number of puts since then. 0 marks a tombstone.
+    pub(crate) version: i64,
+    /// The lease to which the key is attached, or 0.
+    pub(crate) lease: i64,
+    /// The revision of this version (`mod_revision`).
+    pub(crate) main: i64,
+    /// The position within that revision.
+    pub(crate) sub: u32,
+    /// The length of the key in `blob`.
+    key_bytes: u32,
+}
+
+impl Version {
+    /// A version of `key` with these fields. `scratch` is a buffer that is reused to save an
+    /// allocation.
+    pub(crate) fn new(key: &[u8], value: &[u8], fields: &Fields, scratch: &mut Vec<u8>) -> Self {
+        scratch.clear();
+        scratch.extend_from_slice(key);
+        scratch.extend_from_slice(value);
+        let blob = Arc::from(scratch.as_slice());
+        if scratch.capacity() > SCRATCH_BYTES_MAX {
+            *scratch = Vec::new();
+        }
+        Self {
+            blob,
+            create: fields.create,
+            version: fields.version,
+            lease: fields.lease,
+            main: fields.at.main,
+            sub: fields.at.sub,
+            key_bytes: u32::try_from(key.len()).expect("keys are shorter than any request"),
+        }
+    }
+
+    /// The key.
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.blob[..self.key_bytes as usize]
+    }
+
+    /// The value. A tombstone has none.
+    pub(crate) fn value(&self) -> &[u8] {
+        &self.blob[self.key_bytes as usize..]
+    }
+
+    /// The key followed by the value.
+    pub(crate) fn blob(&self) -> &[u8] {
+        &self.blob
+    }
+
+    /// Whether the key was deleted here.
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.version == 0
+    }
+
+    /// The position in the history at which this version began.
+    pub(crate) fn revision(&self) -> Revision {
+        Revision { main: self.main, sub: self.sub }
+    }
+
+    /// Converts to the type that clients receive, and shares the bytes.
+    pub(crate) fn to_key_value(&self) -> KeyValue {
+        let mut key = bytes::Bytes::from_owner(Arc::clone(&self.blob));
+        let value = key.split_off(self.key_bytes as usize);
+        KeyValue {
+            key,
+            create_revision: self.create,
+            mod_revision: self.main,
+            version: self.version,
+            value,
+            lease: self.lease,
+        }
+    }
+
+    /// The same version without its value, so that the value is not kept in memory.
+    pub(crate) fn without_value(&self) -> Self {
+        Self { blob: Arc::from(self.key()), ..*self }
+    }
+
+    /// The memory that a copy of this version keeps in use if the store drops its own.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        (size_of::<Self>() + self.blob.len()) as u64
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.blob.len() as u64 + VERSION_OVERHEAD_BYTES
+    }
+
+    /// Copies the bytes to a new allocation, and returns how many were copied.
+    fn relocate(&mut self) -> usize {
+        if self.blob.len() > MOVED_BYTES_MAX {
+            return 0;
+        }
+        self.blob = Arc::from(&*self.blob);
+        self.blob.len()
+    }
+}
+
+/// The fields of a version apart from key and value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fields {
+    /// The position in the history.
+    pub(crate) at: Revision,
+    /// See [`Version::create`].
+    pub(crate) create: i64,
+    /// See [`Version::version`].
+    pub(crate) version: i64,
+    /// See [`Version::lease`].
+    pub(crate) lease: i64,
+}
+
+/// The versions of a key in ascending order. There is always at least one.
+#[derive(Debug)]
+pub(crate) struct Record {
+    /// The newest version.
+    head: Version,
+    /// All other versions, oldest first.
+    older: Option<Box<Older>>,
+}
+
+#[derive(Debug)]
+struct Older(VecDeque<Version>);
+
+const _: () = assert!(size_of::<Option<Record>>() == 64, "a record is to be one cache line");
+
+impl Record {
+    fn new(head: Version) -> Self {
+        Self { head, older: None }
+    }
+
+    fn push(&mut self, version: Version) {
+        assert!(self.head.revision() < version.revision());
+        let old = std::mem::replace(&mut self.head, version);
+        let older = self.older.get_or_insert_with(|| Box::new(Older(VecDeque::with_capacity(1))));
+        older.0.push_back(old);
+    }
+
+    /// The newest version.
+    pub(crate) fn head(&self) -> &Version {
+        &self.head
+    }
+
+    /// The version after the change at `as_of`. None if the key did not exist then.
+    pub(crate) fn live_at(&self, as_of: Revision) -> Option<&Version> {
+        let found = if self.head.revision() <= as_of {
+            &self.head
+        } else {
+            let older = &self.older.as_ref()?.0;
+            let begun = older.partition_point(|version| version.revision() <= as_of);
+            &older[begun.checked_sub(1)?]
+        };
+        let mut is_live = !found.is_tombstone();
+        is_live |= mutant(Mutant::TombstoneReadable);
+        is_live.then_some(found)
+    }
+
+    /// The version that the change at exactly `at` created.
+    pub(crate) fn exactly(&self, at: Revision) -> Option<&Version> {
+        if self.head.revision() == at {
+            return Some(&self.head);
+        }
+        let older = &self.older.as_ref()?.0;
+        older.binary_search_by_key(&at, Version::revision).ok().map(|place| &older[place])
+    }
+
+    /// The versions that belong to the history between a compaction at `compacted` and revision
+    /// `upto`, oldest first: the newest one up to `compacted`, unless it is a tombstone below
+    /// `compacted`, and all later ones. This does not depend on what physical compaction has
+    /// removed already.
+    pub(crate) fn retained(&self, compacted: i64, upto: i64) -> impl Iterator<Item = &Version> {
+        self.retained_after(None, compacted, upto)
+    }
+
+    /// The same without the versions up to `last`, for reading in steps: a key may have millions of
+    /// versions.
+    pub(crate) fn retained_after(
+        &self,
+        last: Option<Revision>,
+        compacted: i64,
+        upto: i64,
+    ) -> impl Iterator<Item = &Version> {
+        let known = self.upto(compacted);
+        let begin = match known.checked_sub(1).map(|place| self.nth(place)) {
+            Some(base) if base.is_tombstone() && base.main < compacted => known,
+            Some(_) => known - 1,
+            None => 0,
+        };
+        let read = last.map_or(0, |last| self.upto_revision(last));
+        (begin.max(read)..self.upto(upto)).map(|place| self.nth(place))
+    }
+
+    /// The number of versions that began at or before revision `main`.
+    pub(crate) fn upto(&self, main: i64) -> usize {
+        self.upto_revision(Revision::end_of(main))
+    }
+
+    /// The number of versions that began at or before `at`.
+    fn upto_revision(&self, at: Revision) -> usize {
+        let older = self.older.as_ref().map_or(0, |older| older.0.len());
+        if self.head.revision() <= at {
+            return older + 1;
+        }
+        self.older.as_ref().map_or(0, |older| older.0.partition_point(|v| v.revision() <= at))
+    }
+
+    fn nth(&self, place: usize) -> &Version {
+        match &self.older {
+            Some(older) if place < older.0.len() => &older.0[place],
+            Some(_) | None => &self.head,
+        }
+    }
+
+    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns the
+    /// freed bytes, and whether no version is left.
+    fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
+        assert!(self.head.revision() >= at, "a change outlives its record: {at:?}");
+        let goes = |version: &Version| {
+            let mut is_needless = version.revision() < at
+                || (tombstone_too && version.revision() == at && version.is_tombstone());
+            is_needless |= mutant(Mutant::CompactNewest) && version.revision() == at;
+            is_needless
+        };
+        let mut bytes = 0;
+        if let Some(older) = &mut self.older {
+            while older.0.front().is_some_and(goes) {
+                bytes += older.0.pop_front().map_or(0, |version| version.size_bytes());
+            }
+            if older.0.is_empty() {
+                self.older = None;
+            } else if older.0.capacity() > 8 + 4 * older.0.len() {
+                older.0.shrink_to_fit();
+            }
+        }
+        let empty = self.older.is_none() && goes(&self.head);
+        Trimmed { bytes: bytes + if empty { self.head.size_bytes() } else { 0 }, empty }
+    }
+
+    /// Copies the versions from `place` on to new allocations, and stops when it has copied
+    /// `bytes_max`. Returns how many bytes were copied, and where to continue, if versions are
+    /// left.
+    fn relocate(&mut self, mut place: usize, bytes_max: usize) -> (usize, Option<usize>) {
+        let mut copied = 0;
+        if let Some(older) = &mut self.older {
+            while let Some(version) = older.0.get_mut(place) {
+                if copied >= bytes_max {
+                    return (copied, Some(place));
+                }
+                copied += version.relocate() + size_of::<Version>();
+                place += 1;
+            }
+            // Any allocator gives a longer list pages of its own.
+            if older.0.len() * size_of::<Version>() <= MOVED_BYTES_MAX {
+                let mut versions = VecDeque::with_capacity(older.0.len());
+                versions.append(&mut older.0);
+                self.older = Some(Box::new(Older(versions)));
+            }
+        }
+        (copied + self.head.relocate(), None)
+    }
+}
+
+struct Trimmed {
+    bytes: u64,
+    empty: bool,
+}
+
+/// The number of a record, and whether its newest version is a tombstone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Slot(u32);
+
+impl Slot {
+    const DELETED: u32 = 1 << 31;
+
+    /// All numbers are below this.
+    const LIMIT: usize = Self::DELETED as usize - 1;
+
+    /// The record's number.
+    pub(crate) fn number(self) -> u32 {
+        self.0 & !Self::DELETED
+    }
+
+    /// Whether the key is deleted now.
+    pub(crate) fn is_deleted(self) -> bool {
+        self.0 & Self::DELETED != 0
+    }
+
+    fn new(number: u32, deleted: bool) -> Self {
+        Self(if deleted { number | Self::DELETED } else { number })
+    }
+}
+
+/// Converts `key` and `range_end` from a request, as etcd interprets them. None if the range is
+/// empty.
+pub(crate) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a>> {
+    let mut end = match range_end {
+        [] => Bound::Included(key),
+        [0] => Bound::Unbounded,
+        _ if range_end <= key => return None,
+        _ => Bound::Excluded(range_end),
+    };
+    if mutant(Mutant::RangeEndIncluded)
+        && let Bound::Excluded(last) = end
+    {
+        end = Bound::Included(last);
+    }
+    Some((Bound::Included(key), end))
+}
+
+/// All keys, in order.
+#[derive(Debug, Default)]
+pub(crate) struct KeyIndex {
+    order: KeyMap<Slot>,
+    slab: Slab<Record>,
+    scratch: Vec<u8>,
+    bytes: u64,
+    /// The number of keys that are not deleted.
+    live: usize,
+}
+
+impl KeyIndex {
+    /// The record of `key`.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
+        self.order.get(key).map(|slot| self.record(*slot))
+    }
+
+    /// The record of an entry of the tree.
+    pub(crate) fn record(&self, slot: Slot) -> &Record {
+        self.slab.get(slot.number()).expect("every key has a record")
+    }
+
+    /// The record with this number, unless it was removed.
+    pub(crate) fn numbered(&self, number: u32) -> Option<&Record> {
+        self.slab.get(number)
+    }
+
+    /// The keys in `bounds` in order, including deleted keys.
+    pub(crate) fn range(
+        &self,
+        bounds: Bounds<'_>,
+    ) -> impl Iterator<Item = (&Key, &Slot)> + use<'_> {
+        self.order.range(bounds)
+    }
+
+    /// The number of keys that have a record, including deleted keys.
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
+    /// The number of keys that exist.
+    pub(super) fn live_len(&self) -> usize {
+        self.live
+    }
+
+    /// The size of all versions, and the size of unused slots.
+    pub(crate) fn size_bytes(&self) -> (u64, u64) {
+        (self.bytes, self.slab.unused_bytes())
+    }
+
+    /// Puts a value at `at`. Returns the number of the changed record, and the previous lease of
+    /// the key.
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64, at: Revision) -> (u32, i64) {
+        let mut fields = Fields { at, create: at.main, version: 1, lease };
+        let (mut number, mut lease_before) = (0, 0);
+        self.order.update(key, |slot| {
+            self.live += usize::from(slot.is_none_or(|slot| slot.is_deleted()));
+            let record = slot.map(|slot| self.slab.get_mut(slot.number()));
+            let record = record.map(|record| record.expect("every key has a record"));
+            if let Some(Record { head, .. }) = record.as_deref() {
+                let mut exists = !head.is_tombstone();
+                exists |= mutant(Mutant::CreationForgotten);
+                if exists {
+                    (fields.create, fields.version) = (head.create, head.version + 1);
+                }
+                lease_before = head.lease;
+            }
+            let version = Version::new(key, value, &fields, &mut self.scratch);
+            self.bytes += version.size_bytes();
+            number = match slot.zip(record) {
+                Some((slot, record)) => {
+                    record.push(version);
+                    slot.number()
+                }
+                None => self.slab.insert(Record::new(version), Slot::LIMIT),
+            };
+            Slot::new(number, false)
+        });
+        (number, lease_before)
+    }
+
+    /// Deletes all existing keys in `bounds`. The first deletion is at `at`, and each further one
+    /// has the next `sub`. Calls `deleted` with the number of each record and the previous version
+    /// of its key.
+    pub(crate) fn delete(
+        &mut self,
+        bounds: Bounds<'_>,
+        mut at: Revision,
+        mut deleted: impl FnMut(u32, &Version),
+    ) {
+        for slot in self.order.values_mut(bounds) {
+            if slot.is_deleted() {
+                continue;
+            }
+            let number = slot.number();
+            *slot = Slot::new(number, true);
+            self.live -= 1;
+            let record = self.slab.get_mut(number).expect("every key has a record");
+            deleted(number, &record.head);
+            let fields = Fields { at, create: 0, version: 0, lease: 0 };
+            let tombstone = Version::new(record.head.key(), &[], &fields, &mut self.scratch);
+            self.bytes += tombstone.size_bytes();
+            record.push(tombstone);
+            at.sub += 1;
+        }
+    }
+
+    /// The number of every record is below this.
+    pub(super) fn numbers_end(&self) -> u32 {
+        self.slab.end()
+    }
+
+    /// Copies the versions of a record, if it exists, from `place` on to new allocations, and stops
+    /// when it has copied `bytes_max`. Returns how many bytes were copied, and where to continue,
+    /// if versions are left.
+    pub(super) fn relocate(
+        &mut self,
+        number: u32,
+        place: usize,
+        bytes_max: usize,
+    ) -> (usize, Option<usize>) {
+        let record = self.slab.get_mut(number);
+        record.map_or((0, None), |record| record.relocate(place, bytes_max))
+    }
+
+    /// Removes the versions of a record before `at`. If the version at `at` is a tombstone, also
+    /// removes that if `tombstone_too`.
+    pub(crate) fn trim(&mut self, number: u32, at: Revision, tombstone_too: bool) {
+        let record = self.slab.get_mut(number).expect("a listed change has a record");
+        let trimmed = record.trim(at, tombstone_too);
+        self.bytes -= trimmed.bytes;
+        if trimmed.empty {
+            mark(Mark::TombstoneSwept);
+            let record = self.slab.remove(number).expect("it was there just now");
+            let removed = self.order.remove(record.head.key());
+            assert!(
+                removed.is_some_and(|slot| slot.is_deleted() && slot.number() == number),
+                "the record of a deleted key is not the one its key names"
+            );
+        }
+    }
+}
+
+/// Builds an index from versions that arrive ordered by key and then by age.
+#[derive(Debug, Default)]
+pub(crate) struct Builder {
+    index: KeyIndex,
+    /// The record of the last key.
+    last: Option<u32>,
+}
+
+impl Builder {
+    /// Adds a version, and returns the number of its record. None if the versions are not in order.
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8], fields: &Fields) -> Option<u32> {
+        let KeyIndex { order, slab, scratch, bytes, live } = &mut self.index;
+        let version = Version::new(key, value, fields, scratch);
+        let (size_bytes, deleted) = (version.size_bytes(), version.is_tombstone());
+        let last = self.last.and_then(|number| Some((number, slab.get_mut(number)?)));
+        let number = match last {
+            Some((_, Record { head, .. }))
+                if (head.key(), head.revision()) >= (key, version.revision()) =>
+            {
+                return None;
+            }
+            Some((number, record)) if record.head.key() == key => {
+                *live -= usize::from(!record.head.is_tombstone());
+                record.push(version);
+                number
+            }
+            Some(_) | None => slab.insert(Record::new(version), Slot::LIMIT),
+        };
+        order.update(key, |_| Slot::new(number, deleted));
+        *bytes += size_bytes;
+        *live += usize::from(!deleted);
+        self.last = Some(number);
+        Some(number)
+    }
+
+    /// The versions of the last key.
+    pub(crate) fn last(&self) -> Option<&Record> {
+        self.index.numbered(self.last?)
+    }
+
+    /// The index.
+    pub(crate) fn finish(self) -> KeyIndex {
+        self.index
+    }
+}

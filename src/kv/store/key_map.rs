@@ -1,0 +1,272 @@
+//! An ordered map of keys that takes little more memory than its entries.
+//!
+//! The nodes of the standard library's tree have a fixed size, and keys that arrive in order leave
+//! them half empty: an entry of 28 bytes takes 64. Here the entries are in sorted lists, the
+//! leaves, which grow in small steps. The standard tree holds one entry for each leaf.
+//!
+//! Deliberately absent: merging leaves. A leaf shrinks with its entries, and goes with the last.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+
+use super::key::Key;
+
+/// The most entries of a leaf. An insertion moves half of them on average.
+const LEAF_MAX: usize = 128;
+
+/// A full leaf gets room for so many more entries.
+const LEAF_GROWTH: usize = 8;
+
+/// A range of keys.
+pub(crate) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+/// Values by key, in the order of the keys.
+#[derive(Debug)]
+pub(crate) struct KeyMap<V> {
+    /// The leaves by their limits. The keys of a leaf are at most its limit, and greater than the
+    /// limit before. None of these leaves is empty.
+    leaves: BTreeMap<Key, Leaf<V>>,
+    /// The keys that are greater than all limits.
+    last: Leaf<V>,
+    len: usize,
+}
+
+impl<V> Default for KeyMap<V> {
+    fn default() -> Self {
+        let last = Leaf { keys: Vec::new(), values: Vec::new() };
+        Self { leaves: BTreeMap::new(), last, len: 0 }
+    }
+}
+
+impl<V> KeyMap<V> {
+    /// The number of keys.
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The value of `key`.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
+        let key = Key::new(key);
+        let leaf = self.leaves.range::<Key, _>(&key..).next().map_or(&self.last, |(_, leaf)| leaf);
+        leaf.keys.binary_search(&key).ok().map(|place| &leaf.values[place])
+    }
+
+    /// Gives `key` the value that `next` makes of its present one, if it has one.
+    pub(crate) fn update(&mut self, key: &[u8], next: impl FnOnce(Option<&V>) -> V) {
+        let key = Key::new(key);
+        let leaf =
+            self.leaves.range_mut::<Key, _>(&key..).next().map_or(&mut self.last, |(_, leaf)| leaf);
+        match leaf.keys.binary_search(&key) {
+            Ok(place) => leaf.values[place] = next(Some(&leaf.values[place])),
+            Err(place) => {
+                leaf.insert(place, key, next(None));
+                self.len += 1;
+                if leaf.keys.len() == LEAF_MAX {
+                    let lower = leaf.split();
+                    let limit = lower.keys.last().expect("half of a full leaf").clone();
+                    self.leaves.insert(limit, lower);
+                }
+            }
+        }
+    }
+
+    /// Removes `key`, and returns its value.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
+        let key = Key::new(key);
+        let found = self.leaves.range_mut::<Key, _>(&key..).next();
+        let (limit, leaf) = found.map_or((None, &mut self.last), |(at, leaf)| (Some(at), leaf));
+        let value = leaf.remove(leaf.keys.binary_search(&key).ok()?);
+        self.len -= 1;
+        if let Some(limit) = limit.filter(|_| leaf.keys.is_empty()).cloned() {
+            self.leaves.remove(&limit);
+        }
+        Some(value)
+    }
+
+    /// The entries in `bounds`, in order.
+    pub(crate) fn range(
+        &self,
+        bounds: Bounds<'_>,
+    ) -> impl Iterator<Item = (&Key, &V)> + use<'_, V> {
+        let mut walk = Walk::new(bounds);
+        let leaves = self.leaves.range::<Key, _>(walk.limits()).map(|(_, leaf)| leaf);
+        let entries = leaves.chain([&self.last]).map_while(move |leaf| {
+            let places = walk.places(&leaf.keys)?;
+            Some(leaf.keys[places.clone()].iter().zip(&leaf.values[places]))
+        });
+        entries.flatten()
+    }
+
+    /// The values of the keys in `bounds`, in order, for changing them.
+    pub(crate) fn values_mut(&mut self, bounds: Bounds<'_>) -> impl Iterator<Item = &mut V> {
+        let mut walk = Walk::new(bounds);
+        let leaves = self.leaves.range_mut::<Key, _>(walk.limits()).map(|(_, leaf)| leaf);
+        let values = leaves.chain([&mut self.last]).map_while(move |leaf| {
+            let places = walk.places(&leaf.keys)?;
+            Some(&mut leaf.values[places])
+        });
+        values.flatten()
+    }
+}
+
+/// Entries in order. Keys and values are in two lists, since a pair of them would be padded.
+#[derive(Debug)]
+struct Leaf<V> {
+    keys: Vec<Key>,
+    values: Vec<V>,
+}
+
+impl<V> Leaf<V> {
+    fn insert(&mut self, place: usize, key: Key, value: V) {
+        if self.keys.len() == self.keys.capacity() {
+            self.keys.reserve_exact(LEAF_GROWTH);
+            self.values.reserve_exact(LEAF_GROWTH);
+        }
+        self.keys.insert(place, key);
+        self.values.insert(place, value);
+    }
+
+    fn remove(&mut self, place: usize) -> V {
+        self.keys.remove(place);
+        let value = self.values.remove(place);
+        if self.keys.capacity() > 2 * self.keys.len() + LEAF_GROWTH {
+            *self = self.take(self.keys.len());
+        }
+        value
+    }
+
+    /// Takes the lower half out.
+    fn split(&mut self) -> Self {
+        let lower = self.take(self.keys.len() / 2);
+        *self = self.take(self.keys.len());
+        lower
+    }
+
+    /// Moves the first `count` entries to lists of their size. An allocator may keep the whole
+    /// block of a list that only shrinks.
+    fn take(&mut self, count: usize) -> Self {
+        let (keys, values) = (self.keys.drain(..count), self.values.drain(..count));
+        Self { keys: keys.collect(), values: values.collect() }
+    }
+}
+
+/// The part of a range that is left when it is read leaf by leaf.
+struct Walk {
+    /// Unbounded after the first leaf.
+    begin: Bound<Key>,
+    /// None after the leaf in which the range ends.
+    end: Option<Bound<Key>>,
+}
+
+impl Walk {
+    fn new((begin, end): Bounds<'_>) -> Self {
+        Self { begin: begin.map(Key::new), end: Some(end.map(Key::new)) }
+    }
+
+    /// The limits of the leaves that may have keys of the range.
+    fn limits(&self) -> (Bound<&Key>, Bound<&Key>) {
+        (self.begin.as_ref(), Bound::Unbounded)
+    }
+
+    /// Which of the `keys` of the next leaf are in the range. None if the range has ended.
+    fn places(&mut self, keys: &[Key]) -> Option<Range<usize>> {
+        let end = self.end.as_ref()?;
+        let from = match std::mem::replace(&mut self.begin, Bound::Unbounded) {
+            Bound::Included(first) => keys.partition_point(|key| *key < first),
+            Bound::Excluded(before) => keys.partition_point(|key| *key <= before),
+            Bound::Unbounded => 0,
+        };
+        let is_within = |key: &Key| match end {
+            Bound::Included(last) => key <= last,
+            Bound::Excluded(after) => key < after,
+            Bound::Unbounded => true,
+        };
+        if keys.last().is_none_or(is_within) {
+            return Some(from..keys.len());
+        }
+        let count = keys[from..].partition_point(is_within);
+        self.end = None;
+        Some(from..from + count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeBounds;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Every third key is too long to be stored in place.
+    fn key(number: u16) -> Vec<u8> {
+        let tail: &[u8] = if number.is_multiple_of(3) { &[b'.'; 30] } else { &[] };
+        [&number.to_be_bytes(), tail].concat()
+    }
+
+    fn bound() -> impl Strategy<Value = Bound<Vec<u8>>> {
+        let key = || (0..1000_u16).prop_map(key);
+        let (included, excluded) =
+            (key().prop_map(Bound::Included), key().prop_map(Bound::Excluded));
+        prop_oneof![3 => included, 3 => excluded, 1 => Just(Bound::Unbounded)]
+    }
+
+    /// Entries that the leaves have room for.
+    fn room(map: &KeyMap<u32>) -> usize {
+        map.leaves.values().chain([&map.last]).map(|leaf| leaf.keys.capacity()).sum()
+    }
+
+    proptest! {
+        /// Runs of keys come and go, so that leaves fill, split and become empty.
+        #[test]
+        fn it_behaves_like_the_standard_tree(
+            steps in prop::collection::vec(
+                (0..1000_u16, 0..300_u16, 1..4_usize, any::<bool>(), bound(), bound()),
+                1..20,
+            ),
+        ) {
+            let (mut map, mut tree) = (KeyMap::<u32>::default(), BTreeMap::<Vec<u8>, u32>::new());
+            for (first, count, stride, removes, begin, end) in steps {
+                for key in (first..first + count).step_by(stride).map(key) {
+                    prop_assert_eq!(map.get(&key), tree.get(&key));
+                    if removes {
+                        prop_assert_eq!(map.remove(&key), tree.remove(&key));
+                    } else {
+                        map.update(&key, |old| old.map_or(1, |old| old + 1));
+                        *tree.entry(key).or_default() += 1;
+                    }
+                }
+                let bounds = (begin.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
+                let is_within = |key: &[u8]| RangeBounds::<[u8]>::contains(&bounds, key);
+                map.values_mut(bounds).for_each(|value| *value += 100);
+                for (_, value) in tree.iter_mut().filter(|(key, _)| is_within(key)) {
+                    *value += 100;
+                }
+                let all = || tree.iter().map(|(key, value)| (key.as_slice(), value));
+                let read = |bounds| map.range(bounds).map(|(key, value)| (key.as_slice(), value));
+                prop_assert!(read(bounds).eq(all().filter(|(key, _)| is_within(key))));
+                prop_assert!(read((Bound::Unbounded, Bound::Unbounded)).eq(all()));
+                prop_assert_eq!(map.len(), tree.len());
+            }
+        }
+    }
+
+    #[test]
+    fn the_room_follows_the_entries_in_any_order() {
+        const COUNT: usize = 1 << 16;
+        let orders: [fn(u16) -> u16; 3] = [|number| number, |number| !number, u16::reverse_bits];
+        for order in orders {
+            let mut map = KeyMap::default();
+            (0..=u16::MAX).for_each(|number| map.update(&key(order(number)), |_| 0));
+            assert!(room(&map) <= COUNT + COUNT / 8, "{}", room(&map));
+            for number in (0..=u16::MAX).filter(|number| !number.is_multiple_of(4)) {
+                map.remove(&key(number));
+            }
+            assert!(room(&map) <= COUNT * 5 / 8, "{}", room(&map));
+            for number in (0..=u16::MAX).step_by(4) {
+                map.remove(&key(number));
+            }
+            assert!(map.leaves.is_empty() && room(&map) <= LEAF_GROWTH);
+        }
+    }
+}

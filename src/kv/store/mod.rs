@@ -1,0 +1,294 @@
+//! The store: the index of keys, the list of changes, and the range of revisions that can be read.
+//!
+//! Anyone with a shared reference may read. Only [`Machine`](super::Machine) can change the store.
+//! A long read runs in steps, and each step holds the store's lock briefly.
+//!
+//! Reads and commands are in the files of their subjects, such as `range`, `txn` and `compaction`,
+//! which use this one.
+
+pub(crate) mod counts;
+pub(crate) mod defrag;
+pub(crate) mod key;
+pub(crate) mod key_index;
+pub(crate) mod key_map;
+pub(crate) mod lease_index;
+pub(crate) mod pins;
+pub(crate) mod revision;
+pub(crate) mod revision_log;
+pub(crate) mod slab;
+
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::alarm::Alarms;
+use super::auth::Auth;
+use super::command::Command;
+use super::corruption::HashCheck;
+use super::error::Error;
+use super::types::{Alarm, Event, EventKind, KeyValue};
+
+use counts::{Counts, OperationCounts};
+use defrag::Defrag;
+use key_index::{KeyIndex, Record, Version};
+use key_map::Bounds;
+use lease_index::LeaseIndex;
+use pins::Pins;
+use revision::Revision;
+use revision_log::{Change, RevisionLog};
+
+/// All keys at all revisions since the last compaction.
+#[derive(Debug)]
+pub struct Store {
+    pub(super) index: KeyIndex,
+    pub(super) changes: RevisionLog,
+    /// The newest revision, including that of the command being applied.
+    pub(super) revision: i64,
+    pub(super) compacted: i64,
+    /// The first change of its revision that physical compaction has yet to examine.
+    pub(super) swept: Revision,
+    pub(super) pins: Pins,
+    pub(super) defrag: Defrag,
+    pub(super) leases: LeaseIndex,
+    pub(super) alarms: Alarms,
+    pub(super) auth: Auth,
+    pub(super) hash_check: Option<HashCheck>,
+    pub(super) counts: Counts,
+}
+
+impl Store {
+    /// An empty store.
+    pub(super) fn new() -> Self {
+        Self {
+            index: KeyIndex::default(),
+            changes: RevisionLog::new(Revision::EMPTY_MAIN + 1),
+            revision: Revision::EMPTY_MAIN,
+            compacted: Revision::NEVER_COMPACTED,
+            swept: Revision { main: Revision::NEVER_COMPACTED, sub: 0 },
+            pins: Pins::default(),
+            defrag: Defrag::default(),
+            leases: LeaseIndex::default(),
+            alarms: Alarms::default(),
+            auth: Auth::default(),
+            hash_check: None,
+            counts: Counts::default(),
+        }
+    }
+
+    /// The current revision. It is 1 as long as nothing was written.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// The oldest readable revision, or -1 before the first compaction.
+    pub fn compacted_revision(&self) -> i64 {
+        self.compacted
+    }
+
+    /// The estimated size of the store in memory, including history and unused space: etcd's
+    /// `dbSize`. It is equal on members whose physical compaction has progressed equally.
+    pub fn size_bytes(&self) -> u64 {
+        let (used, unused) = self.index.size_bytes();
+        used + unused + self.leases.size_bytes() + self.auth.size_bytes()
+    }
+
+    /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy: etcd's
+    /// `dbSizeInUse`.
+    pub fn size_in_use_bytes(&self) -> u64 {
+        self.index.size_bytes().0 + self.leases.size_bytes() + self.auth.size_bytes()
+    }
+
+    /// The number of operations since this member created the store.
+    pub fn operations(&self) -> OperationCounts {
+        self.counts.now()
+    }
+
+    /// The number of keys that have any history, including deleted keys.
+    pub fn keys(&self) -> usize {
+        self.index.len()
+    }
+
+    /// The number of keys that exist.
+    pub(crate) fn live_keys(&self) -> usize {
+        self.index.live_len()
+    }
+
+    /// Whether no client has written a key or changed a user or role, and there is no lease.
+    pub fn is_unused(&self) -> bool {
+        self.revision == Revision::EMPTY_MAIN
+            && self.auth.revision() == Auth::default().revision()
+            && self.lease_count() == 0
+    }
+
+    /// Users, roles and permissions.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// The active alarms by member and kind, each with whether it is automatic.
+    pub fn alarms(&self) -> impl Iterator<Item = (Alarm, bool)> + '_ {
+        self.alarms.iter()
+    }
+
+    /// Whether the data of `member` differs from that of the others, or may differ.
+    pub fn is_corrupt(&self, member: u64) -> bool {
+        self.alarms.is_corrupt(member)
+    }
+
+    /// The reason why the alarms forbid `command`. None if they allow it.
+    pub fn refusal(&self, command: &Command) -> Option<Error> {
+        self.alarms.refusal(command)
+    }
+
+    /// The events of revision `main`, in order. There are none if the revision does not exist or is
+    /// compacted. At exactly the compacted revision, changes that later operations of the same
+    /// transaction overwrote are missing.
+    pub fn events(&self, main: i64) -> impl Iterator<Item = Event> + '_ {
+        self.events_above(self.compacted, main, true, |_| true)
+    }
+
+    /// The same for the keys that are `wanted`, with their previous states if `prev_kv`. History
+    /// above `horizon` is pinned and can be read.
+    pub(super) fn events_above<'a>(
+        &'a self,
+        horizon: i64,
+        main: i64,
+        prev_kv: bool,
+        mut wanted: impl FnMut(&[u8]) -> bool + 'a,
+    ) -> impl Iterator<Item = Event> + 'a {
+        let readable = main >= horizon;
+        let places = (0..u32::MAX).map(move |sub| Revision { main, sub });
+        places
+            .map_while(move |at| Some((at, self.changes.get(at).filter(|_| readable)?)))
+            .filter_map(move |(at, change)| self.event(horizon, at, change, prev_kv, &mut wanted))
+    }
+
+    /// The event of the change at `at`, if its key is `wanted`. See [`Self::events_above`].
+    pub(super) fn event(
+        &self,
+        horizon: i64,
+        at: Revision,
+        change: Change,
+        prev_kv: bool,
+        wanted: &mut impl FnMut(&[u8]) -> bool,
+    ) -> Option<Event> {
+        let Change::Of(number) = change else {
+            return None;
+        };
+        let record = self.index.numbered(number)?;
+        if !wanted(record.head().key()) {
+            return None;
+        }
+        // The searches take a while where a key has millions of versions, and writes wait.
+        let (version, before) = if at.main == horizon {
+            // At exactly the compacted revision, only the last state of a key is history.
+            let last = record.retained(horizon, i64::MAX).next();
+            (last.filter(|version| version.revision() == at)?, None)
+        } else {
+            let before = || record.live_at(Revision::end_of(at.main - 1));
+            (record.exactly(at)?, if prev_kv { before() } else { None })
+        };
+        let prev_kv = before.map(Version::to_key_value);
+        if version.is_tombstone() {
+            let key = bytes::Bytes::copy_from_slice(version.key());
+            let kv = KeyValue { key, mod_revision: at.main, ..KeyValue::default() };
+            return Some(Event { kind: EventKind::Delete, kv, prev_kv });
+        }
+        Some(Event { kind: EventKind::Put, kv: version.to_key_value(), prev_kv })
+    }
+
+    /// The current state of `key`.
+    pub(super) fn current(&self, key: &[u8]) -> Option<&Version> {
+        self.index.get(key).map(Record::head).filter(|head| !head.is_tombstone())
+    }
+
+    /// The current states of the keys in `bounds`, in order.
+    pub(super) fn current_range(&self, bounds: Bounds<'_>) -> impl Iterator<Item = &Version> {
+        self.index
+            .range(bounds)
+            .filter(|(_, slot)| !slot.is_deleted())
+            .map(|(_, slot)| self.index.record(*slot).head())
+    }
+
+    /// The revision to read for the one in a request, where 0 means the current one.
+    pub(super) fn readable(&self, revision: i64) -> Result<i64, Error> {
+        if revision <= 0 {
+            return Ok(self.revision);
+        }
+        if revision > self.revision {
+            mark(Mark::FutureRefused);
+            if mutant(Mutant::FutureAnswered) {
+                return Ok(self.revision);
+            }
+            return Err(Error::FutureRevision);
+        }
+        let mut oldest = self.compacted;
+        oldest += i64::from(mutant(Mutant::CompactedOffByOne));
+        if revision < oldest {
+            mark(Mark::CompactedRefused);
+            return Err(Error::Compacted);
+        }
+        Ok(revision)
+    }
+}
+
+/// The changes of one command. They all have one revision, which begins with the first change.
+#[derive(Debug)]
+pub(super) struct Write<'a> {
+    pub(super) store: &'a mut Store,
+    begin: i64,
+    next: Revision,
+}
+
+impl<'a> Write<'a> {
+    pub(super) fn new(store: &'a mut Store) -> Self {
+        let begin = store.revision;
+        let main = begin.checked_add(1).expect("revisions do not run out");
+        Self { store, begin, next: Revision { main, sub: 0 } }
+    }
+
+    /// The current revision. It is raised by the first change.
+    pub(super) fn revision(&self) -> i64 {
+        self.store.revision
+    }
+
+    /// The last change of this command so far. The next operation of a transaction sees all changes
+    /// up to it.
+    pub(super) fn so_far(&self) -> Revision {
+        let mut last = match self.next.sub.checked_sub(1) {
+            Some(sub) => Revision { sub, ..self.next },
+            None => Revision::end_of(self.store.revision),
+        };
+        if mutant(Mutant::TxnReadsItsEnd) && self.next.sub > 0 {
+            last = Revision::end_of(self.next.main);
+        }
+        last
+    }
+
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
+        let (record, before) = self.store.index.put(key, value, lease, self.next);
+        self.store.leases.move_key(key, before, lease);
+        self.store.changes.push(self.next, record);
+        self.next.sub = self.next.sub.checked_add(1).expect("a command is of bounded size");
+        self.store.revision = self.next.main;
+        if mutant(Mutant::RevisionPerOperation) {
+            self.next = Revision { main: self.next.main + 1, sub: 0 };
+        }
+    }
+
+    /// Deletes the keys in `bounds`, and returns their number.
+    pub(super) fn delete(&mut self, bounds: Bounds<'_>) -> u32 {
+        let first = self.next;
+        let Store { index, changes, leases, .. } = &mut *self.store;
+        index.delete(bounds, first, |record, before| {
+            changes.push(self.next, record);
+            leases.move_key(before.key(), before.lease, 0);
+            self.next.sub += 1;
+        });
+        let mut has_changes = self.next.sub > 0;
+        has_changes &= !mutant(Mutant::RevisionNotBumped);
+        if has_changes {
+            self.store.revision = self.next.main;
+        }
+        assert!(self.store.revision - self.begin <= 1);
+        self.next.sub - first.sub
+    }
+}

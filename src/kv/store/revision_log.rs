@@ -1,0 +1,240 @@
+//! The keys that each revision changed, in order. Watches read history from it, and compaction
+//! finds removable versions by it, so its work is proportional to the changes, not to the keys.
+//!
+//! Every revision contains a change, so revisions are consecutive, and a revision is found by its
+//! position in a queue. That takes 4 bytes for a revision and 4 for a change, where a map from
+//! revisions to keys would take about 60.
+
+use std::collections::VecDeque;
+
+use crate::testpoints::{Mark, mark};
+
+use super::revision::Revision;
+
+/// Marks a change that a snapshot did not contain (see [`RevisionLog::restore`]).
+const NONE: u32 = u32::MAX;
+
+/// Where the version is that a change created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// In the record with this number, unless it has been compacted.
+    Of(u32),
+    /// Nowhere: the snapshot did not contain it.
+    Lost,
+}
+
+impl Change {
+    fn new(record: u32) -> Self {
+        if record == NONE { Self::Lost } else { Self::Of(record) }
+    }
+}
+
+/// The number of the changed record for each change, by revision.
+#[derive(Debug)]
+pub(crate) struct RevisionLog {
+    /// The changed record for each change.
+    records: VecDeque<u32>,
+    /// Where in `records` each revision begins, counted from the first change ever. The count
+    /// wraps, since there are always fewer than 2^32 changes.
+    begins: VecDeque<u32>,
+    /// The number of changes that were removed from the front of `records`, wrapping.
+    taken: u32,
+    /// The revision at the front of `begins`.
+    first: i64,
+}
+
+impl RevisionLog {
+    /// An empty log, whose first change will have revision `first`.
+    pub(crate) fn new(first: i64) -> Self {
+        Self { records: VecDeque::new(), begins: VecDeque::new(), taken: 0, first }
+    }
+
+    /// The revision of the oldest change or, if there is none, of the next one.
+    pub(crate) fn first(&self) -> i64 {
+        self.first
+    }
+
+    /// The revision after the newest change.
+    fn next(&self) -> i64 {
+        self.first + (self.begins.len() as u64).cast_signed()
+    }
+
+    /// The position of the next change.
+    fn end(&self) -> u32 {
+        self.taken.wrapping_add(self.records.len() as u32)
+    }
+
+    /// Adds a change. It has to be the next one of its revision, or the first of the next revision.
+    pub(crate) fn push(&mut self, at: Revision, record: u32) {
+        assert!(self.records.len() < NONE as usize, "more changes than any memory holds");
+        let end = self.end();
+        if at.main == self.next() {
+            assert!(at.sub == 0, "a revision begins with its first change: {at:?}");
+            self.begins.push_back(end);
+        }
+        let begin = self.begins.back().expect("a revision was begun");
+        assert!(
+            at.main == self.next() - 1 && at.sub == end.wrapping_sub(*begin),
+            "changes come without gaps: {at:?}"
+        );
+        self.records.push_back(record);
+    }
+
+    /// Builds a log from the changes in a snapshot, which are in order. Of revision `first`, some
+    /// may have been compacted, and their places stay empty. None if any other change is missing.
+    pub(crate) fn restore(
+        first: i64,
+        upto: i64,
+        changes: impl Iterator<Item = (Revision, u32)>,
+    ) -> Option<Self> {
+        /// More changes than one command can overwrite within itself.
+        const GAP_MAX: u32 = 1 << 24;
+        let mut restored = Self::new(first);
+        for (at, record) in changes {
+            let mut next = restored.end_of(at.main)?;
+            if at.main == first && at.sub >= next && at.sub - next < GAP_MAX {
+                for sub in next..at.sub {
+                    mark(Mark::ChangesLost);
+                    restored.push(Revision { main: first, sub }, NONE);
+                }
+                next = at.sub;
+            }
+            if at.sub != next {
+                return None;
+            }
+            restored.push(at, record);
+        }
+        (restored.next() == upto + 1).then_some(restored)
+    }
+
+    /// The next `sub` of revision `main`, if that is the last revision or the one after it.
+    fn end_of(&self, main: i64) -> Option<u32> {
+        if main == self.next() {
+            return Some(0);
+        }
+        let begin = self.begins.back().filter(|_| main == self.next() - 1)?;
+        Some(self.end().wrapping_sub(*begin))
+    }
+
+    /// The change at `at`.
+    pub(crate) fn get(&self, at: Revision) -> Option<Change> {
+        let (begin, end) = self.span(at.main)?;
+        if at.sub >= end.wrapping_sub(begin) {
+            return None;
+        }
+        let offset = begin.wrapping_add(at.sub).wrapping_sub(self.taken);
+        self.records.get(offset as usize).copied().map(Change::new)
+    }
+
+    /// The number of changes of revision `main`, or 0 if there is no such revision.
+    pub(crate) fn count(&self, main: i64) -> usize {
+        self.span(main).map_or(0, |(begin, end)| end.wrapping_sub(begin) as usize)
+    }
+
+    /// The positions at which revision `main` begins and ends.
+    fn span(&self, main: i64) -> Option<(u32, u32)> {
+        let place = usize::try_from(main.checked_sub(self.first)?).ok()?;
+        let begin = *self.begins.get(place)?;
+        let end = match self.begins.get(place + 1) {
+            Some(next) => *next,
+            None => self.end(),
+        };
+        Some((begin, end))
+    }
+
+    /// The oldest change.
+    pub(crate) fn front(&self) -> Option<(Revision, Change)> {
+        let begin = self.begins.front()?;
+        let at = Revision { main: self.first, sub: self.taken.wrapping_sub(*begin) };
+        Some((at, Change::new(*self.records.front()?)))
+    }
+
+    /// Removes the oldest change.
+    pub(crate) fn pop(&mut self) {
+        if self.records.pop_front().is_none() {
+            return;
+        }
+        self.taken = self.taken.wrapping_add(1);
+        let next = match self.begins.get(1) {
+            Some(next) => *next,
+            None => self.end(),
+        };
+        if next == self.taken {
+            self.begins.pop_front();
+            self.first += 1;
+        }
+        if self.records.capacity() > 4096 && self.records.capacity() / 8 > self.records.len() {
+            self.records.shrink_to(2 * self.records.len());
+            self.begins.shrink_to(2 * self.begins.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(main: i64, sub: u32) -> Revision {
+        Revision { main, sub }
+    }
+
+    #[test]
+    fn changes_are_found_by_revision_also_after_the_oldest_are_gone() {
+        let mut changes = RevisionLog::new(2);
+        for (revision, record) in [(at(2, 0), 7), (at(3, 0), 8), (at(3, 1), 9), (at(4, 0), 7)] {
+            changes.push(revision, record);
+        }
+        assert_eq!(changes.get(at(3, 1)), Some(Change::Of(9)));
+        assert_eq!(changes.get(at(3, 2)), None);
+        assert_eq!(changes.get(at(5, 0)), None);
+        assert_eq!([1, 2, 3, 4, 5].map(|main| changes.count(main)), [0, 1, 2, 1, 0]);
+        changes.pop();
+        changes.pop();
+        assert_eq!(changes.front(), Some((at(3, 1), Change::Of(9))));
+        assert_eq!(changes.get(at(3, 0)), None);
+        assert_eq!(changes.get(at(3, 1)), Some(Change::Of(9)));
+        assert_eq!(changes.get(at(4, 0)), Some(Change::Of(7)));
+        changes.pop();
+        changes.pop();
+        assert_eq!((changes.first(), changes.front()), (5, None));
+        changes.push(at(5, 0), 1);
+        assert_eq!(changes.front(), Some((at(5, 0), Change::Of(1))));
+    }
+
+    #[test]
+    fn positions_wrap() {
+        let mut changes = RevisionLog::new(2);
+        changes.taken = u32::MAX - 1;
+        for record in 2..8 {
+            changes.push(at(i64::from(record), 0), record);
+            changes.push(at(i64::from(record), 1), record + 100);
+        }
+        for record in 2..8 {
+            let found = changes.get(at(i64::from(record), 1));
+            assert_eq!(found, Some(Change::Of(record + 100)));
+        }
+        for _ in 0..5 {
+            changes.pop();
+        }
+        assert_eq!(changes.front(), Some((at(4, 1), Change::Of(104))));
+    }
+
+    #[test]
+    fn a_restored_list_may_lack_changes_of_its_oldest_revision_only() {
+        let some = [(at(5, 1), 1), (at(5, 3), 2), (at(6, 0), 3)];
+        let restored = RevisionLog::restore(5, 6, some.into_iter()).unwrap();
+        assert_eq!(restored.front(), Some((at(5, 0), Change::Lost)));
+        assert_eq!(restored.get(at(5, 3)), Some(Change::Of(2)));
+        assert_eq!(restored.get(at(6, 0)), Some(Change::Of(3)));
+        for (upto, wrong) in [
+            (6, vec![(at(5, 0), 1)]),
+            (5, vec![(at(5, 0), 1), (at(6, 0), 1)]),
+            (6, vec![(at(5, 0), 1), (at(6, 1), 1)]),
+            (7, vec![(at(5, 0), 1), (at(7, 0), 1)]),
+            (5, vec![(at(5, u32::MAX), 1)]),
+            (5, vec![(at(4, 0), 1)]),
+        ] {
+            assert!(RevisionLog::restore(5, upto, wrong.iter().copied()).is_none(), "{wrong:?}");
+        }
+    }
+}

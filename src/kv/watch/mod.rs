@@ -1,0 +1,431 @@
+//! The parts of watches that need the store: sets of keys, an index from a changed key to the
+//! watches that contain it, and a reader of changes.
+//!
+//! A [`ChangeReader`] pins the history that it has not read yet, so no compaction removes a change,
+//! or its previous value (`prev_kv`), before it is delivered. A reader without a pin
+//! ([`Store::history`]) may find its revision compacted.
+//!
+//! One command may delete the whole store. So the events of a revision with many changes are read
+//! in steps ([`RevisionReader`]), and are never in memory all at once.
+//!
+//! Deliberately absent: queues, streams and slow clients. They are in `server`.
+
+mod interval;
+mod owners;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use self::interval::{Interval, IntervalTree};
+use self::owners::Owners;
+use crate::testpoints::{Mutant, mutant};
+
+use super::store::Store;
+use super::store::pins::Pin;
+use super::store::revision::Revision;
+use super::store::revision_log::Change;
+use super::types::Event;
+
+/// The keys of a watch, as etcd defines them: one key, a range, or all keys from one on. Clones
+/// share the bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeySet {
+    /// One key.
+    One(Arc<[u8]>),
+    /// All keys from the start to before the end.
+    Range(Interval),
+}
+
+impl KeySet {
+    /// The keys from `key` to `range_end`. None if the range is empty.
+    pub fn new(key: Bytes, range_end: Bytes) -> Option<Self> {
+        // As in etcd, an empty key means the first possible key.
+        let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
+        // A set has memory of its own. Otherwise it would keep the whole request.
+        let owned = |bytes: Bytes| Arc::<[u8]>::from(&bytes[..]);
+        match &range_end[..] {
+            [] => Some(Self::One(owned(key))),
+            [0] => Some(Self::Range(Interval { start: owned(key), end: None })),
+            end if end <= &key[..] => None,
+            _ => Some(Self::Range(Interval { start: owned(key), end: Some(owned(range_end)) })),
+        }
+    }
+
+    /// Whether the set contains `key`.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        match self {
+            Self::One(one) => **one == *key,
+            Self::Range(interval) => interval.contains(key),
+        }
+    }
+
+    /// The length of the keys that define the set.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::One(key) => key.len(),
+            Self::Range(Interval { start, end }) => {
+                start.len() + end.as_deref().map_or(0, <[u8]>::len)
+            }
+        }
+    }
+}
+
+/// An index from keys to watches. `T` identifies a watch.
+#[derive(Debug)]
+pub struct KeySetIndex<T> {
+    keys: BTreeMap<Arc<[u8]>, Owners<T>>,
+    ranges: IntervalTree<T>,
+}
+
+impl<T> Default for KeySetIndex<T> {
+    fn default() -> Self {
+        Self { keys: BTreeMap::new(), ranges: IntervalTree::default() }
+    }
+}
+
+impl<T: Clone + Ord> KeySetIndex<T> {
+    /// Adds watch `who` of `keys`.
+    pub fn insert(&mut self, keys: &KeySet, who: T) {
+        match keys {
+            KeySet::One(key) => match self.keys.entry(Arc::clone(key)) {
+                Entry::Occupied(mut entry) => entry.get_mut().insert(who),
+                Entry::Vacant(entry) => {
+                    entry.insert(Owners::One(who));
+                }
+            },
+            KeySet::Range(interval) => self.ranges.insert(interval, who),
+        }
+    }
+
+    /// Removes watch `who` of `keys`. False if it was not there.
+    pub fn remove(&mut self, keys: &KeySet, who: &T) -> bool {
+        if !self.contains(keys, who) {
+            return false;
+        }
+        match keys {
+            KeySet::One(key) => {
+                if self.keys.get_mut(key).is_some_and(|owners| owners.remove(who)) {
+                    self.keys.remove(key);
+                }
+            }
+            KeySet::Range(interval) => self.ranges.remove(interval, who),
+        }
+        true
+    }
+
+    /// Whether watch `who` of `keys` was added.
+    pub fn contains(&self, keys: &KeySet, who: &T) -> bool {
+        let owners = match keys {
+            KeySet::One(key) => self.keys.get(key),
+            KeySet::Range(interval) => self.ranges.owners(interval),
+        };
+        owners.is_some_and(|owners| owners.contains(who))
+    }
+
+    /// Visits all watches of `key`. One that was added with several sets may be visited several
+    /// times.
+    pub fn visit<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a T)) {
+        self.keys.get(key).into_iter().flat_map(Owners::iter).for_each(&mut visit);
+        self.ranges.visit(key, &mut visit);
+    }
+
+    /// Visits all watches.
+    pub fn visit_all<'a>(&'a self, mut visit: impl FnMut(&'a T)) {
+        self.keys.values().flat_map(Owners::iter).for_each(&mut visit);
+        self.ranges.visit_intervals(&mut |_: &'a Interval, owners: &'a Owners<T>| {
+            owners.iter().for_each(&mut visit);
+        });
+    }
+
+    /// The number of watches of `key`.
+    pub fn count(&self, key: &[u8]) -> usize {
+        self.keys.get(key).map_or(0, Owners::len) + self.ranges.count(key)
+    }
+
+    /// Finds the watches of ranges that contain more than `keys_max` of `keys`, which have to be in
+    /// order. Returns them, and those of `keys` that any other watch contains. Many watches of one
+    /// range take little more time than one.
+    pub fn divide<'a>(&self, keys: &[&'a [u8]], keys_max: usize) -> (Vec<T>, BTreeSet<&'a [u8]>) {
+        let mut overrun = Vec::new();
+        let mut wanted: BTreeSet<&[u8]> =
+            keys.iter().copied().filter(|key| self.keys.contains_key(*key)).collect();
+        self.ranges.visit_intervals(&mut |interval: &Interval, owners: &Owners<T>| {
+            let contained = interval.part_of(keys);
+            if contained.len() > keys_max {
+                overrun.extend(owners.iter().cloned());
+            } else {
+                wanted.extend(contained.iter().copied());
+            }
+        });
+        (overrun, wanted)
+    }
+}
+
+/// The requested history has been compacted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compacted {
+    /// The oldest readable revision.
+    pub revision: i64,
+}
+
+/// Reads the changes of a store in order, and pins the history that it has not read yet.
+#[derive(Clone, Debug)]
+pub struct ChangeReader {
+    read: i64,
+    pin: Pin,
+}
+
+impl ChangeReader {
+    /// Begins with the next revision of `store`.
+    pub fn begin(store: &Store) -> Self {
+        Self { read: store.revision(), pin: store.pins.pin(store.revision()) }
+    }
+
+    /// Begins with revision `next`, or with the next revision of `store` if that is lower. None if
+    /// the history is compacted.
+    pub fn begin_at(store: &Store, next: i64) -> Option<Self> {
+        let read = store.revision().min(next - 1);
+        (read >= store.compacted_revision()).then(|| Self { read, pin: store.pins.pin(read) })
+    }
+
+    /// The last revision that was read.
+    pub fn revision(&self) -> i64 {
+        self.read
+    }
+
+    /// A reader of the events of `keys` in revision `main`, which this one has not read yet. They
+    /// contain the previous state of the key if `prev_kv`. It pins them, also if the revision is
+    /// compacted.
+    ///
+    /// # Errors
+    ///
+    /// The store was replaced, and the new one lacks the revision.
+    pub fn begin_revision(
+        &self,
+        store: &Store,
+        keys: KeySet,
+        main: i64,
+        prev_kv: bool,
+    ) -> Result<RevisionReader, Compacted> {
+        if self.pin.is_of(&store.pins) {
+            assert!(main > self.read, "{main} is not pinned: {self:?}");
+            return Ok(RevisionReader::new(store, keys, main, prev_kv, main - 1));
+        }
+        RevisionReader::begin(store, keys, main, prev_kv)
+    }
+
+    /// The number of changes of the next revision, or 0 if there is none.
+    pub fn next_changes(&self, store: &Store) -> usize {
+        store.changes.count(self.read + 1)
+    }
+
+    /// The key of each change of the next revision, in the order of the keys.
+    pub fn next_keys<'a>(&self, store: &'a Store) -> Vec<&'a [u8]> {
+        let main = self.read + 1;
+        let changes = (0..u32::MAX).map_while(|sub| store.changes.get(Revision { main, sub }));
+        let key = |change| match change {
+            Change::Of(number) => store.index.numbered(number).map(|record| record.head().key()),
+            Change::Lost => None,
+        };
+        let mut keys: Vec<&[u8]> = changes.filter_map(key).collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    /// Reads the next revision, if there is one. Returns it with the events of the `wanted` keys,
+    /// which contain the previous state of the key if `prev_kv`.
+    ///
+    /// # Errors
+    ///
+    /// The store was replaced by one whose history begins later. The reader continues after the
+    /// newest revision of the new store.
+    pub fn next(
+        &mut self,
+        store: &Store,
+        prev_kv: bool,
+        wanted: impl FnMut(&[u8]) -> bool,
+    ) -> Result<Option<(i64, Vec<Event>)>, Compacted> {
+        let replaced = !self.pin.is_of(&store.pins);
+        let horizon = if replaced { store.compacted_revision() } else { self.read };
+        if replaced && mutant(Mutant::WatchRewound) {
+            self.read = horizon.max(1);
+        }
+        let next = self.read + 1;
+        if next < horizon {
+            *self = Self::begin(store);
+            return Err(Compacted { revision: horizon });
+        }
+        if next > store.revision() {
+            if replaced {
+                self.pin = store.pins.pin(self.read);
+            }
+            return Ok(None);
+        }
+        let events = store.events_above(horizon, next, prev_kv, wanted).collect();
+        self.read = next;
+        self.pin = store.pins.pin(next);
+        Ok(Some((next, events)))
+    }
+}
+
+/// Events from history. Each revision is complete.
+#[derive(Debug)]
+pub struct History {
+    /// The events in order.
+    pub events: Vec<Event>,
+    /// The first revision that was not read.
+    pub next: i64,
+    /// Whether `next` is too large to be read at once. Then a [`RevisionReader`] has to read it.
+    pub next_is_large: bool,
+    /// The current revision of the store.
+    pub revision: i64,
+}
+
+impl Store {
+    /// Reads the events of `keys` from revision `from` on. They contain the previous state of the
+    /// key if `prev_kv`. Stops after the revision that reaches `changes_max` changes or `bytes_max`
+    /// bytes of events, and before a revision that exceeds either by itself. A single event may
+    /// have any size.
+    ///
+    /// # Errors
+    ///
+    /// The history at `from` is compacted.
+    pub fn history(
+        &self,
+        keys: &KeySet,
+        from: i64,
+        prev_kv: bool,
+        changes_max: usize,
+        bytes_max: usize,
+    ) -> Result<History, Compacted> {
+        let compacted = self.compacted_revision();
+        let mut is_compacted = from < compacted;
+        is_compacted &= !mutant(Mutant::CompactedWatchSilent);
+        if is_compacted {
+            return Err(Compacted { revision: compacted });
+        }
+        let (mut events, mut next, mut next_is_large) = (Vec::new(), from, false);
+        let (mut changes, mut bytes) = (0, 0);
+        while next <= self.revision() && changes < changes_max && bytes < bytes_max {
+            let next_changes = self.changes.count(next);
+            let begin = events.len();
+            if next_changes <= changes_max {
+                let wanted = |key: &[u8]| keys.contains(key);
+                events.extend(self.events_above(compacted, next, prev_kv, wanted));
+            }
+            let next_bytes = events[begin..].iter().map(Event::size_bytes).sum::<usize>();
+            next_is_large =
+                next_changes > changes_max || (events.len() > begin + 1 && next_bytes > bytes_max);
+            if next_is_large {
+                events.truncate(begin);
+                break;
+            }
+            bytes += next_bytes;
+            // A revision counts even if all its changes are compacted.
+            changes += next_changes + 1;
+            next += 1;
+        }
+        Ok(History { events, next, next_is_large, revision: self.revision() })
+    }
+}
+
+/// Reads the events of one revision in steps. The result does not depend on what is compacted
+/// between them: a step fails if that would change it.
+#[derive(Clone, Debug)]
+pub struct RevisionReader {
+    keys: KeySet,
+    /// Whether the events contain the previous state of the key.
+    prev_kv: bool,
+    /// The next change to be read.
+    next: Revision,
+    /// See [`horizon`].
+    horizon: i64,
+    /// Keeps the history that the other steps need. None once it is released.
+    pin: Option<Pin>,
+    ended: bool,
+}
+
+impl RevisionReader {
+    /// Begins to read the events of `keys` in revision `main`, and pins them. They contain the
+    /// previous state of the key if `prev_kv`.
+    ///
+    /// # Errors
+    ///
+    /// The revision is compacted.
+    pub fn begin(store: &Store, keys: KeySet, main: i64, prev_kv: bool) -> Result<Self, Compacted> {
+        Ok(Self::new(store, keys, main, prev_kv, horizon(store, main)?))
+    }
+
+    fn new(store: &Store, keys: KeySet, main: i64, prev_kv: bool, horizon: i64) -> Self {
+        let pin = Some(store.pins.pin(horizon));
+        Self { keys, prev_kv, next: Revision { main, sub: 0 }, horizon, pin, ended: false }
+    }
+
+    /// A reader of the same events that begins again.
+    #[must_use]
+    pub fn restarted(&self) -> Self {
+        Self { next: Revision { sub: 0, ..self.next }, ended: false, ..self.clone() }
+    }
+
+    /// The revision.
+    pub fn revision(&self) -> i64 {
+        self.next.main
+    }
+
+    /// Whether all events were read.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
+    /// Releases the history. The next step fails if it was compacted by then.
+    pub fn release(&mut self) {
+        self.pin = None;
+    }
+
+    /// Reads up to `changes_max` changes, but stops after the event that reaches `bytes_max` bytes.
+    ///
+    /// # Errors
+    ///
+    /// The revision was compacted after the history was released or the store was replaced.
+    pub fn step(
+        &mut self,
+        store: &Store,
+        changes_max: usize,
+        bytes_max: usize,
+    ) -> Result<Vec<Event>, Compacted> {
+        let is_pinned = self.pin.as_ref().is_some_and(|pin| pin.is_of(&store.pins));
+        if !is_pinned && horizon(store, self.next.main)? != self.horizon {
+            return Err(Compacted { revision: store.compacted_revision() });
+        }
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        let prev_kv = self.prev_kv;
+        for _ in 0..changes_max {
+            let Some(change) = store.changes.get(self.next) else { break };
+            let mut wanted = |key: &[u8]| self.keys.contains(key);
+            let event = store.event(self.horizon, self.next, change, prev_kv, &mut wanted);
+            if let Some(event) = event {
+                bytes += event.size_bytes();
+                events.push(event);
+            }
+            self.next.sub += 1;
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        self.ended = store.changes.get(self.next).is_none();
+        Ok(events)
+    }
+}
+
+/// The lowest revision whose history the events of revision `main` need. That is the one before it,
+/// for the previous values. If that is compacted, the events are without them.
+fn horizon(store: &Store, main: i64) -> Result<i64, Compacted> {
+    let revision = store.compacted_revision();
+    if main < revision { Err(Compacted { revision }) } else { Ok(revision.max(main - 1)) }
+}
+
+#[cfg(test)]
+mod tests;

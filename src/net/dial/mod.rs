@@ -1,0 +1,212 @@
+//! Outgoing gRPC connections: this process opens all of them here.
+//!
+//! A name is looked up at each dial, since a restarted container can have another address; `names`
+//! does it for connections of every kind. The caller sets the options of the protocol (windows,
+//! keepalives, time limits) on the [`Endpoint`].
+
+mod error;
+mod names;
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tonic::ConnectError;
+use tonic::transport::{Channel, Endpoint};
+use tower::Service;
+use tower::util::BoxService;
+
+use crate::net::address::HostPort;
+use crate::net::tls::Dialling;
+
+use names::{Addresses, Names};
+
+pub use error::{DialError, describe};
+
+/// How connections are made. Clones share what they know of names: a process makes one dialer, and
+/// clones it.
+#[derive(Clone, Debug, Default)]
+pub struct Dialer {
+    tls: Option<Dialling>,
+    member: Option<u64>,
+    names: Names,
+}
+
+impl Dialer {
+    /// Connections in plain text.
+    pub fn plain() -> Self {
+        Self::default()
+    }
+
+    /// The same, with other addresses of hosts than those that the system finds.
+    #[cfg(test)]
+    pub fn with_lookup<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = io::Result<Addresses>> + Send + 'static,
+    {
+        Self { names: Names::new(lookup), ..Self::plain() }
+    }
+
+    /// Connections over TLS.
+    pub fn secured(tls: Dialling) -> Self {
+        Self { tls: Some(tls), ..Self::default() }
+    }
+
+    /// The same to the member `id`: over TLS, its certificate must say so.
+    #[must_use]
+    pub fn to_member(&self, id: u64) -> Self {
+        Self { member: Some(id), ..self.clone() }
+    }
+
+    /// `addr`, to be dialled within `patience`.
+    pub fn endpoint(&self, addr: &HostPort, patience: Duration) -> Endpoint {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{addr}"));
+        endpoint.expect("a host and a port make a URI").connect_timeout(patience)
+    }
+
+    /// Connects within `patience`. The lookup of a name may take as long before that. One that
+    /// takes longer goes on, and the next dial waits for it.
+    ///
+    /// # Errors
+    ///
+    /// [`DialError`] if nothing stands then.
+    pub async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        patience: Duration,
+    ) -> Result<Channel, DialError> {
+        // `Endpoint::connect_with_connector` would count the lookup as part of the connection.
+        let connected = match &self.tls {
+            None => Channel::connect(self.in_plain(patience), endpoint.clone()).await,
+            Some(tls) => Channel::connect(self.over_tls(tls, patience), endpoint.clone()).await,
+        };
+        connected.map_err(DialError)
+    }
+
+    /// A connection that is dialled when it is first used, and again whenever it broke; each time
+    /// as by [`connect`](Self::connect), with the patience of `endpoint`.
+    pub fn connect_lazily(&self, endpoint: &Endpoint) -> Channel {
+        let patience = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
+        match &self.tls {
+            None => Channel::new(self.in_plain(patience), endpoint.clone()),
+            Some(tls) => Channel::new(self.over_tls(tls, patience), endpoint.clone()),
+        }
+    }
+
+    /// Waits until the name in `addr` was looked up, however long that takes: the next dial knows
+    /// the answer. For callers that must not take a slow name server for an absent host.
+    pub async fn look_up(&self, addr: &HostPort) {
+        self.names.settle(addr.host()).await;
+    }
+
+    /// The present addresses of the host in `addr`. A lookup that takes longer than `patience` goes
+    /// on, and the next caller or dial waits for it. So callers that give up leave one thread
+    /// behind for each name, however many they are.
+    ///
+    /// # Errors
+    ///
+    /// No address is found in time.
+    pub async fn resolve(&self, addr: &HostPort, patience: Duration) -> io::Result<Vec<IpAddr>> {
+        let found = self.names.resolve(addr.host(), patience).await?;
+        Ok(found.into_iter().map(|found| found.ip()).collect())
+    }
+
+    fn in_plain(&self, patience: Duration) -> Connector<TcpStream> {
+        connector(self.names.clone(), patience, move |uri, found| tcp(uri, found, patience))
+    }
+
+    fn over_tls(&self, tls: &Dialling, patience: Duration) -> Connector<TlsStream<TcpStream>> {
+        let (tls, member) = (tls.clone(), self.member);
+        connector(self.names.clone(), patience, move |uri, found| {
+            let tls = tls.clone();
+            async move {
+                let stream = tcp(uri.clone(), found, patience).await?;
+                tls.secure(uri.host().unwrap_or_default(), member, stream).await
+            }
+        })
+    }
+}
+
+/// Makes connections for a [`Channel`], which takes a [`ConnectError`] for `UNAVAILABLE`.
+type Connector<S> = BoxService<Uri, TokioIo<S>, ConnectError>;
+
+/// Makes them with `connect`, which gets the addresses of the host.
+fn connector<S, F>(
+    names: Names,
+    patience: Duration,
+    connect: impl Fn(Uri, Addresses) -> F + Clone + Send + Sync + 'static,
+) -> Connector<S>
+where
+    S: Send + 'static,
+    F: Future<Output = io::Result<S>> + Send + 'static,
+{
+    BoxService::new(tower::service_fn(move |uri: Uri| {
+        let (names, connect) = (names.clone(), connect.clone());
+        async move {
+            let host = uri.host().unwrap_or_default().to_owned();
+            let reached = names.reach(&host, patience, move |found| connect(uri.clone(), found));
+            reached.await.map(TokioIo::new).map_err(|error| ConnectError(error.into()))
+        }
+    }))
+}
+
+/// Connects to the port of `uri` at one of the addresses `found`, both families side by side.
+async fn tcp(uri: Uri, found: Addresses, patience: Duration) -> io::Result<TcpStream> {
+    let resolver =
+        tower::service_fn(move |_: Name| ready(Ok::<_, Infallible>(found.clone().into_iter())));
+    let mut connector = HttpConnector::new_with_resolver(resolver);
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    // Divided among the addresses, so that a dead one leaves time for the others.
+    connector.set_connect_timeout(Some(patience));
+    Ok(connector.call(uri).await.map_err(io::Error::other)?.into_inner())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio::sync::watch;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lookup_may_take_longer_than_the_dial_that_began_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("an address");
+        let (answer, answered) = watch::channel(false);
+        let dialer = Dialer::with_lookup(move |_| {
+            let mut answered = answered.clone();
+            async move {
+                drop(answered.wait_for(|answered| *answered).await);
+                Ok(vec![addr])
+            }
+        });
+        let short = Duration::from_millis(1);
+        let peer = format!("peer:{}", addr.port()).parse().expect("a name and a port");
+        let endpoint = dialer.endpoint(&peer, short);
+        let early = dialer.connect(&endpoint, short).await.expect_err("its name is not known");
+        assert!(early.to_string().contains("the lookup of its name"), "{early}");
+        answer.send_replace(true);
+        let patience = Duration::from_mins(1);
+        dialer.connect(&endpoint, patience).await.expect("a connection");
+    }
+
+    #[tokio::test]
+    async fn a_failed_dial_names_its_cause() {
+        let nowhere = "127.0.0.1:9".parse().expect("an address");
+        let patience = Duration::from_mins(1);
+        let dialer = Dialer::plain();
+        let endpoint = dialer.endpoint(&nowhere, patience);
+        let failure = dialer.connect(&endpoint, patience).await.expect_err("nobody listens there");
+        assert!(failure.to_string().contains("Connection refused"), "{failure}");
+    }
+}

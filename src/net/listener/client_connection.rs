@@ -1,0 +1,144 @@
+//! The connection of a request, as the code that serves the request sees it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use http::Request;
+
+use crate::api::pipeline::request_memory::ConnectionMemory;
+use crate::net::tls::PresentedCertificate;
+use crate::server::ConnectionId;
+
+/// A connection to the client port. Clones share its counts.
+#[derive(Clone, Debug)]
+pub struct ClientConnection {
+    requests: Arc<AtomicUsize>,
+    requests_max: u32,
+    memory: ConnectionMemory,
+    certificate: Option<PresentedCertificate>,
+    address: Option<SocketAddr>,
+}
+
+impl Default for ClientConnection {
+    fn default() -> Self {
+        Self::new(u32::MAX)
+    }
+}
+
+impl ClientConnection {
+    /// A connection that may have so many requests in progress.
+    pub fn new(requests_max: u32) -> Self {
+        Self {
+            requests: Arc::default(),
+            requests_max,
+            memory: ConnectionMemory::default(),
+            certificate: None,
+            address: None,
+        }
+    }
+
+    /// Adds the client's address.
+    #[must_use]
+    pub fn with_address(self, address: Option<SocketAddr>) -> Self {
+        Self { address, ..self }
+    }
+
+    /// Adds the client's certificate; none on a connection without TLS.
+    #[must_use]
+    pub fn with_certificate(self, certificate: Option<PresentedCertificate>) -> Self {
+        Self { certificate, ..self }
+    }
+
+    /// Adds the connection to the extensions of `request`, where the services of tonic look for it.
+    /// That takes several allocations, so frequent calls do without.
+    pub(crate) fn attach_to<B>(&self, request: &mut Request<B>) {
+        request.extensions_mut().insert(self.clone());
+    }
+
+    /// The client's address, if it is known.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// The common name in the client's verified certificate, if it has presented one. Empty if the
+    /// certificate has none.
+    pub(crate) fn certificate_name(&self) -> Option<Arc<str>> {
+        let certificate = self.certificate.as_ref()?.get()?;
+        Some(certificate.common_name().cloned().unwrap_or_default())
+    }
+
+    /// Whether it belongs to `raft-node health`, which was let in without a certificate.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.certificate.as_ref().is_some_and(PresentedCertificate::is_probe)
+    }
+
+    /// A number that no other open connection has.
+    pub(crate) fn id(&self) -> ConnectionId {
+        ConnectionId(Arc::as_ptr(&self.requests).addr())
+    }
+
+    /// The memory that its requests take.
+    pub(crate) fn memory(&self) -> &ConnectionMemory {
+        &self.memory
+    }
+
+    /// How many requests are in progress.
+    pub fn requests(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    /// Whether a request was refused for lack of memory since the last call.
+    pub fn take_refusal(&self) -> bool {
+        self.memory().take_refusal()
+    }
+
+    /// Whether its newest request may be a stream of watches. Such streams last long. Without this
+    /// limit they could use up all requests of the connection, and the client's other calls would
+    /// wait.
+    pub(crate) fn has_room_for_watches(&self) -> bool {
+        self.requests() <= self.requests_max as usize / 4 * 3
+    }
+
+    /// Counts a request until the guard is dropped.
+    pub fn begin_request(&self) -> RequestGuard {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        RequestGuard(Arc::clone(&self.requests))
+    }
+}
+
+/// Counts one request of a connection while it exists.
+#[derive(Debug)]
+pub struct RequestGuard(Arc<AtomicUsize>);
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_of_watches_leave_room_for_calls() {
+        let connection = ClientConnection::new(100);
+        let streams: Vec<RequestGuard> = (0..75).map(|_| connection.begin_request()).collect();
+        assert!(connection.has_room_for_watches(), "the last one counts already");
+        let one_more = connection.begin_request();
+        assert!(!connection.has_room_for_watches());
+        drop((streams, one_more));
+        assert!(connection.has_room_for_watches());
+    }
+
+    #[test]
+    fn a_connection_knows_the_name_in_its_clients_certificate() {
+        let plain = ClientConnection::default();
+        assert_eq!(plain.certificate_name(), None);
+        let silent = plain.clone().with_certificate(Some(PresentedCertificate::default()));
+        assert_eq!(silent.certificate_name(), None);
+        let alice = plain.with_certificate(Some(PresentedCertificate::of("alice")));
+        assert_eq!(alice.certificate_name().as_deref(), Some("alice"));
+    }
+}

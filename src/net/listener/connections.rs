@@ -1,0 +1,591 @@
+//! The connections of one port: how many there are, and which one is closed to make room.
+//!
+//! A port has a limited number of slots, and each connection takes one. When all are taken, a new
+//! connection takes the slot of the idlest. Connections whose protocol is not known yet go first,
+//! then those without a request in progress. If every connection has a request in progress, the new
+//! one is closed. At the peer port only the streams of members count as requests.
+//!
+//! A full client port has a few spare slots, so that probes and Prometheus are served. The oldest
+//! of these connections gives way to a new one, whatever it does. One from another host that begins
+//! HTTP/2 is closed before it gets an answer, so a gRPC client turns to another member.
+//!
+//! At the client port each address has a limit too, so that one host alone cannot take all slots
+//! and keep them by a request on each.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+use crate::api::ClientConnection;
+use crate::config::ClientLimits;
+use crate::net::tls::MemberStreams;
+use crate::telemetry::log_limit::LogLimit;
+use crate::telemetry::metrics::PortMetrics;
+
+use super::descriptors::ConnectionLimits;
+use super::reserve::Reserve;
+use super::rounds::Rounds;
+
+/// How many connections are compared to find an idle one: enough to find one of the idlest.
+const COMPARED_MAX: usize = 512;
+
+/// That a port is full is logged this often, not for each connection; so is what is done to the
+/// connections of one sender.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The spare slots of the client port. Their descriptors are of those that are not for clients.
+const SPARE_SLOTS: usize = 8;
+
+/// Most connections that wait for the rest of headers. What has arrived of them may take 1 MiB.
+const UNFINISHED_HEADERS_MAX: usize = 64;
+
+/// How long a port has fewer slots after the system had no descriptor left.
+const SHRUNK_FOR: Duration = Duration::from_mins(1);
+
+/// The connections of a port.
+#[derive(Debug)]
+pub struct Connections {
+    /// The name of the port in the log.
+    port: &'static str,
+    /// How many slots there are.
+    max: usize,
+    /// How many spare slots there are.
+    spare_max: usize,
+    /// How many slots the connections from one address may have.
+    per_address_max: usize,
+    /// How many requests may be in progress on one connection.
+    requests_max: u32,
+    counts: PortMetrics,
+    began: Instant,
+    table: Mutex<Table>,
+    reserve: Reserve,
+    rounds: Arc<Rounds>,
+    /// How many connections the flood control has paused.
+    paused: AtomicUsize,
+    /// How many wait for the rest of headers.
+    unfinished_headers: AtomicUsize,
+    /// What was logged of the connections of each sender.
+    logged: Mutex<LogLimit<(&'static str, Option<IpAddr>)>>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    slots: Vec<Option<Arc<ConnectionState>>>,
+    free: Vec<usize>,
+    /// How many slots are taken, without the spare ones.
+    taken: usize,
+    /// The places in `slots` of the connections in spare slots, oldest first.
+    spare: VecDeque<usize>,
+    /// How many slots each address has.
+    addresses: BTreeMap<IpAddr, usize>,
+    /// Where the next search for an idle connection begins.
+    cursor: usize,
+    /// The task that waits for a slot.
+    waiting: Option<Waker>,
+    /// When it was last logged that the port is full.
+    logged: Option<Instant>,
+    /// How many connections the system has descriptors for, and when that was found out.
+    shrunk: Option<(usize, Instant)>,
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+struct ConnectionState {
+    /// The address for which it counts.
+    address: Option<IpAddr>,
+    /// Whether it has a spare slot.
+    is_spare: bool,
+    client: ClientConnection,
+    member_streams: MemberStreams,
+    protocol_known: AtomicBool,
+    /// When bytes last went either way, in milliseconds since the port was made.
+    active_ms: AtomicU64,
+    /// It has to close, to make room.
+    closing: AtomicBool,
+    /// The task that reads and writes it.
+    task: Mutex<Option<Waker>>,
+}
+
+impl Connections {
+    /// A port with `max` slots, which the log calls `port`.
+    pub fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
+        Self {
+            port,
+            max,
+            spare_max: 0,
+            per_address_max: usize::MAX,
+            requests_max: u32::MAX,
+            counts,
+            began: Instant::now(),
+            table: Mutex::default(),
+            reserve: Reserve::new(Instant::now()),
+            rounds: Arc::default(),
+            paused: AtomicUsize::new(0),
+            unfinished_headers: AtomicUsize::new(0),
+            logged: Mutex::new(LogLimit::new(1, LOG_INTERVAL)),
+        }
+    }
+
+    /// The client port, with the limits that the operator has set.
+    pub fn of_clients(limits: &ClientLimits, counts: PortMetrics) -> Self {
+        let slots = ConnectionLimits::of_process().with_clients_max(limits.connections);
+        Self {
+            spare_max: SPARE_SLOTS,
+            per_address_max: limits.connections_per_address as usize,
+            requests_max: limits.requests_per_connection,
+            ..Self::new("clients", slots.clients, counts)
+        }
+    }
+
+    /// How many requests may be in progress on one connection.
+    pub(crate) fn requests_max(&self) -> u32 {
+        self.requests_max
+    }
+
+    /// The counts of this port.
+    pub(super) fn counts(&self) -> &PortMetrics {
+        &self.counts
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
+    }
+
+    /// A slot for a new connection from `sender`. In a full port the idlest connection has to
+    /// close, and its slot is ready after that. `None` if there is neither an idle connection nor a
+    /// spare slot, or if the address of the sender has all the slots that it may have.
+    pub(super) fn poll_slot(
+        self: &Arc<Self>,
+        sender: Option<IpAddr>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<ConnectionSlot>> {
+        let address = sender.map(counted_address);
+        let mut table = self.lock();
+        if table.slots_of(address) >= self.per_address_max {
+            drop(table);
+            self.counts.refused_per_address.inc();
+            let why = "closed: its address has RAFT_CLIENT_CONNECTIONS_PER_ADDRESS connections";
+            self.log_of(sender, why);
+            return Poll::Ready(None);
+        }
+        let max = self.max_now(&mut table);
+        let is_spare = table.taken >= max;
+        if is_spare {
+            let waits = self.evict(&mut table);
+            if table.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
+                table.logged = Some(Instant::now());
+                warn!(
+                    port = self.port,
+                    max, "the port is full: new connections take the place of idle ones"
+                );
+            }
+            if waits {
+                table.waiting = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
+            if !self.make_spare_slot(&table) {
+                self.counts.refused.inc();
+                return Poll::Ready(None);
+            }
+        }
+        let state = Arc::new(ConnectionState {
+            address,
+            is_spare,
+            client: ClientConnection::new(self.requests_max),
+            member_streams: MemberStreams::default(),
+            protocol_known: AtomicBool::new(false),
+            active_ms: AtomicU64::new(self.now_ms()),
+            closing: AtomicBool::new(false),
+            task: Mutex::default(),
+        });
+        if let Some(address) = address {
+            *table.addresses.entry(address).or_default() += 1;
+        }
+        self.counts.open.inc();
+        let at = table.free.pop().unwrap_or_else(|| {
+            table.slots.push(None);
+            table.slots.len() - 1
+        });
+        table.slots[at] = Some(Arc::clone(&state));
+        if is_spare {
+            table.spare.push_back(at);
+        } else {
+            table.taken += 1;
+        }
+        Poll::Ready(Some(ConnectionSlot { connections: Arc::clone(self), at, state }))
+    }
+
+    /// To be called when the system has no descriptor left: closes the idlest quarter of the
+    /// connections, and has no more slots than the rest for a while.
+    pub(super) fn shrink(&self) {
+        let mut table = self.lock();
+        let surplus = table.taken / 4 + 1;
+        table.shrunk = Some((table.taken.saturating_sub(surplus).max(1), Instant::now()));
+        for _ in 0..surplus {
+            self.close_idlest(&mut table);
+        }
+    }
+
+    /// How many slots there are at present.
+    fn max_now(&self, table: &mut Table) -> usize {
+        table.shrunk = table.shrunk.filter(|(_, since)| since.elapsed() < SHRUNK_FOR);
+        table.shrunk.map_or(self.max, |(max, _)| max.min(self.max))
+    }
+
+    /// Makes a connection close, unless one is closing already. False if no slot will become free.
+    fn evict(&self, table: &mut Table) -> bool {
+        let is_closing = |state: &Arc<ConnectionState>| state.closing.load(Ordering::Relaxed);
+        table.window().any(is_closing) || self.close_idlest(table)
+    }
+
+    /// Whether a new connection gets a spare slot. If all are taken, the oldest has to close. The
+    /// listener does not wait for that: a connection may notice it only when its request ends.
+    fn make_spare_slot(&self, table: &Table) -> bool {
+        if table.spare.len() >= 2 * self.spare_max {
+            return false;
+        }
+        let oldest = table.spare.iter().rev().nth(self.spare_max - 1);
+        if let Some(oldest) = oldest.and_then(|at| table.slots[*at].as_ref()) {
+            self.refuse(oldest);
+        }
+        true
+    }
+
+    /// Makes a connection in a spare slot close.
+    fn refuse(&self, state: &ConnectionState) {
+        if !state.closing.load(Ordering::Relaxed) {
+            self.counts.refused.inc();
+        }
+        state.close();
+    }
+
+    /// Makes the idlest of the compared connections close; false if none is idle.
+    fn close_idlest(&self, table: &mut Table) -> bool {
+        let is_idle = |state: &&Arc<ConnectionState>| {
+            let used = state.client.requests() > 0 || state.member_streams.count() > 0;
+            !used && !state.closing.load(Ordering::Relaxed)
+        };
+        let idlest = table.window().filter(is_idle).min_by_key(|state| {
+            (state.protocol_known.load(Ordering::Relaxed), state.active_ms.load(Ordering::Relaxed))
+        });
+        let found = idlest.map(|state| state.close()).is_some();
+        if found {
+            self.counts.evicted.inc();
+        }
+        table.cursor = (table.cursor + COMPARED_MAX) % table.slots.len().max(1);
+        found
+    }
+
+    fn give_back(&self, at: usize) {
+        let mut table = self.lock();
+        if let Some(address) = table.slots[at].take().and_then(|state| state.address) {
+            table.leave(address);
+        }
+        table.free.push(at);
+        match table.spare.iter().position(|spare| *spare == at) {
+            Some(place) => drop(table.spare.remove(place)),
+            None => table.taken -= 1,
+        }
+        self.counts.open.dec();
+        if let Some(waiting) = table.waiting.take() {
+            waiting.wake();
+        }
+    }
+
+    /// Logs, once in a while, what is done to the connections of `sender`.
+    fn log_of(&self, sender: Option<IpAddr>, what: &'static str) {
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(suppressed) = logged.admit((what, sender), Instant::now()) else { return };
+        drop(logged);
+        let sender = sender.map(|sender| sender.to_string());
+        let suppressed = (suppressed > 0).then_some(suppressed);
+        warn!(port = self.port, sender, suppressed, "{what}");
+    }
+}
+
+/// The address for which a connection from `sender` counts. With IPv6 a host can take any address
+/// of its network of 64 bits, so the whole network counts as one.
+fn counted_address(sender: IpAddr) -> IpAddr {
+    match sender.to_canonical() {
+        IpAddr::V4(address) => IpAddr::V4(address),
+        IpAddr::V6(address) => {
+            IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)))
+        }
+    }
+}
+
+impl Table {
+    /// How many slots `address` has.
+    fn slots_of(&self, address: Option<IpAddr>) -> usize {
+        address.and_then(|address| self.addresses.get(&address)).map_or(0, |slots| *slots)
+    }
+
+    /// Notes that `address` has a slot less.
+    fn leave(&mut self, address: IpAddr) {
+        let Some(slots) = self.addresses.get_mut(&address) else { return };
+        *slots -= 1;
+        if *slots == 0 {
+            self.addresses.remove(&address);
+        }
+    }
+
+    /// The connections that are compared now.
+    fn window(&self) -> impl Iterator<Item = &Arc<ConnectionState>> {
+        let slots = self.slots.len();
+        let places = (0..slots.min(COMPARED_MAX)).map(move |step| (self.cursor + step) % slots);
+        places.filter_map(|at| self.slots[at].as_ref()).filter(|state| !state.is_spare)
+    }
+}
+
+impl ConnectionState {
+    fn close(&self) {
+        self.closing.store(true, Ordering::SeqCst);
+        let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(task) = task {
+            task.wake();
+        }
+    }
+}
+
+/// The slot of one connection, which is free again when this is dropped.
+#[derive(Debug)]
+pub struct ConnectionSlot {
+    connections: Arc<Connections>,
+    at: usize,
+    state: Arc<ConnectionState>,
+}
+
+impl ConnectionSlot {
+    /// The counts of the connection's requests, at the client port.
+    pub fn client_connection(&self) -> &ClientConnection {
+        &self.state.client
+    }
+
+    /// The count of the connection's streams of members, at the peer port.
+    pub fn member_streams(&self) -> &MemberStreams {
+        &self.state.member_streams
+    }
+
+    /// The counts of the port.
+    pub(super) fn counts(&self) -> &PortMetrics {
+        &self.connections.counts
+    }
+
+    /// How the port's connections take turns.
+    pub(super) fn rounds(&self) -> &Arc<Rounds> {
+        &self.connections.rounds
+    }
+
+    /// Notes that bytes went one way or the other.
+    pub(super) fn set_active(&self) {
+        self.state.active_ms.store(self.connections.now_ms(), Ordering::Relaxed);
+    }
+
+    /// Notes that the protocol of the connection is known.
+    pub(super) fn set_protocol_known(&self) {
+        self.state.protocol_known.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that the connection speaks HTTP/2. In a spare slot, it has to close unless it comes
+    /// from this host, as those of `raft-node health` do.
+    pub(super) fn set_http2(&self, is_local: bool) {
+        if self.state.is_spare && !is_local {
+            self.connections.refuse(&self.state);
+        }
+    }
+
+    /// Pays the `debt` of this connection, which comes from `sender`, from the reserve of the port.
+    /// If that is not enough, counts the connection as paused.
+    pub(super) fn pay_or_pause(&self, sender: Option<IpAddr>, debt: i64) -> Option<Paused> {
+        let connections = &self.connections;
+        if connections.reserve.spend(debt, Instant::now()) {
+            return None;
+        }
+        connections.counts.paused.inc();
+        connections.paused.fetch_add(1, Ordering::Relaxed);
+        connections.log_of(sender, "a flood of frames is slowed down");
+        Some(Paused(Arc::clone(connections)))
+    }
+
+    /// Counts this connection among those that wait for the rest of headers. `None` if there are
+    /// too many.
+    pub(super) fn wait_for_headers(&self) -> Option<UnfinishedHeaders> {
+        let before = self.connections.unfinished_headers.fetch_add(1, Ordering::Relaxed);
+        let counted = UnfinishedHeaders(Arc::clone(&self.connections));
+        (before < UNFINISHED_HEADERS_MAX).then_some(counted)
+    }
+
+    /// An error if this connection has to close.
+    pub(super) fn check(&self) -> io::Result<()> {
+        if self.state.closing.load(Ordering::Relaxed) {
+            let why = "closed because the port is full";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
+        }
+        Ok(())
+    }
+
+    /// The same, for a task that is about to wait. It is woken when the connection has to close.
+    pub(super) fn check_and_wait(&self, cx: &Context<'_>) -> io::Result<()> {
+        {
+            let mut task = self.state.task.lock().unwrap_or_else(PoisonError::into_inner);
+            match task.as_mut() {
+                Some(task) => task.clone_from(cx.waker()),
+                None => *task = Some(cx.waker().clone()),
+            }
+        }
+        if self.state.closing.load(Ordering::SeqCst) { self.check() } else { Ok(()) }
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        self.connections.give_back(self.at);
+    }
+}
+
+/// Counts a paused connection while it exists.
+#[derive(Debug)]
+pub(super) struct Paused(Arc<Connections>);
+
+impl Paused {
+    /// How many connections of the port are paused, this one included.
+    pub(super) fn count(&self) -> usize {
+        self.0.paused.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        self.0.paused.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Counts a connection that waits for the rest of headers while this exists.
+#[derive(Debug)]
+pub(super) struct UnfinishedHeaders(Arc<Connections>);
+
+impl Drop for UnfinishedHeaders {
+    fn drop(&mut self) {
+        self.0.unfinished_headers.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn port(max: usize) -> Arc<Connections> {
+        Arc::new(Connections::new("clients", max, PortMetrics::default()))
+    }
+
+    fn slot(port: &Arc<Connections>) -> Poll<Option<ConnectionSlot>> {
+        slot_of(port, None)
+    }
+
+    fn slot_of(port: &Arc<Connections>, sender: Option<IpAddr>) -> Poll<Option<ConnectionSlot>> {
+        port.poll_slot(sender, &mut Context::from_waker(Waker::noop()))
+    }
+
+    fn free_slot(port: &Arc<Connections>) -> ConnectionSlot {
+        match slot(port) {
+            Poll::Ready(Some(slot)) => slot,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_silent_give_way_before_the_idle() {
+        let port = port(2);
+        let idle = free_slot(&port);
+        idle.set_protocol_known();
+        let silent = free_slot(&port);
+        assert!(slot(&port).is_pending());
+        assert!(silent.check().is_err() && idle.check().is_ok());
+        assert!(slot(&port).is_pending(), "one at a time has to close");
+        assert!(idle.check().is_ok());
+        drop(silent);
+        let _third = free_slot(&port);
+        assert_eq!(port.counts().open.get(), 2);
+        assert_eq!(port.counts().evicted.get(), 1);
+    }
+
+    #[test]
+    fn who_is_served_stays() {
+        let port = port(1);
+        let served = free_slot(&port);
+        let request = served.client_connection().begin_request();
+        assert!(matches!(slot(&port), Poll::Ready(None)), "the new one is closed");
+        assert_eq!(port.counts().refused.get(), 1);
+        drop(request);
+        let member = served.member_streams().begin();
+        assert!(matches!(slot(&port), Poll::Ready(None)), "a member's connection stays");
+        drop(member);
+        assert!(slot(&port).is_pending());
+        assert!(served.check_and_wait(&Context::from_waker(Waker::noop())).is_err());
+    }
+
+    #[test]
+    fn spare_slots_are_for_probes_and_cannot_be_held() {
+        let all = Connections::new("clients", 1, PortMetrics::default());
+        let port = Arc::new(Connections { spare_max: 2, ..all });
+        let served = free_slot(&port);
+        let _request = served.client_connection().begin_request();
+        let (oldest, newer) = (free_slot(&port), free_slot(&port));
+        let _held = oldest.client_connection().begin_request();
+        let grpc = free_slot(&port);
+        assert!(oldest.check().is_err() && newer.check().is_ok());
+        newer.set_http2(true);
+        assert!(newer.check().is_ok(), "it comes from this host");
+        served.set_http2(false);
+        grpc.set_http2(false);
+        assert!(grpc.check().is_err() && served.check().is_ok());
+        assert_eq!(port.counts().refused.get(), 2);
+        let _last = free_slot(&port);
+        assert!(matches!(slot(&port), Poll::Ready(None)), "those that do not close are bounded");
+        drop(served);
+        assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
+    }
+
+    #[test]
+    fn one_address_gets_no_more_slots_than_it_may_have() {
+        let all = Connections::new("clients", 9, PortMetrics::default());
+        let port = Arc::new(Connections { per_address_max: 2, ..all });
+        let slot = |address: &str| match slot_of(&port, address.parse().ok()) {
+            Poll::Ready(slot) => slot,
+            Poll::Pending => panic!("the port has room"),
+        };
+        let held = [slot("10.0.0.1"), slot("::ffff:10.0.0.1"), slot("fd00::1"), slot("fd00::2")];
+        assert!(held.iter().all(Option::is_some));
+        assert!(slot("10.0.0.1").is_none() && slot("fd00::3").is_none());
+        assert_eq!((port.counts().refused_per_address.get(), port.counts().refused.get()), (2, 0));
+        assert!(slot("10.0.0.2").is_some() && slot("fd00:0:0:1::1").is_some());
+        drop(held);
+        assert!(slot("10.0.0.1").is_some());
+        assert!(port.lock().addresses.is_empty(), "addresses without connections are forgotten");
+    }
+
+    #[test]
+    fn the_longest_idle_gives_way() {
+        let port = port(3);
+        let all = [free_slot(&port), free_slot(&port), free_slot(&port)];
+        for (active_ms, slot) in [(3, &all[0]), (1, &all[1]), (2, &all[2])] {
+            slot.set_protocol_known();
+            slot.state.active_ms.store(active_ms, Ordering::Relaxed);
+        }
+        port.shrink();
+        assert!(all[1].check().is_err() && all[0].check().is_ok() && all[2].check().is_ok());
+        drop(all);
+        let _two = [free_slot(&port), free_slot(&port)];
+        assert!(slot(&port).is_pending(), "the system does not bear three");
+    }
+}

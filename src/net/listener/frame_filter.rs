@@ -1,0 +1,281 @@
+//! Rewrites the frames of HTTP/2 that Go's gRPC server takes and the HTTP library does not.
+//!
+//! - A header block loses an invalid `:authority` (`authority`).
+//! - The library closes a connection on which too many small DATA frames are unread, and clients
+//!   send one for each message. So frames of a stream that arrive together become one.
+//! - It also closes a connection at its 101st empty DATA frame. Those are dropped.
+//!
+//! No payload changes, so flow control is not affected.
+
+use std::io;
+use std::mem;
+
+use super::authority::AuthorityFilter;
+use super::flood_control::{CONTINUATION, DATA, END_HEADERS, FRAME_HEAD_BYTES, HEADERS, PREFACE};
+
+/// Every endpoint takes frames of this size.
+const FRAME_BYTES_MAX: usize = 16 << 10;
+
+/// A longer header block closes the connection.
+const BLOCK_BYTES_MAX: usize = 1 << 20;
+
+const END_STREAM: u8 = 0x1;
+const PADDED: u8 = 0x8;
+const PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
+
+/// The head of a frame.
+#[derive(Clone, Copy, Debug)]
+struct Head {
+    length: usize,
+    kind: u8,
+    flags: u8,
+    stream: [u8; 4],
+}
+
+impl Head {
+    fn decode([high, middle, low, kind, flags, stream @ ..]: [u8; FRAME_HEAD_BYTES]) -> Self {
+        Self { length: u32::from_be_bytes([0, high, middle, low]) as usize, kind, flags, stream }
+    }
+
+    fn encode(self) -> [u8; FRAME_HEAD_BYTES] {
+        let [_, high, middle, low] = (self.length as u32).to_be_bytes();
+        let [s0, s1, s2, s3] = self.stream;
+        [high, middle, low, self.kind, self.flags, s0, s1, s2, s3]
+    }
+}
+
+/// Filters what the client of one connection sends.
+#[derive(Debug)]
+pub(super) struct FrameFilter {
+    /// The part of the next head that has arrived.
+    head: Vec<u8>,
+    /// How many bytes come before that head.
+    payload_bytes: usize,
+    /// While a header block arrives: the heads of its first and its latest frame.
+    headers: Option<(Head, Head)>,
+    block: Vec<u8>,
+    authority: AuthorityFilter,
+}
+
+impl FrameFilter {
+    /// For a connection from its first byte on.
+    pub(crate) fn new() -> Self {
+        Self {
+            head: Vec::with_capacity(FRAME_HEAD_BYTES),
+            payload_bytes: PREFACE.len(),
+            headers: None,
+            block: Vec::new(),
+            authority: AuthorityFilter::default(),
+        }
+    }
+
+    /// Skips the next `bytes` if all are of one payload that does not change. That saves a copy.
+    pub(super) fn skip(&mut self, bytes: usize) -> bool {
+        let skips = self.headers.is_none() && bytes <= self.payload_bytes;
+        if skips {
+            self.payload_bytes -= bytes;
+        }
+        skips
+    }
+
+    /// Takes the next `bytes`, and returns what the library reads for them. An error if the
+    /// connection has to close.
+    pub(super) fn filter(&mut self, mut bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let mut out = Vec::with_capacity(bytes.len());
+        // The last frame in `out` and its position, if more data may be added to it.
+        let mut open = None;
+        loop {
+            let payload = take(&mut bytes, self.payload_bytes);
+            self.payload_bytes -= payload.len();
+            if let Some((first, latest)) = self.headers {
+                self.block.extend_from_slice(payload);
+                if self.payload_bytes == 0 && self.head.is_empty() {
+                    self.end_headers_frame(first, latest, &mut out)?;
+                }
+            } else {
+                out.extend_from_slice(payload);
+            }
+            self.head.extend_from_slice(take(&mut bytes, FRAME_HEAD_BYTES - self.head.len()));
+            let Some(head) = self.head.first_chunk().copied().map(Head::decode) else {
+                return Ok(out);
+            };
+            self.head.clear();
+            self.payload_bytes = head.length;
+            open = self.begin_frame(head, open, &mut out)?;
+        }
+    }
+
+    /// Handles the head of a frame. Returns the frame in `out` to which data may be added next.
+    fn begin_frame(
+        &mut self,
+        head: Head,
+        open: Option<(usize, Head)>,
+        out: &mut Vec<u8>,
+    ) -> io::Result<Option<(usize, Head)>> {
+        let first = match self.headers {
+            Some((first, _)) if (head.kind, head.stream) == (CONTINUATION, first.stream) => first,
+            Some(_) => return Err(invalid("another frame interrupts a header block")),
+            None if head.kind == HEADERS => head,
+            None => return Ok(pass_head(head, open, out)),
+        };
+        if self.block.len() + head.length > BLOCK_BYTES_MAX {
+            return Err(invalid("a header block is too long"));
+        }
+        self.headers = Some((first, head));
+        Ok(None)
+    }
+
+    /// Handles the end of the `latest` frame of a header block. Doing so twice has no effect.
+    fn end_headers_frame(
+        &mut self,
+        first: Head,
+        latest: Head,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        if first.flags & (PADDED | PRIORITY) != 0 {
+            let fragment = fragment(&self.block, first.flags);
+            self.block = fragment.ok_or_else(|| invalid("a HEADERS frame is too short"))?.to_vec();
+            self.headers = Some((Head { flags: first.flags & END_STREAM, ..first }, latest));
+        }
+        if latest.flags & END_HEADERS == 0 {
+            return Ok(());
+        }
+        self.headers = None;
+        let mut block = Vec::with_capacity(self.block.len());
+        self.authority.filter(&mem::take(&mut self.block), &mut block);
+        let (mut rest, mut head) = (&block[..], Head { flags: first.flags & END_STREAM, ..first });
+        loop {
+            let fragment = take(&mut rest, FRAME_BYTES_MAX);
+            let flags = head.flags | if rest.is_empty() { END_HEADERS } else { 0 };
+            out.extend(Head { length: fragment.len(), flags, ..head }.encode());
+            out.extend_from_slice(fragment);
+            if rest.is_empty() {
+                return Ok(());
+            }
+            head = Head { kind: CONTINUATION, flags: 0, ..head };
+        }
+    }
+}
+
+/// Writes `head` to `out`, unless its payload can extend the `open` frame there. Returns the frame
+/// that is open then.
+fn pass_head(head: Head, open: Option<(usize, Head)>, out: &mut Vec<u8>) -> Option<(usize, Head)> {
+    let is_plain_data = head.kind == DATA && head.flags == 0 && head.stream != [0; 4];
+    if is_plain_data && head.length == 0 {
+        return open;
+    }
+    if let Some((at, last)) = open
+        && is_plain_data
+        && last.stream == head.stream
+        && last.length + head.length <= FRAME_BYTES_MAX
+    {
+        let joined = Head { length: last.length + head.length, ..last };
+        out[at..at + FRAME_HEAD_BYTES].copy_from_slice(&joined.encode());
+        return Some((at, joined));
+    }
+    let at = out.len();
+    out.extend(head.encode());
+    is_plain_data.then_some((at, head))
+}
+
+/// The payload of a HEADERS frame without its padding, and without the priority, which the library
+/// ignores.
+fn fragment(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
+    let padding = if flags & PADDED == 0 { 0 } else { usize::from(*payload.split_off_first()?) };
+    let start = if flags & PRIORITY == 0 { 0 } else { PRIORITY_BYTES };
+    payload.get(start..payload.len().checked_sub(padding)?)
+}
+
+/// Removes and returns the first of `bytes`, at most `count`.
+fn take<'b>(bytes: &mut &'b [u8], count: usize) -> &'b [u8] {
+    let (taken, rest) = bytes.split_at(count.min(bytes.len()));
+    *bytes = rest;
+    taken
+}
+
+fn invalid(why: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PING: u8 = 6;
+
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+        let head = Head { length: payload.len(), kind, flags, stream: stream.to_be_bytes() };
+        [&head.encode(), payload].concat()
+    }
+
+    /// What the library reads for `frames` that arrive in pieces of this size.
+    fn filtered(frames: &[Vec<u8>], piece: usize) -> io::Result<Vec<u8>> {
+        let (mut filter, mut out) = (FrameFilter::new(), Vec::new());
+        for piece in [PREFACE, &frames.concat()].concat().chunks(piece) {
+            out.extend(if filter.skip(piece.len()) {
+                piece.to_vec()
+            } else {
+                filter.filter(piece)?
+            });
+        }
+        Ok(out.split_off(PREFACE.len()))
+    }
+
+    #[test]
+    fn header_block_is_filtered_wherever_it_is_cut() {
+        let others = [frame(PING, 0, 0, &[7; 8]), frame(DATA, END_STREAM, 1, b"")].concat();
+        let sent = [
+            frame(HEADERS, END_STREAM | PADDED | PRIORITY, 3, b"\x02prior\x83\x41\x07a:1,\0\0"),
+            frame(CONTINUATION, 0, 3, b""),
+            frame(CONTINUATION, END_HEADERS, 3, b"b:2\x86"),
+            others.clone(),
+        ];
+        let read = [frame(HEADERS, END_STREAM | END_HEADERS, 3, b"\x83\x86"), others].concat();
+        for piece in 1..120 {
+            assert_eq!(filtered(&sent, piece).expect("valid"), read, "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn long_header_block_stays_in_several_frames() {
+        let full = vec![0x83; FRAME_BYTES_MAX];
+        let sent = [frame(HEADERS, 0, 1, &full), frame(CONTINUATION, END_HEADERS, 1, b"\x86")];
+        assert_eq!(filtered(&sent, 1000).expect("valid"), sent.concat());
+    }
+
+    #[test]
+    fn invalid_header_block_closes_the_connection() {
+        let begun = frame(HEADERS, 0, 1, b"\x83");
+        let endless = frame(CONTINUATION, 0, 1, &vec![0x83; FRAME_BYTES_MAX]).repeat(64);
+        for next in [frame(DATA, 0, 1, b"a"), frame(CONTINUATION, END_HEADERS, 3, b""), endless] {
+            filtered(&[begun.clone(), next], 1000).expect_err("invalid");
+        }
+        filtered(&[frame(HEADERS, PADDED, 1, b"\x09")], 1000).expect_err("too much padding");
+    }
+
+    #[test]
+    fn adjacent_data_of_a_stream_is_joined() {
+        let data = |stream, payload: &[u8]| frame(DATA, 0, stream, payload);
+        let rest = [
+            data(3, b"c"),
+            frame(DATA, PADDED, 3, b"\0d"),
+            data(3, b"e"),
+            data(3, &vec![7; FRAME_BYTES_MAX]),
+            frame(DATA, END_STREAM, 3, b""),
+        ];
+        let sent = [data(1, b"a"), data(5, b""), data(1, b"b"), rest.concat()];
+        let read = [data(1, b"ab"), rest.concat()].concat();
+        assert_eq!(filtered(&sent, usize::MAX).expect("valid"), read);
+    }
+
+    proptest! {
+        #[test]
+        fn no_frames_panic(frames: Vec<(u8, u8, Vec<u8>)>, piece in 1..100_usize) {
+            let frames = frames.iter().map(|(kind, flags, data)| frame(kind % 10, *flags, 1, data));
+            let _ = filtered(&frames.collect::<Vec<_>>(), piece);
+        }
+    }
+}

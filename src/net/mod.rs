@@ -1,0 +1,6 @@
+//! The network below the protocols: addresses, dialling, TLS and listeners.
+
+pub mod address;
+pub mod dial;
+pub(crate) mod listener;
+pub mod tls;

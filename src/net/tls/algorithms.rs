@@ -1,0 +1,142 @@
+//! The algorithms of TLS, certificates and JSON Web Tokens. `ring` computes them, except for the
+//! forms of ECDSA that it lacks: the curve P-521, and SHA-512 on any curve.
+
+use std::sync::{Arc, LazyLock};
+
+use p521::ecdsa::signature::hazmat::PrehashVerifier;
+use ring::digest::{self, SHA256, SHA384, SHA512};
+use rustls::SignatureScheme as Scheme;
+use rustls::crypto::ring::kx_group;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{
+    AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id,
+};
+use webpki::ring as of_ring;
+
+use super::server_name;
+use super::verify::der;
+
+pub(super) type Algorithm = &'static dyn SignatureVerificationAlgorithm;
+
+static P256_SHA512: Ecdsa = Ecdsa(Curve::P256, &SHA512, alg_id::ECDSA_SHA512);
+static P384_SHA512: Ecdsa = Ecdsa(Curve::P384, &SHA512, alg_id::ECDSA_SHA512);
+static P521_SHA256: Ecdsa = Ecdsa(Curve::P521, &SHA256, alg_id::ECDSA_SHA256);
+static P521_SHA384: Ecdsa = Ecdsa(Curve::P521, &SHA384, alg_id::ECDSA_SHA384);
+static P521_SHA512: Ecdsa = Ecdsa(Curve::P521, &SHA512, alg_id::ECDSA_SHA512);
+
+/// The signatures that are accepted. In TLS 1.2 a scheme of ECDSA fixes only the hash. Elsewhere it
+/// also fixes the curve, and only its first algorithm counts.
+pub(super) static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
+    all: &[
+        of_ring::ECDSA_P256_SHA256,
+        of_ring::ECDSA_P256_SHA384,
+        &P256_SHA512,
+        of_ring::ECDSA_P384_SHA256,
+        of_ring::ECDSA_P384_SHA384,
+        &P384_SHA512,
+        &P521_SHA256,
+        &P521_SHA384,
+        &P521_SHA512,
+        of_ring::ED25519,
+        of_ring::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
+        of_ring::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
+        of_ring::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
+        of_ring::RSA_PKCS1_2048_8192_SHA256,
+        of_ring::RSA_PKCS1_2048_8192_SHA384,
+        of_ring::RSA_PKCS1_2048_8192_SHA512,
+        of_ring::RSA_PKCS1_2048_8192_SHA256_ABSENT_PARAMS,
+        of_ring::RSA_PKCS1_2048_8192_SHA384_ABSENT_PARAMS,
+        of_ring::RSA_PKCS1_2048_8192_SHA512_ABSENT_PARAMS,
+    ],
+    mapping: &[
+        (
+            Scheme::ECDSA_NISTP256_SHA256,
+            &[of_ring::ECDSA_P256_SHA256, of_ring::ECDSA_P384_SHA256, &P521_SHA256],
+        ),
+        (
+            Scheme::ECDSA_NISTP384_SHA384,
+            &[of_ring::ECDSA_P384_SHA384, of_ring::ECDSA_P256_SHA384, &P521_SHA384],
+        ),
+        (Scheme::ECDSA_NISTP521_SHA512, &[&P521_SHA512, &P256_SHA512, &P384_SHA512]),
+        (Scheme::ED25519, &[of_ring::ED25519]),
+        (Scheme::RSA_PSS_SHA512, &[of_ring::RSA_PSS_2048_8192_SHA512_LEGACY_KEY]),
+        (Scheme::RSA_PSS_SHA384, &[of_ring::RSA_PSS_2048_8192_SHA384_LEGACY_KEY]),
+        (Scheme::RSA_PSS_SHA256, &[of_ring::RSA_PSS_2048_8192_SHA256_LEGACY_KEY]),
+        (Scheme::RSA_PKCS1_SHA512, &[of_ring::RSA_PKCS1_2048_8192_SHA512]),
+        (Scheme::RSA_PKCS1_SHA384, &[of_ring::RSA_PKCS1_2048_8192_SHA384]),
+        (Scheme::RSA_PKCS1_SHA256, &[of_ring::RSA_PKCS1_2048_8192_SHA256]),
+    ],
+};
+
+#[expect(deprecated, reason = "the other provider is a second library in C to build and to trust")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let ring = rustls::crypto::ring::default_provider();
+        Arc::new(CryptoProvider {
+            cipher_suites: ring.cipher_suites.iter().map(|one| server_name::suite(*one)).collect(),
+            // The library would prefer P-384, which is by far the slowest.
+            kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+            signature_verification_algorithms: SIGNATURES,
+            ..ring
+        })
+    });
+    Arc::clone(&PROVIDER)
+}
+
+/// The algorithms by which a certificate or a revocation list may have been signed: none if its
+/// kind of signature is not accepted.
+pub(super) fn of_signed(signed: &[u8]) -> Vec<Algorithm> {
+    let fields = der::fields(signed).unwrap_or_default();
+    let [_, algorithm, _] = fields[..] else { return Vec::new() };
+    let all = SIGNATURES.all.iter().copied();
+    all.filter(|one| *one.signature_alg_id() == *algorithm.content).collect()
+}
+
+#[derive(Debug)]
+enum Curve {
+    P256,
+    P384,
+    P521,
+}
+
+/// ECDSA on a curve, with a hash, and the identifier of that signature.
+#[derive(Debug)]
+struct Ecdsa(Curve, &'static digest::Algorithm, AlgorithmIdentifier);
+
+impl SignatureVerificationAlgorithm for Ecdsa {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        // The library refuses a hash that is much shorter than the curve. Zeros keep its value.
+        let (hash, mut padded) = (digest::digest(self.1, message), [0; 64]);
+        padded[64 - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
+        macro_rules! verify {
+            ($curve:ident) => {
+                $curve::ecdsa::VerifyingKey::from_sec1_bytes(public_key).and_then(|key| {
+                    key.verify_prehash(&padded, &$curve::ecdsa::Signature::from_der(signature)?)
+                })
+            };
+        }
+        let verified = match self.0 {
+            Curve::P256 => verify!(p256),
+            Curve::P384 => verify!(p384),
+            Curve::P521 => verify!(p521),
+        };
+        verified.map_err(|_| InvalidSignature)
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        match self.0 {
+            Curve::P256 => alg_id::ECDSA_P256,
+            Curve::P384 => alg_id::ECDSA_P384,
+            Curve::P521 => alg_id::ECDSA_P521,
+        }
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.2
+    }
+}

@@ -1,0 +1,39 @@
+//! The parsers and checks of this module without a connection, for the fuzzers.
+
+use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+
+use super::certificate::Certificate;
+use super::keys::{self, PublicKey};
+use super::verify::der;
+use super::verify::x509::Usage;
+use super::{files, server_name};
+
+/// Whether a client is accepted at `now_s` that presents `chain`, certificates in DER one after the
+/// other. `ca` and `lists` are the contents of files.
+pub fn accepts(ca: &[u8], lists: Option<&[u8]>, chain: &[u8], now_s: u64) -> Result<(), String> {
+    let mut trust = files::trust(ca)?;
+    if let Some(lists) = lists {
+        trust.revoke(lists, &[]).map_err(|error| error.to_string())?;
+    }
+    let chain = der::split(chain).unwrap_or_default();
+    let chain: Vec<CertificateDer<'_>> = chain.iter().map(|one| one.whole.into()).collect();
+    let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
+    Certificate::new(leaf).speaks_for(1);
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+    trust.verify(leaf, intermediates, Usage::Client, now).map_err(|refusal| refusal.to_string())
+}
+
+/// Whether `pem` holds a usable private key, and a usable public key.
+pub fn keys(pem: &[u8]) -> (bool, bool) {
+    let private = keys::private_key(pem).map(|key| PublicKey::of(&*key));
+    (private.is_ok(), PublicKey::from_pem(pem).is_ok())
+}
+
+/// The message in the first `record` of a connection, as it enters the transcript after its server
+/// name was hidden. None if it has no server name.
+pub fn transcript(record: &[u8]) -> Option<Vec<u8>> {
+    let mut record = record.to_vec();
+    server_name::hide(&mut record).then(|| server_name::restored(&record[5..]).into_owned())
+}

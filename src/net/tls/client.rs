@@ -1,0 +1,128 @@
+//! TLS for outgoing connections.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::algorithms::provider;
+use super::certificate::{Certificate, MEMBER_DOMAIN};
+use super::port::Port;
+use super::refusal::explain;
+use super::server::{PROBE, versions};
+use super::settings::{MinVersion, PeerIdentity, Settings};
+use super::verify::verifier::Servers;
+use super::{files, keys};
+
+/// How outgoing connections are secured.
+#[derive(Clone, Debug)]
+pub enum Dialling {
+    /// To other members: with the certificate, the key and the authorities that the peer port uses
+    /// now.
+    Members(Port),
+    /// To other servers: with fixed settings.
+    Fixed(Arc<ClientConfig>),
+}
+
+impl Dialling {
+    /// For `raft-node health`, which calls the node on this machine. It reads no file, since the
+    /// node may be serving with others than those on the disk. It accepts any certificate: the
+    /// node's may not name an address of this machine, and the call contains no secret.
+    pub fn itself(settings: &Settings) -> Self {
+        let mut config = config(settings.min_version, Servers::Any, None);
+        config.alpn_protocols.push(PROBE.to_vec());
+        Self::Fixed(Arc::new(config))
+    }
+
+    /// Makes a handshake on `stream`, a connection to `host`. If `member` is given, the certificate
+    /// must be valid for it.
+    ///
+    /// # Errors
+    ///
+    /// The other side does not speak TLS, or its certificate is not valid for the host or for the
+    /// member.
+    pub async fn secure(
+        &self,
+        host: &str,
+        member: Option<u64>,
+        stream: TcpStream,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let config = match self {
+            Self::Members(port) => port.dialling(),
+            Self::Fixed(config) => Arc::clone(config),
+        };
+        let connecting = TlsConnector::from(config).connect(name, stream);
+        let secured = connecting.await.map_err(|error| io::Error::other(explain(&error)))?;
+        // The handshake has checked the host.
+        let by_host = matches!(self, Self::Members(port) if port.identity() == PeerIdentity::Host);
+        if let Some(member) = member.filter(|_| !by_host) {
+            let (_, session) = secured.get_ref();
+            let shown = session.peer_certificates().and_then(<[_]>::first).map(Certificate::new);
+            if !shown.is_some_and(|certificate| certificate.speaks_for(member)) {
+                let why = format!("its certificate is not valid for {member}.{MEMBER_DOMAIN}");
+                return Err(io::Error::other(why));
+            }
+        }
+        Ok(secured)
+    }
+}
+
+/// Settings for tools. Servers are verified with the authorities in `ca_file`. `pair` has the files
+/// of the client's certificate and of its key.
+///
+/// # Errors
+///
+/// What is wrong with one of the files.
+pub fn client_config(
+    ca_file: &Path,
+    pair: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, String> {
+    let trust = load(ca_file, files::trust)?;
+    let pair = match pair {
+        None => None,
+        Some((cert_file, key_file)) => {
+            let chain = load(cert_file, files::certificates)?;
+            let pair = load(key_file, |pem| {
+                let key = keys::private_key(pem).map_err(|error| error.to_string())?;
+                let other = || format!("is not the key of {}", cert_file.display());
+                files::pair(chain, key).ok_or_else(other)
+            })?;
+            Some(pair)
+        }
+    };
+    Ok(Arc::new(config(MinVersion::Tls12, Servers::Trusted(Arc::new(trust)), pair)))
+}
+
+fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, String> {
+    let bytes = std::fs::read(file).map_err(|error| error.to_string());
+    bytes.and_then(|bytes| parse(&bytes)).map_err(|why| format!("{}: {why}", file.display()))
+}
+
+/// The settings of `rustls` for HTTP/2 to `servers`, with the certificate in `pair`.
+pub(super) fn config(
+    min_version: MinVersion,
+    servers: Servers,
+    pair: Option<Arc<CertifiedKey>>,
+) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions(min_version))
+        .expect("the provider has suites for both versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(servers));
+    let mut config = match pair {
+        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    config.resumption = Resumption::disabled();
+    config
+}

@@ -1,0 +1,234 @@
+//! Reads the files for TLS, checks them, and detects changes.
+
+use std::fmt;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::sign::{CertifiedKey, SigningKey};
+
+use super::certificate::{Certificate, MEMBER_DOMAIN};
+use super::keys::{self, PublicKey};
+use super::settings::{PeerIdentity, Settings};
+use super::verify::trust::Trust;
+use super::verify::x509;
+
+/// A fault in one file, described for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    variable: String,
+    file: String,
+    what: String,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={:?}: {}", self.variable, self.file, self.what)
+    }
+}
+
+/// All faults in the files of a port. There is at least one, and each is printed on a line of its
+/// own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Faults(Vec<Fault>);
+
+impl Faults {
+    /// A single fault `what` in `file`, which `variable` names.
+    pub fn of(variable: impl Into<String>, file: &Path, what: impl fmt::Display) -> Self {
+        let file = file.display().to_string();
+        Self(vec![Fault { variable: variable.into(), file, what: what.to_string() }])
+    }
+}
+
+impl fmt::Display for Faults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&lines.join("\n"))
+    }
+}
+
+impl std::error::Error for Faults {}
+
+/// The bytes of a port's files.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Contents {
+    cert: Vec<u8>,
+    key: Vec<u8>,
+    ca: Option<Vec<u8>>,
+    crl: Option<Vec<u8>>,
+}
+
+/// The parsed content of a port's files.
+pub(super) struct Material {
+    pub(super) pair: Arc<CertifiedKey>,
+    pub(super) trust: Option<Arc<Trust>>,
+    /// The first and the last second in which the certificate is valid, since 1970.
+    pub(super) validity: (i64, i64),
+    /// What does not keep the port from serving, but will keep some clients out.
+    pub(super) warnings: Vec<Fault>,
+}
+
+/// Reads and parses files. It collects all faults, so that the operator can correct them at once.
+struct Reader<'a> {
+    settings: &'a Settings,
+    faults: Vec<Fault>,
+    warnings: Vec<Fault>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(settings: &'a Settings) -> Self {
+        Self { settings, faults: Vec::new(), warnings: Vec::new() }
+    }
+
+    fn describe(&self, variable: &str, file: &Path, what: impl fmt::Display) -> Fault {
+        let variable = format!("{}{variable}", self.settings.variables);
+        Fault { variable, file: file.display().to_string(), what: what.to_string() }
+    }
+
+    fn fault(&mut self, variable: &str, file: &Path, what: impl fmt::Display) {
+        self.faults.push(self.describe(variable, file, what));
+    }
+
+    /// The value of `result`. Its error is a fault of `file`.
+    fn take<T>(
+        &mut self,
+        variable: &str,
+        file: &Path,
+        result: Result<T, impl fmt::Display>,
+    ) -> Option<T> {
+        result.map_err(|what| self.fault(variable, file, what)).ok()
+    }
+
+    fn bytes(&mut self, variable: &str, file: &Path) -> Option<Vec<u8>> {
+        self.take(variable, file, fs::read(file).map_err(|why| format!("cannot be read: {why}")))
+    }
+
+    /// The port's own chain, and the validity of its first certificate.
+    fn chain(&mut self, pem: &[u8], now_s: i64) -> Option<(Chain, (i64, i64))> {
+        let Settings { cert_file, member, identity, variables, .. } = self.settings;
+        let chain = self.take("CERT_FILE", cert_file, certificates(pem))?;
+        let leaf = x509::parse(&chain[0]).ok()?;
+        let validity = x509::validity(&leaf);
+        if let Some(why) = expired(validity.1, now_s) {
+            self.fault("CERT_FILE", cert_file, why);
+        }
+        if let (Some(id), PeerIdentity::Id) = (member, identity)
+            && !Certificate::new(&chain[0]).speaks_for(*id)
+        {
+            let why = format!(
+                "the certificate is not valid for {id}.{MEMBER_DOMAIN}, by which others know node \
+                 {id}: add that name, or set {variables}IDENTITY=host on every member \
+                 (docs/security.md)"
+            );
+            self.fault("CERT_FILE", cert_file, why);
+        }
+        if let Err(flaw) = x509::check_algorithm(&leaf)
+            && leaf.subject() != leaf.issuer()
+        {
+            let why = format!("members and most clients refuse the certificate, which {flaw}");
+            self.warnings.push(self.describe("CERT_FILE", cert_file, why));
+        }
+        Some((chain, validity))
+    }
+
+    fn trust(&mut self, contents: &Contents, chain: &Chain, now_s: i64) -> Option<Arc<Trust>> {
+        let (file, pem) = (self.settings.ca_file.as_ref()?, contents.ca.as_ref()?);
+        let mut trust = self.take("CA_FILE", file, trust(pem))?;
+        for why in trust.unusable(now_s) {
+            let why = format!("{why}; meanwhile it is not trusted");
+            self.warnings.push(self.describe("CA_FILE", file, why));
+        }
+        if let (Some(file), Some(lists)) = (&self.settings.crl_file, &contents.crl) {
+            self.take("CRL_FILE", file, trust.revoke(lists, chain.get(1..).unwrap_or_default()))?;
+        }
+        Some(Arc::new(trust))
+    }
+}
+
+type Chain = Vec<CertificateDer<'static>>;
+
+/// The certificates in `pem`, at least one.
+pub(super) fn certificates(pem: &[u8]) -> Result<Chain, String> {
+    let found: Result<Chain, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let found = found.map_err(|_| "holds damaged PEM, or an encrypted key: write it again")?;
+    if found.is_empty() {
+        return Err(
+            "holds no certificate in PEM: convert DER with `openssl x509 -inform DER`".into()
+        );
+    }
+    for (number, certificate) in (1..).zip(&found) {
+        x509::parse(certificate).map_err(|flaw| format!("its certificate {number} {flaw}"))?;
+    }
+    Ok(found)
+}
+
+/// Trusts the certificates in `pem`.
+pub(super) fn trust(pem: &[u8]) -> Result<Trust, String> {
+    Trust::new(certificates(pem)?).map_err(|flaw| format!("one of its certificates {flaw}"))
+}
+
+/// None if `key` is not that of the first certificate.
+pub(super) fn pair(chain: Chain, key: Arc<dyn SigningKey>) -> Option<Arc<CertifiedKey>> {
+    let fits = x509::key(&x509::parse(chain.first()?).ok()?) == PublicKey::of(&*key);
+    fits.then(|| Arc::new(CertifiedKey::new(chain, key)))
+}
+
+/// Seconds since 1970, by the clock of this host.
+pub(super) fn now_s() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    i64::try_from(now).unwrap_or(i64::MAX)
+}
+
+/// Says when a certificate has expired, if it has. A certificate that is not valid yet is not a
+/// fault: it becomes valid, or the clock of this host is wrong.
+fn expired(until_s: i64, now_s: i64) -> Option<String> {
+    let days = now_s.saturating_sub(until_s) / (24 * 60 * 60);
+    (now_s > until_s).then(|| match days {
+        0 | 1 => "the certificate has expired within the last two days".to_owned(),
+        _ => format!("the certificate expired {days} days ago"),
+    })
+}
+
+/// The fault of a certificate that is not valid yet.
+pub(super) fn not_valid_yet(settings: &Settings) -> Faults {
+    let why = "the certificate is not valid yet by the clock of this host";
+    Faults::of(format!("{}CERT_FILE", settings.variables), &settings.cert_file, why)
+}
+
+/// Reads the files of `settings`.
+pub(super) fn read(settings: &Settings) -> Result<Contents, Faults> {
+    let mut reader = Reader::new(settings);
+    let cert = reader.bytes("CERT_FILE", &settings.cert_file);
+    let key = reader.bytes("KEY_FILE", &settings.key_file);
+    let ca = settings.ca_file.as_ref().and_then(|file| reader.bytes("CA_FILE", file));
+    let crl = settings.crl_file.as_ref().and_then(|file| reader.bytes("CRL_FILE", file));
+    match (cert, key) {
+        (Some(cert), Some(key)) if reader.faults.is_empty() => Ok(Contents { cert, key, ca, crl }),
+        _ => Err(Faults(reader.faults)),
+    }
+}
+
+/// Parses `contents`, and checks them as of `now_s`.
+pub(super) fn parse(
+    settings: &Settings,
+    contents: &Contents,
+    now_s: i64,
+) -> Result<Material, Faults> {
+    let mut reader = Reader::new(settings);
+    let Settings { key_file, variables, .. } = settings;
+    let (chain, validity) = reader.chain(&contents.cert, now_s).unwrap_or_default();
+    let key = reader.take("KEY_FILE", key_file, keys::private_key(&contents.key));
+    let pair = key.filter(|_| !chain.is_empty()).and_then(|key| {
+        let other = format!("is not the key of the certificate in {variables}CERT_FILE");
+        reader.take("KEY_FILE", key_file, pair(chain.clone(), key).ok_or(other))
+    });
+    let trust = reader.trust(contents, &chain, now_s);
+    let Reader { faults, warnings, .. } = reader;
+    match pair {
+        Some(pair) if faults.is_empty() => Ok(Material { pair, trust, validity, warnings }),
+        _ => Err(Faults(faults)),
+    }
+}

@@ -1,0 +1,201 @@
+//! TLS on one port, with files that are reloaded when they change.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::task::{Context, Poll};
+
+use rustls::ClientConfig;
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+use super::certificate::Certificate;
+use super::client;
+use super::files::{self, Contents, Fault, Faults, Material};
+use super::peer_connection::PresentedCertificate;
+use super::server::Server;
+use super::settings::{PeerIdentity, Role, Settings};
+use super::verify::verifier::Servers;
+
+/// TLS on one port. Clones share everything.
+#[derive(Clone)]
+pub struct Port(Arc<Inner>);
+
+struct Inner {
+    settings: Settings,
+    role: Role,
+    current: RwLock<Arc<Loaded>>,
+}
+
+/// The content of the files as they were last loaded.
+struct Loaded {
+    server: Server,
+    dialling: Arc<ClientConfig>,
+    material: Material,
+}
+
+impl Loaded {
+    fn load(
+        settings: &Settings,
+        role: Role,
+        contents: &Contents,
+        now_s: i64,
+    ) -> Result<Self, Faults> {
+        let material = files::parse(settings, contents, now_s)?;
+        // Without a CA file no member can be dialled.
+        let servers = Servers::Trusted(material.trust.clone().unwrap_or_default());
+        let pair = Some(Arc::clone(&material.pair));
+        let dialling = Arc::new(client::config(settings.min_version, servers, pair));
+        Ok(Self { server: Server::new(settings, role, &material), dialling, material })
+    }
+
+    fn is_valid(&self, now_s: i64) -> bool {
+        let (from_s, until_s) = self.material.validity;
+        (from_s..=until_s).contains(&now_s)
+    }
+}
+
+impl Inner {
+    fn current(&self) -> Arc<Loaded> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Loads new files and checks whether they should replace the current ones. A certificate that
+    /// is not valid yet must wait while the current one is valid, since clients would refuse it.
+    fn load_new(&self, contents: &Contents, now_s: i64) -> Result<Loaded, Faults> {
+        let loaded = Loaded::load(&self.settings, self.role, contents, now_s)?;
+        if !loaded.is_valid(now_s) && self.current().is_valid(now_s) {
+            return Err(files::not_valid_yet(&self.settings));
+        }
+        Ok(loaded)
+    }
+}
+
+impl fmt::Debug for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Port").field(&self.0.settings).finish()
+    }
+}
+
+impl Port {
+    /// Loads the files in `settings`. [`Watcher::look`] has to be called regularly to reload them.
+    /// A certificate that is [not valid yet](Self::not_valid_yet) is used all the same.
+    ///
+    /// # Errors
+    ///
+    /// All faults in the files.
+    pub fn open(settings: &Settings, role: Role) -> Result<(Self, Watcher), Faults> {
+        let contents = files::read(settings)?;
+        let loaded = Loaded::load(settings, role, &contents, files::now_s())?;
+        let current = RwLock::new(Arc::new(loaded));
+        let inner = Arc::new(Inner { settings: settings.clone(), role, current });
+        let port = Arc::downgrade(&inner);
+        Ok((Self(inner), Watcher { port, served: contents, found: None, reported: None }))
+    }
+
+    /// When the current certificate expires, in seconds since 1970.
+    pub fn expires_s(&self) -> Option<i64> {
+        Some(self.0.current().material.validity.1)
+    }
+
+    /// A fault if the current certificate is not valid yet. Others refuse it until it is valid by
+    /// their own clocks.
+    pub fn not_valid_yet(&self) -> Option<Faults> {
+        let (from_s, _) = self.0.current().material.validity;
+        (files::now_s() < from_s).then(|| files::not_valid_yet(&self.0.settings))
+    }
+
+    /// Whether the current certificate is valid for this host name or IP address.
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
+        Certificate::new(&self.0.current().material.pair.cert[0]).is_valid_for(host)
+    }
+
+    pub(super) fn identity(&self) -> PeerIdentity {
+        self.0.settings.identity
+    }
+
+    pub(super) fn dialling(&self) -> Arc<ClientConfig> {
+        Arc::clone(&self.0.current().dialling)
+    }
+
+    /// Begins the handshake on an accepted connection. The certificate of the other side will be in
+    /// `presented`.
+    pub fn accept(&self, stream: TcpStream, presented: PresentedCertificate) -> Accepting {
+        let current = self.0.current();
+        Accepting(Box::pin(async move { current.server.accept(stream, &presented).await }))
+    }
+}
+
+type Accepted = std::io::Result<TlsStream<TcpStream>>;
+
+/// A handshake in progress.
+pub struct Accepting(Pin<Box<dyn Future<Output = Accepted> + Send + Sync>>);
+
+impl Future for Accepting {
+    type Output = Accepted;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Accepted> {
+        self.0.as_mut().poll(cx)
+    }
+}
+
+/// Reloads the files of one port. It compares their content, not their names or dates, so it also
+/// notices a symbolic link that leads elsewhere.
+pub struct Watcher {
+    port: Weak<Inner>,
+    served: Contents,
+    /// What the files contained at the last look, if that is not in use.
+    found: Option<Result<Contents, Faults>>,
+    /// The faults that were reported last, which are not reported again.
+    reported: Option<Faults>,
+}
+
+impl Watcher {
+    /// Whether the port still exists.
+    pub fn is_needed(&self) -> bool {
+        self.port.strong_count() > 0
+    }
+
+    /// What is in the files in use that will keep some clients out.
+    pub(crate) fn warnings(&self) -> Vec<Fault> {
+        self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
+    }
+
+    /// Reads the files again. Returns `Ok` when new files are in use from now on, and the faults if
+    /// they cannot be used; then the port stays as it is. Returns nothing if there is no news.
+    ///
+    /// New files are checked only when they have not changed since the last look, because files are
+    /// often replaced one after the other. They are checked at each later look too: a certificate
+    /// may have become valid, or the clock of this host may have been corrected.
+    pub fn look(&mut self) -> Option<Result<(), Faults>> {
+        self.look_at(files::now_s())
+    }
+
+    /// Does so as if it were `now_s`, in seconds since 1970.
+    pub(super) fn look_at(&mut self, now_s: i64) -> Option<Result<(), Faults>> {
+        let inner = self.port.upgrade()?;
+        let found = files::read(&inner.settings);
+        if found.as_ref().is_ok_and(|found| *found == self.served) {
+            (self.found, self.reported) = (None, None);
+            return None;
+        }
+        if self.found.as_ref() != Some(&found) {
+            (self.found, self.reported) = (Some(found), None);
+            return None;
+        }
+        let loaded = found.and_then(|contents| Ok((inner.load_new(&contents, now_s)?, contents)));
+        match loaded {
+            Ok((loaded, contents)) => {
+                *inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+                self.served = contents;
+                (self.found, self.reported) = (None, None);
+                Some(Ok(()))
+            }
+            Err(faults) if self.reported.as_ref() == Some(&faults) => None,
+            Err(faults) => {
+                self.reported = Some(faults.clone());
+                Some(Err(faults))
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! TLS for incoming connections.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoClientAuth, NoServerSessionStorage};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, SupportedProtocolVersion};
+use tokio::net::TcpStream;
+use tokio_rustls::server::{StartHandshake, TlsStream};
+
+use super::algorithms::provider;
+use super::certificate::Certificate;
+use super::files::Material;
+use super::hello;
+use super::peer_connection::PresentedCertificate;
+use super::settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};
+use super::verify::verifier::Clients;
+
+/// What `raft-node health` offers by ALPN, besides HTTP/2, to be let in without a certificate.
+pub(super) const PROBE: &[u8] = b"raft-node-health";
+
+const BOTH: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];
+const NEWEST: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
+
+pub(super) fn versions(min: MinVersion) -> &'static [&'static SupportedProtocolVersion] {
+    match min {
+        MinVersion::Tls12 => BOTH,
+        MinVersion::Tls13 => NEWEST,
+    }
+}
+
+/// Makes the handshakes of a port, with one state of its files.
+pub(super) struct Server {
+    config: Arc<ServerConfig>,
+    /// Asks for no certificate. None at the peer port.
+    for_probes: Option<Arc<ServerConfig>>,
+    verifier: Option<Arc<Clients>>,
+    identity: PeerIdentity,
+}
+
+impl Server {
+    pub(super) fn new(settings: &Settings, role: Role, material: &Material) -> Self {
+        let config = |verifier: Arc<dyn ClientCertVerifier>| {
+            let mut config = ServerConfig::builder_with_provider(provider())
+                .with_protocol_versions(versions(settings.min_version))
+                .expect("the provider has suites for both versions")
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.pair))));
+            config.alpn_protocols = role.protocols();
+            // A resumed session would skip the check of the client's certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+            Arc::new(config)
+        };
+        let own = material.pair.cert.first().filter(|_| role == Role::Clients).cloned();
+        let trust = material.trust.clone().filter(|_| settings.client_auth != ClientAuth::None);
+        let verifier = trust.map(|trust| Arc::new(Clients::new(trust, settings, own)));
+        let open = config(Arc::new(NoClientAuth));
+        Self {
+            config: verifier.clone().map_or_else(|| Arc::clone(&open), |clients| config(clients)),
+            for_probes: (role == Role::Clients).then_some(open),
+            verifier,
+            identity: settings.identity,
+        }
+    }
+
+    /// Makes a handshake, and puts what it shows of the client into `presented`.
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+        presented: &PresentedCertificate,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let hello = hello::read(&stream).await?;
+        let is_probe = hello.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == PROBE));
+        let config = match &self.for_probes {
+            Some(config) if is_probe && is_local(&stream) => {
+                presented.set_probe();
+                config
+            }
+            _ => &self.config,
+        };
+        let stream =
+            StartHandshake::from_parts(hello, stream).into_stream(Arc::clone(config)).await?;
+        if let (Some(verifier), Some(chain @ [leaf, ..])) =
+            (&self.verifier, stream.get_ref().1.peer_certificates())
+            && verifier.names_a_user(chain)
+        {
+            presented.set(Certificate::new(leaf).with_identity(self.identity));
+        }
+        Ok(stream)
+    }
+}
+
+/// Whether the other side is on this host, which sends to one of its addresses from that address.
+fn is_local(stream: &TcpStream) -> bool {
+    let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
+    other.ip() == own.ip() || other.ip().to_canonical().is_loopback()
+}

@@ -1,0 +1,79 @@
+//! Revocation lists. A list belongs to the CA whose key has signed it, whatever name it bears:
+//! tools encode one name in different ways, and a new CA often has the name of the old one.
+
+use std::collections::HashSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
+
+use crate::net::tls::algorithms;
+use crate::net::tls::keys::PublicKey;
+use crate::net::tls::refusal::Flaw;
+
+use super::der;
+use super::x509::{self, X509Certificate};
+
+/// Why a file of revocation lists cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ListError {
+    #[error("holds no revocation list in PEM, DER or base64, or a damaged one")]
+    Malformed,
+    #[error("the list of {0:?} {flaw}", flaw = Flaw::Signature)]
+    Signature(String),
+    #[error(
+        "the list of {0:?} is signed by no CA in the CA file: add its CA there (also an \
+         intermediate one), or remove the list"
+    )]
+    UnknownIssuer(String),
+}
+
+/// For each list, the key of its CA and the serial numbers that it revokes.
+#[derive(Debug, Default)]
+pub(crate) struct Revocations(Vec<(PublicKey, HashSet<Vec<u8>>)>);
+
+impl Revocations {
+    /// Reads the lists in `file`, each of which one of `issuers` must have signed. A list that is
+    /// out of date still counts.
+    pub(crate) fn parse(file: &[u8], issuers: &[PublicKey]) -> Result<Self, ListError> {
+        let lists = lists(file).filter(|lists| !lists.is_empty()).ok_or(ListError::Malformed)?;
+        let read = |der: &Vec<u8>| {
+            let (_, list) =
+                CertificateRevocationList::from_der(der).map_err(|_| ListError::Malformed)?;
+            if algorithms::of_signed(der).is_empty() {
+                return Err(ListError::Signature(list.issuer().to_string()));
+            }
+            let issuer = issuers.iter().find(|issuer| issuer.has_signed(der));
+            let issuer =
+                issuer.ok_or_else(|| ListError::UnknownIssuer(list.issuer().to_string()))?;
+            let serials = list.iter_revoked_certificates();
+            let serials = serials.map(|revoked| der::magnitude(revoked.raw_serial()).to_vec());
+            Ok((issuer.clone(), serials.collect()))
+        };
+        lists.iter().map(read).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Whether the CA that has signed `certificate` has revoked it.
+    pub(super) fn contain(&self, certificate: &X509Certificate<'_>) -> bool {
+        let serial = der::magnitude(certificate.raw_serial());
+        self.0.iter().any(|(issuer, serials)| {
+            // A root may share its serial number with a certificate that it has issued.
+            serials.contains(serial)
+                && *issuer != x509::key(certificate)
+                && issuer.has_signed(certificate.as_raw())
+        })
+    }
+}
+
+/// The lists in a file: in DER, in PEM, or in bare base64 as `cfssl gencrl` prints them.
+fn lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let of_der = |der: &[u8]| Some(der::split(der)?.iter().map(|one| one.whole.to_vec()).collect());
+    let Ok(text) = std::str::from_utf8(file) else { return of_der(file) };
+    if text.contains("-----BEGIN") {
+        let lists = CertificateRevocationListDer::pem_slice_iter(file);
+        return lists.map(|list| Some(list.ok()?.to_vec())).collect();
+    }
+    of_der(&STANDARD.decode(text.split_whitespace().collect::<String>()).ok()?)
+}

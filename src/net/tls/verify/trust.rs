@@ -1,0 +1,173 @@
+//! Decides whether a certificate is accepted, in both directions and on both ports.
+//!
+//! `webpki` builds the chain and checks its signatures and name constraints. It trusts every
+//! certificate of the CA file without a look at it, so each chain is also held to the rules of Go's
+//! library: a certificate that is no CA admits only itself, and an expired one nothing.
+
+use std::cell::Cell;
+
+use rustls::DistinguishedName;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, VerifiedPath};
+
+use crate::net::tls::refusal::{Flaw, Refusal};
+
+use super::leaf::Leaf;
+use super::revocations::{ListError, Revocations};
+use super::x509::{self, Usage, X509Certificate};
+
+/// The certificates of a CA file, and the revocation lists that go with them.
+#[derive(Debug, Default)]
+pub(crate) struct Trust {
+    certificates: Vec<CertificateDer<'static>>,
+    /// The same, in the same order.
+    anchors: Vec<TrustAnchor<'static>>,
+    /// Those of them that are revoked, or are signed by one that is.
+    withdrawn: Vec<CertificateDer<'static>>,
+    revocations: Revocations,
+}
+
+impl Trust {
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, Flaw> {
+        let anchor = |der: &CertificateDer<'_>| {
+            x509::parse(der)?;
+            let anchor = webpki::anchor_from_trusted_cert(der).map_err(|_| Flaw::Malformed)?;
+            Ok(anchor.to_owned())
+        };
+        let anchors = certificates.iter().map(anchor).collect::<Result<_, Flaw>>()?;
+        Ok(Self { certificates, anchors, ..Self::default() })
+    }
+
+    /// Puts the revocation lists in `file` into effect. Their CAs are in the CA file, or among the
+    /// `intermediates` of the member's own certificate.
+    pub(crate) fn revoke(
+        &mut self,
+        file: &[u8],
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), ListError> {
+        let issuers = parsed(&self.certificates).chain(parsed(intermediates)).filter(x509::is_ca);
+        let issuers: Vec<_> = issuers.map(|issuer| x509::key(&issuer)).collect();
+        self.revocations = Revocations::parse(file, &issuers)?;
+        // A chain ends at the first certificate of the file, and shows nothing of those above it.
+        let (mut revoked, mut others): (Vec<_>, Vec<_>) =
+            parsed(&self.certificates).partition(|one| self.revocations.contain(one));
+        while let Some(one) = revoked.pop() {
+            let key = x509::key(&one);
+            revoked.extend(others.extract_if(.., |other| key.has_signed(other.as_raw())));
+            self.withdrawn.push(one.as_raw().to_vec().into());
+        }
+        Ok(())
+    }
+
+    /// The issuers by which a client chooses among its certificates.
+    pub(super) fn issuers(&self) -> Vec<DistinguishedName> {
+        let issuer = |one: X509Certificate<'_>| {
+            let name = if x509::is_ca(&one) { one.subject() } else { one.issuer() };
+            DistinguishedName::from(name.as_raw().to_vec())
+        };
+        parsed(&self.certificates).map(issuer).collect()
+    }
+
+    /// The certificates of the file that are not trusted at `now_s`, each with the reason.
+    pub(crate) fn unusable(&self, now_s: i64) -> impl Iterator<Item = String> {
+        parsed(&self.certificates).filter_map(move |one| {
+            let weakness = x509::key(&one).check().map_err(Flaw::Key);
+            let flaw = x509::check_dates(&one, now_s).and(weakness).err()?;
+            Some(format!("the certificate {:?} {flaw}", one.subject().to_string()))
+        })
+    }
+
+    pub(super) fn is_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
+        self.withdrawn.iter().any(|withdrawn| **withdrawn == *certificate.as_raw())
+            || self.revocations.contain(certificate)
+    }
+
+    /// Checks everything but the names of `certificate`.
+    pub(crate) fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Refusal> {
+        let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let (fields, leaf) = (x509::parse(certificate)?, Leaf::new(certificate)?);
+        x509::check(&fields, usage, now_s)?;
+        if self.is_revoked(&fields) {
+            return Err(Flaw::Revoked.into());
+        }
+        let stand_in = EndEntityCert::try_from(&leaf.stand_in).map_err(Flaw::from)?;
+        if self.certificates.contains(certificate) {
+            return Ok(());
+        }
+        x509::check_algorithm(&fields)?;
+        let refusal = Cell::new(None);
+        let check_path = |path: &VerifiedPath<'_>| {
+            self.check_issuers(path, usage, now_s).map_err(|why| {
+                refusal.set(Some(why));
+                // The search goes on: the file may also hold the renewed certificate of this CA.
+                webpki::Error::UnknownIssuer
+            })
+        };
+        let algorithms = leaf.algorithms();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|algorithm| algorithm as _).collect();
+        let (anchors, check_path) = (&self.anchors, Some(&check_path as _));
+        stand_in
+            .verify_for_usage(&algorithms, anchors, intermediates, now, AnyUsage, None, check_path)
+            .map(drop)
+            .map_err(|error| {
+                let found = || self.flawed_issuer(&fields, intermediates, usage, now_s);
+                refusal.take().or_else(found).unwrap_or_else(|| Flaw::from(error).into())
+            })
+    }
+
+    /// Checks the issuers of a chain whose signatures are verified.
+    fn check_issuers(
+        &self,
+        path: &VerifiedPath<'_>,
+        usage: Usage,
+        now_s: i64,
+    ) -> Result<(), Refusal> {
+        let place = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+        let trusted = self.certificates[place.ok_or(Flaw::UnknownIssuer)?].as_ref().into();
+        let issuers = path.intermediate_certificates().map(webpki::Cert::der).chain([trusted]);
+        for (below, issuer) in issuers.enumerate() {
+            let issuer = x509::parse(&issuer)?;
+            let revoked = if self.is_revoked(&issuer) { Err(Flaw::Revoked) } else { Ok(()) };
+            let checked = revoked.and(x509::check_issuer(&issuer, below, usage, now_s));
+            checked.map_err(|flaw| Refusal::Issuer(issuer.subject().to_string(), flaw))?;
+        }
+        Ok(())
+    }
+
+    /// The likely reason that no chain was found, for the log.
+    fn flawed_issuer(
+        &self,
+        leaf: &X509Certificate<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now_s: i64,
+    ) -> Option<Refusal> {
+        let sent = parsed(intermediates).filter(|one| one.subject() != one.issuer());
+        let sent = sent.map(|one| (x509::check_algorithm(&one), one));
+        let trusted = parsed(&self.certificates).filter(|one| one.subject() == leaf.issuer());
+        sent.chain(trusted.map(|one| (Ok(()), one))).find_map(|(algorithm, one)| {
+            let flaw = algorithm.and(x509::check_issuer(&one, 0, usage, now_s)).err()?;
+            Some(Refusal::Issuer(one.subject().to_string(), flaw))
+        })
+    }
+}
+
+fn parsed<'a>(all: &'a [CertificateDer<'a>]) -> impl Iterator<Item = X509Certificate<'a>> {
+    all.iter().filter_map(|der| x509::parse(der).ok())
+}
+
+/// Leaves extended key usages to [`x509::check`], which also knows `anyExtendedKeyUsage`.
+struct AnyUsage;
+
+impl ExtendedKeyUsageValidator for AnyUsage {
+    fn validate(&self, _: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! What `rustls` calls in a handshake to check the certificate of the other side.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_name;
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use crate::net::tls::algorithms::SIGNATURES;
+use crate::net::tls::certificate::Certificate;
+use crate::net::tls::refusal::Refusal;
+use crate::net::tls::settings::{ClientAuth, Settings};
+use crate::net::tls::{files, server_name};
+
+use super::leaf::Leaf;
+use super::trust::Trust;
+use super::x509::{self, Usage};
+
+/// Accepts the trusted certificates that satisfy the rules of the operator.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    trust: Arc<Trust>,
+    issuers: Vec<DistinguishedName>,
+    settings: Settings,
+    /// The member's own certificate, at the client port. It is let in even if it is not meant for
+    /// clients: a host that has its key can do more harm than any client.
+    own: Option<CertificateDer<'static>>,
+}
+
+impl Clients {
+    pub(crate) fn new(
+        trust: Arc<Trust>,
+        settings: &Settings,
+        own: Option<CertificateDer<'static>>,
+    ) -> Self {
+        Self { issuers: trust.issuers(), trust, settings: settings.clone(), own }
+    }
+
+    /// Whether the common name of an accepted chain is a user. The member's own certificate names
+    /// one only if it would be accepted from any other client.
+    pub(crate) fn names_a_user(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let [leaf, intermediates @ ..] = chain else { return false };
+        !self.is_own(leaf) || self.verify(leaf, intermediates, UnixTime::now()).is_ok()
+    }
+
+    fn is_own(&self, leaf: &CertificateDer<'_>) -> bool {
+        self.own.as_ref().is_some_and(|own| own == leaf)
+    }
+
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Refusal> {
+        self.trust.verify(leaf, intermediates, Usage::Client, now)?;
+        let Settings { allowed_cn: names, allowed_hostnames: hosts, variables, .. } =
+            &self.settings;
+        let certificate = Certificate::new(leaf);
+        let name = certificate.common_name().map(ToString::to_string);
+        let excluded = |rule| Refusal::Excluded {
+            name: name.as_ref().map_or_else(|| "nobody".to_owned(), |name| format!("{name:?}")),
+            variable: format!("{variables}{rule}"),
+        };
+        if !names.is_empty() && !name.as_ref().is_some_and(|name| names.contains(name)) {
+            return Err(excluded("ALLOWED_CN"));
+        }
+        let is_valid = hosts.is_empty() || hosts.iter().any(|host| certificate.is_valid_for(host));
+        if is_valid { Ok(()) } else { Err(excluded("ALLOWED_HOSTNAMES")) }
+    }
+}
+
+/// The checks that the other side has the key of its certificate, which both traits need.
+macro_rules! handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let message = server_name::restored(message);
+            verify_tls12_signature(&message, &stand_in(leaf)?, signature, &SIGNATURES)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            leaf: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, &stand_in(leaf)?, signature, &SIGNATURES)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            SIGNATURES.supported_schemes()
+        }
+    };
+}
+
+fn stand_in(leaf: &[u8]) -> Result<CertificateDer<'static>, Refusal> {
+    Ok(Leaf::new(leaf)?.stand_in)
+}
+
+impl ClientCertVerifier for Clients {
+    fn client_auth_mandatory(&self) -> bool {
+        self.settings.client_auth == ClientAuth::Required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.issuers
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let is_in_force =
+            |own| x509::check_dates(&own, files::now_s()).is_ok() && !self.trust.is_revoked(&own);
+        if !(self.is_own(leaf) && x509::parse(leaf).is_ok_and(is_in_force)) {
+            self.verify(leaf, intermediates, now)?;
+        }
+        Ok(ClientCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}
+
+/// The servers that an outgoing connection accepts.
+#[derive(Debug)]
+pub(crate) enum Servers {
+    /// Those with a trusted certificate for the name that was dialled.
+    Trusted(Arc<Trust>),
+    /// Any that has the key of its certificate.
+    Any,
+}
+
+impl ServerCertVerifier for Servers {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if let Self::Trusted(trust) = self {
+            trust.verify(leaf, intermediates, Usage::Server, now)?;
+            verify_server_name(&ParsedCertificate::try_from(&stand_in(leaf)?)?, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}

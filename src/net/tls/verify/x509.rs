@@ -1,0 +1,131 @@
+//! The fields of one certificate, and the checks that need no other.
+
+use x509_parser::asn1_rs::Tag;
+pub(crate) use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::prelude::{FromDer, X509Version};
+
+use crate::net::tls::algorithms;
+use crate::net::tls::keys::PublicKey;
+use crate::net::tls::refusal::Flaw;
+
+/// The side of a connection that a certificate is presented for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    Client,
+    Server,
+}
+
+/// Reads `der`, which may contain anything.
+pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Flaw> {
+    match X509Certificate::from_der(der) {
+        Ok(([], certificate)) => Ok(certificate),
+        _ => Err(Flaw::Malformed),
+    }
+}
+
+/// The subject's common name; the last, if it has several.
+pub(crate) fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
+    let name = certificate.subject().iter_common_name().last()?;
+    let bytes = name.as_slice();
+    let name = match name.attr_value().tag() {
+        Tag::T61String => bytes.iter().copied().map(char::from).collect(),
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks() else { return None };
+            let units = units.iter().copied().map(u16::from_be_bytes);
+            char::decode_utf16(units).collect::<Result<_, _>>().ok()?
+        }
+        _ => name.as_str().ok()?.to_owned(),
+    };
+    Some(name).filter(|name| !name.is_empty())
+}
+
+/// The first and the last second in which it is valid, since 1970.
+pub(crate) fn validity(certificate: &X509Certificate<'_>) -> (i64, i64) {
+    let validity = certificate.validity();
+    (validity.not_before.timestamp(), validity.not_after.timestamp())
+}
+
+pub(crate) fn key(certificate: &X509Certificate<'_>) -> PublicKey {
+    PublicKey::new(certificate.public_key().raw)
+}
+
+/// Whether it names a host or an IP address.
+pub(crate) fn names_a_host(certificate: &X509Certificate<'_>) -> bool {
+    let is_host = |name: &GeneralName<'_>| {
+        matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_))
+    };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.is_some_and(|names| names.value.general_names.iter().any(is_host))
+}
+
+/// Whether it may sign certificates. Version 1 cannot say so, and old roots have that version: as
+/// in OpenSSL, such a certificate is a CA only if it is its own issuer.
+pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
+    if certificate.version() == X509Version::V1 {
+        return certificate.subject() == certificate.issuer();
+    }
+    let usage = certificate.key_usage();
+    certificate.is_ca() && usage.is_ok_and(|usage| usage.is_none_or(|u| u.value.key_cert_sign()))
+}
+
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, now_s: i64) -> Result<(), Flaw> {
+    match validity(certificate) {
+        (from_s, _) if now_s < from_s => Err(Flaw::NotValidYet),
+        (_, until_s) if now_s > until_s => Err(Flaw::Expired),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the kind of signature that it bears.
+pub(crate) fn check_algorithm(certificate: &X509Certificate<'_>) -> Result<(), Flaw> {
+    if algorithms::of_signed(certificate.as_raw()).is_empty() {
+        Err(Flaw::Signature)
+    } else {
+        Ok(())
+    }
+}
+
+/// What every certificate of a chain must satisfy, the trusted one included.
+pub(crate) fn check(
+    certificate: &X509Certificate<'_>,
+    usage: Usage,
+    now_s: i64,
+) -> Result<(), Flaw> {
+    check_dates(certificate, now_s)?;
+    key(certificate).check().map_err(Flaw::Key)?;
+    if certificate.extensions().iter().any(|extension| {
+        let parsed = extension.parsed_extension();
+        extension.critical && matches!(parsed, ParsedExtension::UnsupportedExtension { .. })
+    }) {
+        return Err(Flaw::CriticalExtension);
+    }
+    let usages = certificate.extended_key_usage().map_err(|_| Flaw::Malformed)?;
+    match (usages.map(|usages| usages.value), usage) {
+        (Some(has), Usage::Client) if !has.any && !has.client_auth => {
+            Err(Flaw::Usage("clientAuth"))
+        }
+        (Some(has), Usage::Server) if !has.any && !has.server_auth => {
+            Err(Flaw::Usage("serverAuth"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The same for an issuer with so many CAs `below` it.
+pub(super) fn check_issuer(
+    certificate: &X509Certificate<'_>,
+    below: usize,
+    usage: Usage,
+    now_s: i64,
+) -> Result<(), Flaw> {
+    if !is_ca(certificate) {
+        return Err(Flaw::NoCa);
+    }
+    let constraints = certificate.basic_constraints().map_err(|_| Flaw::Malformed)?;
+    let below_max = constraints.and_then(|constraints| constraints.value.path_len_constraint);
+    if below_max.is_some_and(|below_max| below > below_max as usize) {
+        return Err(Flaw::PathTooLong);
+    }
+    check(certificate, usage, now_s)
+}

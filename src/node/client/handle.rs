@@ -1,0 +1,458 @@
+//! The interface of the node for the rest of the process, independent of protocols. It is cheap to
+//! clone.
+
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+
+use crate::kv;
+use crate::node::clock::Watchdog;
+use crate::node::error::RequestError;
+use crate::node::event::{Event, LeaseRequest};
+use crate::node::replica::lessor::LeaseTime;
+use crate::node::status::entry_times::EntryTimes;
+use crate::node::status::load::LoadHistory;
+use crate::node::status::members::{Member, Members};
+use crate::node::status::timeline::Timeline;
+use crate::node::status::{MemberReport, Status};
+use crate::node::workers::disk_space::DiskSpace;
+use crate::raft::{Change, Configuration, Index, NodeId};
+use crate::telemetry::stages::{self, Stage};
+
+use super::admission::Admission;
+use super::large_writes::LargeWrites;
+use super::leadership::Leadership;
+use super::reply::{Applied, ReplyChannels};
+use super::{proposal_batcher, read_batcher};
+
+/// Bounds on what a client may ask.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The largest encoded command.
+    pub request_bytes_max: usize,
+    /// The data size past which commands that add data are refused.
+    pub quota_bytes: u64,
+    /// The longest that a request waits for its outcome.
+    pub request_timeout: Duration,
+}
+
+/// The node, as the modules that serve clients see it.
+#[derive(Clone)]
+pub struct Handle {
+    requests: mpsc::Sender<Event<ReplyChannels>>,
+    /// The task that requests one read index for many reads, if there is one.
+    read_batcher: Option<mpsc::Sender<read_batcher::Waiting>>,
+    proposal_batcher: Option<mpsc::Sender<proposal_batcher::Waiting>>,
+    status: watch::Receiver<Arc<Status>>,
+    watchdog: Watchdog,
+    machine: Arc<RwLock<kv::Machine>>,
+    members: Members,
+    admission: Admission,
+    limits: Limits,
+    disk_space: DiskSpace,
+    over_quota: Arc<Notify>,
+    revisions: watch::Receiver<i64>,
+    auth: kv::AuthSwitch,
+    figures: kv::StoreFigures,
+    timeline: Timeline,
+    load: LoadHistory,
+    entry_times: EntryTimes,
+    leadership: Arc<Leadership>,
+    created: Instant,
+}
+
+impl Handle {
+    /// A handle of the driver behind `requests`.
+    pub fn new(
+        requests: mpsc::Sender<Event<ReplyChannels>>,
+        status: watch::Receiver<Arc<Status>>,
+        watchdog: Watchdog,
+        machine: Arc<RwLock<kv::Machine>>,
+        members: Vec<Member>,
+        limits: Limits,
+    ) -> Self {
+        let members = Members::new(members);
+        let admission = Admission::new(limits.request_timeout);
+        let disk_space = DiskSpace::default();
+        // Never changes.
+        let revisions = watch::channel(0).1;
+        let (auth, figures) = {
+            let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
+            (machine.auth_switch(), machine.figures())
+        };
+        Self {
+            requests,
+            read_batcher: None,
+            proposal_batcher: None,
+            status,
+            watchdog,
+            machine,
+            members,
+            admission,
+            limits,
+            disk_space,
+            over_quota: Arc::default(),
+            revisions,
+            auth,
+            figures,
+            timeline: Timeline::default(),
+            load: LoadHistory::default(),
+            entry_times: EntryTimes::default(),
+            leadership: Arc::default(),
+            created: Instant::now(),
+        }
+    }
+
+    /// The same handle, which refuses commands that add data while `disk_space` is short.
+    #[must_use]
+    pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
+        Self { disk_space, ..self }
+    }
+
+    /// The same handle, which learns of each new revision of the store from `revisions`.
+    #[must_use]
+    pub fn with_revisions(self, revisions: watch::Receiver<i64>) -> Self {
+        Self { revisions, ..self }
+    }
+
+    /// The same handle, which knows when the latest entries were written and applied.
+    #[must_use]
+    pub fn with_entry_times(self, entry_times: EntryTimes) -> Self {
+        Self { entry_times, ..self }
+    }
+
+    /// The same handle, which has at most `bytes` of writes in progress.
+    pub(crate) fn with_write_memory(self, bytes: usize) -> Self {
+        Self { admission: Admission::of_bytes(bytes, self.limits.request_timeout), ..self }
+    }
+
+    /// The same handle, of a member that is a preferred leader or not.
+    pub(crate) fn with_preference(self, is_preferred: bool) -> Self {
+        Self { leadership: Arc::new(Leadership::new(is_preferred)), ..self }
+    }
+
+    /// What decides when this member asks for leadership.
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.leadership
+    }
+
+    /// Wakes when the store has come to another revision, or was replaced.
+    pub fn revisions(&self) -> watch::Receiver<i64> {
+        self.revisions.clone()
+    }
+
+    /// The free space on the disk.
+    pub fn disk_space(&self) -> &DiskSpace {
+        &self.disk_space
+    }
+
+    /// The same handle, which sends its reads to the [`read_batcher::run`] behind `reads`.
+    #[must_use]
+    pub fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
+        Self { read_batcher: Some(reads), ..self }
+    }
+
+    /// The same node, whose commands go through the [`proposal_batcher`] that receives `commands`.
+    #[must_use]
+    pub fn with_proposal_batcher(self, commands: mpsc::Sender<proposal_batcher::Waiting>) -> Self {
+        Self { proposal_batcher: Some(commands), ..self }
+    }
+
+    /// Replicates a command. Resolves once it is applied on this member.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError`]. If it [is definite](RequestError::is_definite), the command has no effect.
+    pub async fn propose(&self, command: impl Into<kv::Envelope>) -> Result<Applied, RequestError> {
+        let envelope = command.into();
+        let data = envelope.encode();
+        let more_bytes = envelope.command.cost_bytes();
+        // One copy is enough to wait with.
+        drop(envelope);
+        if data.len() > self.limits.request_bytes_max {
+            return Err(RequestError::TooLarge);
+        }
+        if self.lacks_space(more_bytes) {
+            // This member may not have applied yet what cleared the alarm or freed the space.
+            if !self.disk_space.is_short() {
+                self.read_index().await?;
+            }
+            if self.lacks_space(more_bytes) {
+                return Err(RequestError::NoSpace);
+            }
+        }
+        let admitted = self.admission.admit(data.len()).await?;
+        // The writes that it waited for may have used the space.
+        if admitted.deadline.is_some() && self.lacks_space(more_bytes) {
+            return Err(RequestError::NoSpace);
+        }
+        stages::enter(Stage::Commit);
+        let (reply, outcome) = oneshot::channel();
+        match &self.proposal_batcher {
+            Some(batcher) => batcher.try_send((data, reply)).map_err(|refused| unsent(&refused))?,
+            None => self.request(Event::Propose { data, reply })?,
+        }
+        let outcome = match admitted.deadline {
+            None => outcome.await,
+            Some(deadline) => match tokio::time::timeout_at(deadline, outcome).await {
+                Ok(outcome) => outcome,
+                Err(_) => return Err(RequestError::Timeout),
+            },
+        };
+        let outcome = outcome.unwrap_or(Err(RequestError::Stopped));
+        if let Ok(Applied { index, batch_began, .. }) = outcome {
+            stages::committed_at(index.0);
+            if let Some(began) = batch_began {
+                stages::enter_at(Stage::Apply, began);
+            }
+        }
+        stages::enter(Stage::Other);
+        outcome
+    }
+
+    /// Waits until the store contains every write that was acknowledged before the call (read
+    /// index, thesis §6.4).
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError`]; a read never has an effect.
+    pub async fn read_index(&self) -> Result<(), RequestError> {
+        stages::enter(Stage::ReadIndex);
+        self.large_writes().note_small_request();
+        let (reply, outcome) = oneshot::channel();
+        match &self.read_batcher {
+            Some(reads) => reads.try_send(reply).map_err(|refused| unsent(&refused))?,
+            None => self.request(Event::Read { reply })?,
+        }
+        let outcome = outcome.await.unwrap_or(Err(RequestError::Stopped));
+        stages::enter(Stage::Other);
+        outcome
+    }
+
+    /// Looks at the store. Writes wait meanwhile: keep it short.
+    pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
+        // A panic aborts the process in release; in tests a poisoned store is still whole,
+        // since readers do not change it.
+        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        look(machine.store())
+    }
+
+    /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
+    pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
+        self.machine.read().unwrap_or_else(PoisonError::into_inner).take_hash_check()
+    }
+
+    /// Whether requests need an identity, as of what this member has applied.
+    pub fn auth(&self) -> &kv::AuthSwitch {
+        &self.auth
+    }
+
+    /// The latest status.
+    pub fn status(&self) -> Arc<Status> {
+        let status = Arc::clone(&self.status.borrow());
+        if !status.alive || self.watchdog.is_fresh() {
+            return status;
+        }
+        // The driver hangs, so this is out of date.
+        Arc::new(Status {
+            alive: false,
+            ready: false,
+            leader_confirmed: false,
+            ..(*status).clone()
+        })
+    }
+
+    /// The last entry that the store is known to hold. No command that was answered comes after it.
+    pub fn applied_index(&self) -> Index {
+        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        self.status.borrow().applied.max(Index(machine.applied()))
+    }
+
+    /// Wakes whenever more of the status changes than indexes and counts. The driver wakes each
+    /// task that waits here, so their number must not depend on clients. A driver that hangs wakes
+    /// none: ask [`status`](Self::status) now and then too.
+    pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
+        self.status.clone()
+    }
+
+    /// What this member shows of itself to the others. They ask on the consensus thread, so this
+    /// does not wait for the store.
+    pub fn report(&self) -> MemberReport {
+        let status = self.status();
+        MemberReport {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            role: status.role.as_str().to_owned(),
+            term: status.term,
+            commit_index: status.commit,
+            applied_index: status.applied,
+            uptime: self.created.elapsed(),
+            log_bytes: status.log_bytes,
+            match_indexes: Arc::clone(&status.match_indexes),
+            revision: self.figures.revision(),
+            data_bytes: self.figures.size_bytes(),
+            quota_bytes: self.limits.quota_bytes,
+            alive: status.alive,
+            ready: status.ready,
+            leader_confirmed: status.leader_confirmed,
+            shutting_down: status.shutting_down,
+            events: self.timeline.events(),
+        }
+    }
+
+    /// Where the changes of leaders are noted.
+    pub fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    /// What clients have asked of this member lately.
+    pub fn load(&self) -> &LoadHistory {
+        &self.load
+    }
+
+    /// When the latest entries were written and applied here.
+    pub fn entry_times(&self) -> &EntryTimes {
+        &self.entry_times
+    }
+
+    /// The turns of large writes.
+    pub fn large_writes(&self) -> &LargeWrites {
+        self.admission.large_writes()
+    }
+
+    /// The members now.
+    pub fn members(&self) -> Vec<Member> {
+        self.members.list()
+    }
+
+    /// The list behind [`members`](Self::members), for those who keep it up to date.
+    pub fn member_registry(&self) -> Members {
+        self.members.clone()
+    }
+
+    /// The configuration in force here.
+    pub fn membership(&self) -> Configuration {
+        self.members.configuration()
+    }
+
+    /// The bounds on requests.
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    /// Hands leadership to `to`, or to the most caught-up voter. Resolves once another member
+    /// leads.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::NotLeader`], [`RequestError::BadTransferee`], or a timeout.
+    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
+        let transfer = async {
+            let (reply, outcome) = oneshot::channel();
+            self.request(Event::Transfer { to, reply })?;
+            outcome.await.unwrap_or(Err(RequestError::Stopped))
+        };
+        let stays = to == Some(self.status().node_id);
+        if stays { transfer.await } else { self.leadership.count(transfer).await }
+    }
+
+    /// Changes the membership, in one step. Resolves once that is committed and known here.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::Change`] says why the membership stays as it is; after a timeout it may
+    /// still change.
+    pub async fn change_membership(&self, changes: Vec<Change>) -> Result<(), RequestError> {
+        stages::enter(Stage::Commit);
+        let (reply, outcome) = oneshot::channel();
+        self.request(Event::Change { changes, reply })?;
+        outcome.await.unwrap_or(Err(RequestError::Stopped))
+    }
+
+    /// The remaining time of leases, in the order of the requests. None if a lease does not exist.
+    /// Leases with `keep_alive` have been renewed when this resolves. Only a leader that a quorum
+    /// has confirmed replies.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::NotLeader`], [`RequestError::LeaderChanged`], or a timeout.
+    pub async fn lease_times(
+        &self,
+        requests: Vec<LeaseRequest>,
+    ) -> Result<Vec<Option<LeaseTime>>, RequestError> {
+        let (reply, outcome) = oneshot::channel();
+        self.request(Event::LeaseTimes { requests, reply })?;
+        outcome.await.unwrap_or(Err(RequestError::Stopped))
+    }
+
+    /// Begins to stop: goes unready, hands leadership over. Does not wait.
+    ///
+    /// # Errors
+    ///
+    /// [`RequestError::Stopped`] if it has stopped already.
+    pub async fn begin_stop(&self) -> Result<(), RequestError> {
+        self.requests.send(Event::Stop).await.map_err(|_| RequestError::Stopped)
+    }
+
+    /// Whether a command that adds `more_bytes` is refused for lack of space. One that adds nothing
+    /// never is, since it may free some.
+    fn lacks_space(&self, more_bytes: u64) -> bool {
+        if more_bytes == 0 {
+            return false;
+        }
+        if self.disk_space.is_short() {
+            return true;
+        }
+        let is_full = |store: &kv::Store| {
+            let over_quota = store.size_bytes() + more_bytes > self.limits.quota_bytes;
+            over_quota || store.alarms().any(|(alarm, _)| alarm.kind == kv::AlarmKind::NoSpace)
+        };
+        let full = self.with_store(is_full);
+        if full {
+            self.over_quota.notify_one();
+        }
+        full
+    }
+
+    /// Notified when a command is refused because the data has come to its quota.
+    pub fn over_quota(&self) -> &Notify {
+        &self.over_quota
+    }
+
+    fn request(&self, event: Event<ReplyChannels>) -> Result<(), RequestError> {
+        self.requests.try_send(event).map_err(|refused| unsent(&refused))
+    }
+
+    /// The queue of requests to the driver, for tasks that send some themselves.
+    pub fn requests(&self) -> mpsc::Sender<Event<ReplyChannels>> {
+        self.requests.clone()
+    }
+}
+
+fn unsent<T>(refused: &mpsc::error::TrySendError<T>) -> RequestError {
+    match refused {
+        mpsc::error::TrySendError::Full(_) => RequestError::TooManyRequests,
+        mpsc::error::TrySendError::Closed(_) => RequestError::Stopped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_does_not_wait_for_the_store() {
+        const PATIENCE: Duration = Duration::from_mins(1);
+        let machine = Arc::new(RwLock::new(kv::Machine::new()));
+        let (handle, _ends) = Handle::for_tests(Arc::clone(&machine), vec![]);
+        let mut applying = machine.write().expect("no test panics with it");
+        let put = kv::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+        let at = kv::LogPosition { term: 1, index: 1 };
+        applying.apply(at, kv::Command::Put(put)).expect("it is valid");
+        applying.compact_step(1);
+        let (reply, reported) = std::sync::mpsc::channel();
+        std::thread::spawn(move || drop(reply.send(handle.report())));
+        let report = reported.recv_timeout(PATIENCE).expect("a report while the store is locked");
+        assert_eq!((report.revision, report.data_bytes), (2, applying.store().size_bytes()));
+    }
+}

@@ -1,0 +1,191 @@
+//! Makes large writes give way to small requests.
+//!
+//! The log has one order. A small write or a linearizable read waits for all entries before it, so
+//! 64 clients that write a megabyte each delay it by half a second. Therefore large writes wait
+//! outside of the log while the cluster serves small requests. They take turns. A pause follows
+//! each turn, as it follows a step of background work, so small requests also find the disks free.
+//!
+//! A write that has waited for [`WAIT_MAX`] goes on without a turn. Without small requests, or with
+//! one large write at a time, nothing waits.
+//!
+//! Each member decides alone. It sees the small writes of all members in the log, but only its own
+//! linearizable reads.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::node::workers::throttle::rest_after;
+use crate::raft::{Entry, Payload};
+
+/// The size from which a command is large, and the size up to which it is small. Those in between
+/// neither give way nor make others do so: a client whose values vary a little is not slowed down.
+const LARGE_BYTES: usize = 128 << 10;
+const SMALL_BYTES: usize = 16 << 10;
+
+/// Bytes of the commands that have a turn at the same time. A larger command has it alone.
+const TURN_BYTES: u32 = 1 << 20;
+
+/// Large writes take turns for so long after a small request.
+const SMALL_LATELY: Duration = Duration::from_secs(1);
+
+/// The longest wait for a turn: well below the time limits of a request and of `etcdctl`.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The turns of a member's large writes. Clones share them.
+#[derive(Clone, Debug)]
+pub struct LargeWrites(Arc<Turns>);
+
+#[derive(Debug)]
+struct Turns {
+    free: Arc<Semaphore>,
+    /// When the pause after the latest turn ends.
+    pause_ends: Mutex<Instant>,
+    created: Instant,
+    /// Until when large writes take turns, in milliseconds since `created`.
+    until_ms: AtomicU64,
+}
+
+/// The turn of a write. It ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    turns: Arc<Turns>,
+    _permit: OwnedSemaphorePermit,
+    began: Instant,
+}
+
+impl Default for LargeWrites {
+    fn default() -> Self {
+        Self(Arc::new(Turns {
+            free: Arc::new(Semaphore::new(TURN_BYTES as usize)),
+            pause_ends: Mutex::new(Instant::now()),
+            created: Instant::now(),
+            until_ms: AtomicU64::new(0),
+        }))
+    }
+}
+
+impl LargeWrites {
+    /// Notes a request that large writes would delay.
+    pub(super) fn note_small_request(&self) {
+        let until = self.0.created.elapsed() + SMALL_LATELY;
+        self.0.until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Notes the small writes among committed entries.
+    pub(crate) fn note_committed<'a>(&self, mut entries: impl Iterator<Item = &'a Entry>) {
+        let is_small = |entry: &Entry| match &entry.payload {
+            Payload::Command(proposal) => proposal.data.len() <= SMALL_BYTES,
+            Payload::Noop | Payload::Config(_) => false,
+        };
+        if entries.any(is_small) {
+            self.note_small_request();
+        }
+    }
+
+    /// Whether a command of so many bytes needs a turn now.
+    pub(super) fn needs_turn(&self, bytes: usize) -> bool {
+        let now_ms = || self.0.created.elapsed().as_millis() as u64;
+        bytes >= LARGE_BYTES && now_ms() < self.0.until_ms.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the turn of a command of so many bytes, in order of arrival. `None` if that takes
+    /// too long.
+    pub(crate) async fn turn(&self, bytes: usize) -> Option<Turn> {
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(TURN_BYTES);
+        let free = || Arc::clone(&self.0.free);
+        let permit = if let Ok(permit) = free().try_acquire_many_owned(permits) {
+            permit
+        } else {
+            let permit = timeout(WAIT_MAX, free().acquire_many_owned(permits)).await.ok()?.ok()?;
+            let pause_ends = *self.0.pause_ends();
+            sleep_until(pause_ends).await;
+            permit
+        };
+        Some(Turn { turns: Arc::clone(&self.0), _permit: permit, began: Instant::now() })
+    }
+}
+
+impl Turns {
+    fn pause_ends(&self) -> MutexGuard<'_, Instant> {
+        self.pause_ends.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Turn {
+    /// The permit is dropped after this, so the next write finds its pause.
+    fn drop(&mut self) {
+        *self.turns.pause_ends() = Instant::now() + rest_after(self.began.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinSet;
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+    use crate::raft::{EntryId, NodeId, Proposal, RequestId};
+
+    const MEGABYTE: usize = 1 << 20;
+
+    fn command(bytes: usize) -> Entry {
+        let id = RequestId { origin: NodeId::new(2).expect("an id"), sequence: 1 };
+        let payload = Payload::Command(Proposal { id, data: vec![0; bytes].into() });
+        Entry { id: EntryId::default(), payload }
+    }
+
+    /// When each of `count` writes begins, in milliseconds, if all arrive now and take `took`.
+    async fn begins_ms(count: usize, bytes: usize, took: Duration) -> Vec<u128> {
+        let (writes, start) = (LargeWrites::default(), Instant::now());
+        let mut tasks = JoinSet::new();
+        for _ in 0..count {
+            let writes = writes.clone();
+            tasks.spawn(async move {
+                let _turn = writes.turn(bytes).await;
+                let began = start.elapsed();
+                sleep(took).await;
+                began.as_millis()
+            });
+        }
+        tasks.join_all().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_writes_take_turns_only_beside_small_requests() {
+        let writes = LargeWrites::default();
+        writes.note_committed([command(MEGABYTE), command(SMALL_BYTES + 1)].iter());
+        assert!(!writes.needs_turn(MEGABYTE));
+        writes.note_committed([command(MEGABYTE), command(100)].iter());
+        assert!(writes.needs_turn(LARGE_BYTES) && !writes.needs_turn(LARGE_BYTES - 1));
+        advance(SMALL_LATELY).await;
+        assert!(!writes.needs_turn(MEGABYTE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_follows_each_turn() {
+        let took = Duration::from_millis(10);
+        assert_eq!(begins_ms(3, 2 * MEGABYTE, took).await, [0, 20, 40]);
+        assert_eq!(begins_ms(5, MEGABYTE / 2, took).await, [0, 0, 20, 20, 40]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn on_a_slow_network_neither_pauses_nor_waits_grow_without_limit() {
+        let begins_ms = begins_ms(6, MEGABYTE, Duration::from_millis(580)).await;
+        assert_eq!(begins_ms, [0, 600, 1200, 1800, 2000, 2000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_write_at_a_time_never_waits() {
+        let writes = LargeWrites::default();
+        for _ in 0..3 {
+            let arrived = Instant::now();
+            let _turn = writes.turn(MEGABYTE).await.expect("no other write has it");
+            assert_eq!(arrived.elapsed(), Duration::ZERO);
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What the handles of a member share about transfers of leadership, for a preferred leader.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Whether this member is a preferred leader, and what decides when it asks for leadership.
+#[derive(Debug, Default)]
+pub(crate) struct Leadership {
+    is_preferred: bool,
+    is_awaited: AtomicBool,
+    transfers: AtomicU64,
+}
+
+impl Leadership {
+    /// That of a member that has just started.
+    pub(crate) fn new(is_preferred: bool) -> Self {
+        Self { is_preferred, is_awaited: is_preferred.into(), transfers: 0.into() }
+    }
+
+    /// Whether a transfer to this member is to be expected soon. None unless it is preferred.
+    pub(crate) fn is_awaited(&self) -> Option<bool> {
+        self.is_preferred.then(|| self.is_awaited.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_awaited(&self, is_awaited: bool) {
+        self.is_awaited.store(is_awaited, Ordering::Relaxed);
+    }
+
+    /// How many transfers away from this member were requested and have not failed.
+    pub(crate) fn transfers(&self) -> u64 {
+        self.transfers.load(Ordering::SeqCst)
+    }
+
+    /// Counts `transfer` before it begins, so that its effect is never seen without it.
+    pub(crate) async fn count<E>(
+        &self,
+        transfer: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
+        self.transfers.fetch_add(1, Ordering::SeqCst);
+        transfer.await.inspect_err(|_| {
+            self.transfers.fetch_sub(1, Ordering::SeqCst);
+        })
+    }
+}

@@ -1,0 +1,10 @@
+//! The side of the node that runs on its callers' threads: the handle, admission control, batching.
+
+pub mod admission;
+pub mod handle;
+pub mod large_writes;
+pub(crate) mod leadership;
+pub mod proposal_batcher;
+pub mod read_batcher;
+pub mod reply;
+pub mod reply_batcher;

@@ -1,0 +1,53 @@
+//! One event for the commands that clients sent together.
+//!
+//! If each caller woke the driver, that would send and write the first command of a burst while the
+//! others are still being decoded. A task of the callers' runtime has its turn after all of them.
+//! It waits for nothing else, so a single command is not delayed.
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use crate::node::event::Event;
+
+use super::reply::{ProposalReply, ReplyChannels};
+
+/// An encoded command, and the caller that waits for its outcome.
+pub type Waiting = (Bytes, ProposalReply);
+
+/// Most commands in one event.
+const BATCH_MAX: usize = 128;
+
+/// Passes commands on to the driver until that is gone, or every sender of commands is dropped.
+pub async fn run(
+    mut commands: mpsc::Receiver<Waiting>,
+    driver: mpsc::Sender<Event<ReplyChannels>>,
+) {
+    let mut batch = Vec::new();
+    while commands.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        if driver.send(Event::ProposeAll(std::mem::take(&mut batch))).await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn commands_that_wait_together_reach_the_driver_in_order_and_in_bounded_events() {
+        let (commands, queued) = mpsc::channel(200);
+        let (driver, mut events) = mpsc::channel(8);
+        for number in 0..200_u8 {
+            commands.try_send((vec![number].into(), oneshot::channel().0)).expect("there is room");
+        }
+        drop(commands);
+        run(queued, driver).await;
+        for expected in [0..128, 128..200] {
+            let Some(Event::ProposeAll(batch)) = events.recv().await else { panic!("a batch") };
+            assert!(batch.iter().map(|(data, _)| data[0]).eq(expected));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Reply channels: where the one reply to a request goes.
+//!
+//! Each kind of request has its own type of channel, so that a reply cannot go to the caller of
+//! another kind. In the simulation, a number of the request takes the place of the channel.
+
+use std::fmt::Debug;
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+
+use crate::kv;
+use crate::node::error::RequestError;
+use crate::node::replica::lessor::LeaseTime;
+use crate::raft::{Index, Term};
+
+/// What the state machine made of a command.
+#[derive(Debug)]
+pub struct Applied {
+    /// Its answer; an error of `kv` is an outcome too, the same on every member.
+    pub answer: Result<kv::Answer, kv::Error>,
+    /// Where the command stands in the log.
+    pub index: Index,
+    /// In which term it got there.
+    pub term: Term,
+    /// When the state machine began to apply the batch with this command, if that is known.
+    pub batch_began: Option<Instant>,
+}
+
+/// The types of reply channels: those of the real node, of the simulator, or of a test.
+pub trait Replies: Debug {
+    /// For a command: takes the answer of the state machine.
+    type Proposal: Debug;
+    /// For requests whose reply has no value: a read index, a leadership transfer, a membership
+    /// change.
+    type Done: Debug;
+    /// For the remaining times of leases.
+    type LeaseTimes: Debug;
+}
+
+/// A reply channel of any kind, for a request that failed.
+#[derive(Debug)]
+pub enum Reply<T: Replies> {
+    /// For a command.
+    Proposal(T::Proposal),
+    /// For a read index, a leadership transfer or a membership change.
+    Done(T::Done),
+    /// For the remaining times of leases.
+    LeaseTimes(T::LeaseTimes),
+}
+
+/// Those of the real node: channels back to the callers.
+#[derive(Clone, Copy, Debug)]
+pub enum ReplyChannels {}
+
+/// The channel on which the caller of a command waits.
+pub type ProposalReply = oneshot::Sender<Result<Applied, RequestError>>;
+
+impl Replies for ReplyChannels {
+    type Proposal = ProposalReply;
+    type Done = oneshot::Sender<Result<(), RequestError>>;
+    type LeaseTimes = oneshot::Sender<Result<Vec<Option<LeaseTime>>, RequestError>>;
+}
+
+impl Reply<ReplyChannels> {
+    /// Sends the error to the caller, which may not be waiting any more.
+    pub fn fail(self, why: RequestError) {
+        match self {
+            Self::Proposal(reply) => {
+                let _ = reply.send(Err(why));
+            }
+            Self::Done(reply) => {
+                let _ = reply.send(Err(why));
+            }
+            Self::LeaseTimes(reply) => {
+                let _ = reply.send(Err(why));
+            }
+        }
+    }
+}
+
+/// Numbers, for tests.
+impl Replies for u32 {
+    type Proposal = Self;
+    type Done = Self;
+    type LeaseTimes = Self;
+}
+
+impl<T: Replies<Proposal = T, Done = T, LeaseTimes = T>> Reply<T> {
+    /// The channel, where all kinds are of one type.
+    pub fn into_inner(self) -> T {
+        match self {
+            Self::Proposal(reply) | Self::Done(reply) | Self::LeaseTimes(reply) => reply,
+        }
+    }
+}

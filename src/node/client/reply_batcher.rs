@@ -1,0 +1,29 @@
+//! Replies to commands that were applied together.
+//!
+//! The state machine applies hundreds of commands at once. If its thread woke the callers, each
+//! would cost a system call, and would send its response before the next one is awake. A task of
+//! the callers' runtime wakes them all, so the responses of one connection leave together.
+
+use tokio::sync::mpsc;
+
+use crate::node::error::RequestError;
+
+use super::reply::{Applied, ProposalReply};
+
+/// The callers of commands, each with the outcome of its command.
+pub type ReplyBatch<T = ProposalReply> = Vec<(T, Result<Applied, RequestError>)>;
+
+/// Sends the replies until the state machine is gone.
+pub async fn run(mut batches: mpsc::UnboundedReceiver<ReplyBatch>) {
+    while let Some(batch) = batches.recv().await {
+        send(batch);
+    }
+}
+
+/// Sends the replies of one batch.
+pub fn send(batch: ReplyBatch) {
+    for (reply, outcome) in batch {
+        // The caller may not be waiting any more.
+        let _ = reply.send(outcome);
+    }
+}

@@ -1,0 +1,257 @@
+//! Restoring a member from its data directory: the newest snapshot, and the log after it.
+//!
+//! The log is read as a stream. Committed entries are applied on the way, and only as much log is
+//! kept as the core keeps in memory anyway, so a start needs no more memory than normal operation.
+//! Replaying stops before a command that this version does not understand, and keeps what follows:
+//! the applier gets that entry next, and reports it.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::kv::{Machine, SnapshotError};
+use crate::raft::{
+    Configuration, Entry, EntryId, HardState, Index, Payload, Restored, SnapshotMeta, Term,
+};
+use crate::storage::{
+    self, DataDir, Disk, Identity, Options, Record, SnapshotReader, SnapshotStore, Wal,
+};
+use crate::testpoints::{Mutant, mutant};
+
+use super::workers::committed::{command_of, position_of};
+use super::workers::snapshot_stream::{self, Import};
+
+mod alone;
+#[cfg(test)]
+mod tests;
+
+/// A member as restored from its data directory.
+pub struct Recovered<D: Disk> {
+    /// The state.
+    pub machine: Machine,
+    /// The last entry that the state holds.
+    pub applied: EntryId,
+    /// The membership as of that entry.
+    pub config: Configuration,
+    /// For the core.
+    pub restored: Restored,
+    /// The log, ready for appends.
+    pub wal: Wal<D>,
+    /// The snapshots.
+    pub snapshots: SnapshotStore<D>,
+    /// The last index of the newest snapshot.
+    pub latest_snapshot: Index,
+    /// The log since that snapshot.
+    pub log_bytes: u64,
+    /// Which opening of the directory this is.
+    pub restarts: u64,
+}
+
+/// Why a member cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The disk fails, or holds damage, or belongs to another member.
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    /// The snapshot's checksum is right, but its content is invalid.
+    #[error("snapshot {id} cannot be loaded: {source}")]
+    Snapshot {
+        /// Its last entry.
+        id: EntryId,
+        /// The reason.
+        source: SnapshotError,
+    },
+}
+
+impl<D: Disk> Recovered<D> {
+    /// Whether it is new: no vote, no term, no entry.
+    pub fn is_blank(&self) -> bool {
+        let Restored { hard_state, base, entries, .. } = &self.restored;
+        *hard_state == HardState::default() && base.last == EntryId::default() && entries.is_empty()
+    }
+
+    /// Gives a new member a snapshot to start with, in place of the first entry of its log.
+    /// `produce` passes the chunks of the snapshot to the function that it gets. The directory is
+    /// to be restored again afterwards.
+    ///
+    /// # Errors
+    ///
+    /// Those of `produce` and of the disk; the member is blank as before.
+    pub fn begin_with<E: From<storage::Error>>(
+        &mut self,
+        produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        assert!(self.is_blank(), "what a member has is never replaced");
+        let last = EntryId { term: Term(1), index: Index(1) };
+        let meta = SnapshotMeta { last, config: self.config.clone() };
+        let mut writer = self.snapshots.create(&meta)?;
+        produce(&mut |chunk| {
+            writer.write(&snapshot_stream::head(chunk))?;
+            writer.write(chunk)
+        })?;
+        let info = writer.finish()?;
+        let hard_state = HardState { term: last.term, vote: None, commit: last.index };
+        self.wal.append(hard_state, Some(&meta), &[])?;
+        self.wal.sync()?;
+        Ok(self.snapshots.adopt(info)?)
+    }
+}
+
+/// Opens the data directory and restores the member in it. An empty directory becomes that of
+/// `identity`, with `first` as its members. About `cache_bytes_max` of the log stay in memory.
+///
+/// # Errors
+///
+/// [`Error`]; nothing on the disk has been changed that a later start would miss.
+pub fn recover<D: Disk>(
+    disk: &D,
+    options: Options,
+    identity: Identity,
+    first: &Configuration,
+    cache_bytes_max: usize,
+) -> Result<Recovered<D>, Error> {
+    let opening = storage::open(disk, options, identity, first)?;
+    let restarts = opening.restarts();
+    let mut hard_state = opening.hard_state();
+    if mutant(Mutant::VoteForgotten) {
+        hard_state.vote = None;
+    }
+    let base = opening.base().clone();
+    let machine = match opening.read_snapshot()? {
+        Some(reader) => load(reader, || true)?.expect("it goes on to the end"),
+        None => Machine::new(),
+    };
+    let mut replay = Replay {
+        machine,
+        applied: base.last,
+        config: base.config.clone(),
+        latest_snapshot: base.last.index,
+        base,
+        entries: VecDeque::new(),
+        entry_bytes: 0,
+        commit: Index(0),
+        cache_bytes_max,
+    };
+    let DataDir { wal, snapshots } = opening.replay(|record| {
+        replay.take(record);
+        Ok::<_, Error>(())
+    })?;
+    replay.commit(hard_state.commit);
+    Ok(Recovered {
+        log_bytes: wal.bytes_since_snapshot(),
+        machine: replay.machine,
+        applied: replay.applied,
+        config: replay.config,
+        latest_snapshot: replay.latest_snapshot,
+        restored: Restored {
+            hard_state,
+            base: replay.base,
+            entries: replay.entries.into(),
+            applied: replay.applied.index,
+            rejoined_in: None,
+        },
+        wal,
+        snapshots,
+        restarts,
+    })
+}
+
+/// Loads the state machine from a snapshot. After each piece this calls `goes_on`, which may pause.
+/// If that returns false, the result is `None`.
+///
+/// # Errors
+///
+/// [`Error::Storage`] or [`Error::Snapshot`].
+pub fn load<D: Disk>(
+    mut reader: SnapshotReader<D>,
+    mut goes_on: impl FnMut() -> bool,
+) -> Result<Option<Machine>, Error> {
+    let id = reader.info().meta.last;
+    let unusable = |source| Error::Snapshot { id, source };
+    let mut import = Import::default();
+    while let Some(piece) = reader.next_chunk()? {
+        import.take(&piece).map_err(unusable)?;
+        if !goes_on() {
+            return Ok(None);
+        }
+    }
+    import.finish(id.index.0).map(Some).map_err(unusable)
+}
+
+/// The state of reading the log.
+struct Replay {
+    machine: Machine,
+    applied: EntryId,
+    /// The membership as of `applied`.
+    config: Configuration,
+    latest_snapshot: Index,
+    /// Where `entries` begin.
+    base: SnapshotMeta,
+    entries: VecDeque<Entry>,
+    entry_bytes: usize,
+    commit: Index,
+    cache_bytes_max: usize,
+}
+
+impl Replay {
+    fn take(&mut self, record: Record) {
+        match record {
+            Record::Entry(entry) => {
+                self.cut(entry.id.index);
+                self.entry_bytes += entry.size_bytes();
+                self.entries.push_back(entry);
+            }
+            Record::HardState(hard_state) => self.commit(hard_state.commit),
+            Record::Restart => {
+                let (applied, base) = (self.applied, self.base.last);
+                assert!(applied.index <= base.index, "a restart after {applied}, base {base}");
+                self.cut(Index(0));
+            }
+        }
+    }
+
+    /// Discards the entries from `from` on: a later leader replaced them.
+    fn cut(&mut self, from: Index) {
+        while self.entries.back().is_some_and(|last| last.id.index >= from) {
+            let entry = self.entries.pop_back().expect("the back was just seen");
+            assert!(entry.id.index > self.applied.index, "what is committed is never replaced");
+            self.entry_bytes -= entry.size_bytes();
+        }
+    }
+
+    /// Applies what is committed, and discards applied entries beyond the size of the cache.
+    fn commit(&mut self, commit: Index) {
+        self.commit = self.commit.max(commit);
+        if mutant(Mutant::RecoverBeyondCommit) {
+            let last = self.entries.back().map_or(self.commit, |last| last.id.index);
+            self.commit = self.commit.max(last);
+        }
+        let done = self.applied.index.0.saturating_sub(self.base.last.index.0) as usize;
+        for at in done..self.entries.len() {
+            let entry = &self.entries[at];
+            if entry.id.index > self.commit {
+                break;
+            }
+            let Ok(command) = command_of(entry) else { break };
+            if let Some(command) = command {
+                // A refusal is an outcome like any other.
+                let _ = self.machine.apply(position_of(entry.id), command);
+            }
+            if let Payload::Config(config) = &entry.payload {
+                self.config.clone_from(config);
+            }
+            self.applied = entry.id;
+        }
+        while self.entry_bytes > self.cache_bytes_max
+            // By index: an entry of an older term may lie beyond what is applied.
+            && self.entries.front().is_some_and(|first| first.id.index <= self.applied.index)
+        {
+            let entry = self.entries.pop_front().expect("the front was just seen");
+            self.entry_bytes -= entry.size_bytes();
+            if let Payload::Config(config) = entry.payload {
+                self.base.config = *config;
+            }
+            self.base.last = entry.id;
+        }
+    }
+}

@@ -1,0 +1,553 @@
+//! A member as one synchronous state machine: events in, effects out.
+//!
+//! It contains the consensus core, and adds what the core does not do: it tracks requests until
+//! they have their outcome, and decides when a snapshot is due, when the disk hangs, and when to
+//! transfer leadership. It does no I/O, reads no clock and draws no random number, so a simulator
+//! can run whole members.
+//!
+//! Pass any number of events to [`Replica::handle`], then call [`Replica::flush`] once: requests
+//! that arrived together are proposed, written and sent together.
+
+use crate::raft::{
+    self, Entry, Index, LogCacheLimits, NodeId, Notice, Payload, Persist, PersistSeq, RaftNode,
+    Ready, Refusal, RequestId, Restored, Role, SoftState, Term,
+};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::client::reply::{Replies, Reply};
+use super::error::RequestError;
+use super::event::{Effect, Event};
+
+mod changes;
+mod deadlines;
+mod halt;
+mod idle;
+mod in_flight;
+pub mod intake;
+mod leases;
+pub mod lessor;
+mod membership;
+mod participation;
+pub mod pending;
+pub mod pending_proposals;
+pub mod pending_reads;
+mod proposals;
+mod reads;
+mod rebuild;
+mod snapshots;
+mod transfers;
+
+use in_flight::{AfterSync, InFlightBatches};
+use leases::LeaseWork;
+use membership::MembershipWork;
+use participation::Gate;
+use reads::ReadWaiter;
+use snapshots::SnapshotWork;
+
+use lessor::LessorConfig;
+use pending::{Pending, Tick};
+use pending_proposals::PendingProposals;
+use pending_reads::{Reads, Repeats};
+
+/// A request for a read index may follow one without a reply after this part of the heartbeat
+/// interval: 10 ms by default, and on a local network the reply comes much sooner.
+const READ_SPACING_PART: u32 = 5;
+
+/// The settings of a replica.
+#[derive(Clone, Debug)]
+pub struct ReplicaConfig {
+    /// Those of the core.
+    pub raft: raft::Config,
+    /// Exceeds every request sequence of this member's earlier runs.
+    pub first_sequence: u64,
+    /// The longest that a request waits for its outcome.
+    pub request_ticks: u32,
+    /// The longest that a request waits for a leader.
+    pub queue_ticks: u32,
+    /// A small batch not durable after this long means that the disk hangs.
+    pub disk_stall_ticks: u32,
+    /// Proposals that wait at once; more are refused.
+    pub proposals_max: usize,
+    /// Their bytes; more are refused.
+    pub proposal_bytes_max: usize,
+    /// Reads that wait at once; more are refused.
+    pub reads_max: usize,
+    /// Most log kept in memory for followers that lag; those further behind get a snapshot. Never
+    /// more than the larger of the data and `snapshot_log_bytes_min`, since a snapshot is shorter
+    /// then.
+    pub log_cache_limits: LogCacheLimits,
+    /// A snapshot is due when the log exceeds this and the size of the data, so that snapshots cost
+    /// a constant factor of what is written.
+    pub snapshot_log_bytes_min: u64,
+    /// How leases expire.
+    pub lessor: LessorConfig,
+}
+
+/// Whether this member has applied everything that was committed when it started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CatchUp {
+    /// A read index is needed, which says how far that is.
+    Wanted,
+    /// It is requested, first at this tick.
+    Requested(RequestId, Tick, Repeats),
+    /// It is known, and not applied yet.
+    Until(Index),
+    /// It is applied.
+    Done,
+}
+
+/// One member, without its sockets and its disk.
+#[derive(Debug)]
+pub struct Replica<T: Replies> {
+    config: ReplicaConfig,
+    raft: RaftNode,
+    now: Tick,
+    seen: SoftState,
+    /// When the last leader was lost.
+    leaderless_since: Tick,
+    /// Refused requests are not repeated before this, unless the leader changes.
+    retry_at: Tick,
+    /// Proposals for which the leader had no room are not repeated before this, unless an entry is
+    /// applied here.
+    busy_until: Tick,
+    pending_proposals: PendingProposals<T::Proposal>,
+    reads: Reads<ReadWaiter<T>>,
+    leases: LeaseWork<T>,
+    catch_up: CatchUp,
+    applied: Index,
+    /// The term of the last entry handed out for application.
+    applying_term: Term,
+    in_flight: InFlightBatches,
+    transfers: Pending<(), T::Done>,
+    snapshots: SnapshotWork,
+    membership: MembershipWork<T::Done>,
+    /// See `rebuild`.
+    rebuilding: bool,
+    gate: Gate,
+    stopping: bool,
+    effects: Vec<Effect<T>>,
+}
+
+impl<T: Replies> Replica<T> {
+    /// A member as restored from its disk. `log_bytes` is the log since the snapshot at
+    /// `latest_snapshot`.
+    pub fn new(
+        config: ReplicaConfig,
+        restored: Restored,
+        latest_snapshot: Index,
+        log_bytes: u64,
+    ) -> Self {
+        let (applied, rebuilding) = (restored.applied, restored.rejoined_in.is_some());
+        let pending_proposals = PendingProposals::new(
+            config.raft.id,
+            config.first_sequence,
+            config.proposals_max,
+            config.proposal_bytes_max,
+        );
+        let patience_min = Tick::from(config.raft.election_ticks_min);
+        let spacing = Tick::from(config.raft.heartbeat_ticks.div_ceil(READ_SPACING_PART));
+        let reads = Reads::new(config.reads_max, patience_min, spacing);
+        let raft = RaftNode::new(config.raft.clone(), restored);
+        let status = raft.status();
+        let mut replica = Self {
+            seen: SoftState { term: status.term, role: status.role, leader: status.leader },
+            now: 0,
+            leaderless_since: 0,
+            retry_at: 0,
+            busy_until: 0,
+            pending_proposals,
+            reads,
+            leases: LeaseWork::new(config.lessor),
+            catch_up: CatchUp::Wanted,
+            applied,
+            applying_term: Term::default(),
+            in_flight: InFlightBatches::default(),
+            transfers: Pending::default(),
+            snapshots: SnapshotWork {
+                log_bytes,
+                latest: latest_snapshot,
+                ..SnapshotWork::default()
+            },
+            membership: MembershipWork::new(),
+            raft,
+            rebuilding,
+            gate: Gate::open(status.last),
+            stopping: false,
+            effects: Vec::new(),
+            config,
+        };
+        replica.update_rebuilding(applied);
+        replica.update_peers();
+        replica
+    }
+
+    /// The consensus core, to read.
+    pub fn raft(&self) -> &RaftNode {
+        &self.raft
+    }
+
+    /// Role, term and leader as last reported.
+    pub fn seen(&self) -> SoftState {
+        self.seen
+    }
+
+    /// The last entry known to be applied.
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Whether everything that was committed when this member started is applied.
+    pub fn caught_up(&self) -> bool {
+        self.catch_up == CatchUp::Done
+    }
+
+    /// Whether a batch has waited for the disk for too long.
+    pub fn disk_stalled(&self) -> bool {
+        self.in_flight.is_stalled(self.config.disk_stall_ticks)
+    }
+
+    /// The entry before which the state machine has halted.
+    pub fn halted_before(&self) -> Option<Index> {
+        self.raft.halted_before()
+    }
+
+    /// The shortest and the longest election timeout in force.
+    pub fn election_ticks(&self) -> (u32, u32) {
+        (self.raft.election_ticks_min(), self.raft.election_ticks_max())
+    }
+
+    /// Proposals that wait for their outcome.
+    pub fn proposals_pending(&self) -> usize {
+        self.pending_proposals.count()
+    }
+
+    /// Whether [`Event::Stop`] came.
+    pub fn stopping(&self) -> bool {
+        self.stopping
+    }
+
+    /// Whether [`Event::Stop`] is done: another member may lead.
+    pub fn stopped(&self) -> bool {
+        self.stopping && self.seen.role != Role::Leader
+    }
+
+    /// Handles an event. Its effects come with the next [`flush`](Self::flush).
+    pub fn handle(&mut self, event: Event<T>) {
+        let Some(event) = self.refuse_while_rebuilding(event) else { return };
+        match event {
+            Event::Tick => self.tick(false),
+            Event::LateTick => self.tick(true),
+            Event::Message(message) if !self.passes(&message) => {
+                self.snapshots.note_received(&message);
+            }
+            Event::Message(message) => {
+                if let Some(message) = intake::admitted(message) {
+                    self.snapshots.note_received(&message);
+                    self.raft.step(message);
+                }
+            }
+            Event::PeerReached { peer, address } => self.raft.peer_reached(peer, Some(address)),
+            Event::PeerLost(peer) => self.peer_lost(peer),
+            Event::Propose { data, reply } => self.propose(data, reply),
+            Event::ProposeAll(commands) => {
+                for (data, reply) in commands {
+                    self.handle(Event::Propose { data, reply });
+                }
+            }
+            Event::Read { reply } => self.read(reply),
+            Event::Persisted { seq } => self.persisted(seq),
+            Event::Applied { index, data_bytes, leases } => {
+                self.leases.changed(leases);
+                self.on_applied(index, data_bytes);
+            }
+            Event::LeaseTimes { requests, reply } => self.lease_times(requests, reply),
+            Event::ApplyHalted { before } => self.apply_halted(before),
+            Event::Shrunk { data_bytes } => self.data_is(data_bytes),
+            Event::DiskSpaceShort(short) => self.snapshots.disk_space_short = short,
+            Event::SnapshotSaved { meta } => self.snapshot_saved(&meta),
+            Event::SaveSnapshot => self.save_snapshot(),
+            Event::SnapshotUnreadable { upto } => self.snapshot_unreadable(upto),
+            Event::SnapshotFailed => self.snapshot_failed(),
+            Event::SnapshotSent { to, upto, ok } => self.raft.snapshot_sent(to, ok, upto),
+            Event::Transfer { to, reply } => self.transfer(to, reply),
+            Event::Change { changes, reply } => self.change(changes, reply),
+            Event::Stop => self.stop(),
+            Event::Participate(participation) => self.participate(participation),
+            Event::View { probe, reply } => reply.0(self.view(probe)),
+        }
+    }
+
+    /// Everything that follows from the events since the last call, in the order to do it.
+    pub fn flush(&mut self) -> Vec<Effect<T>> {
+        self.settle_leases();
+        self.submit();
+        while self.drain() {
+            self.settle_leases();
+            self.submit();
+        }
+        self.remove_ignored_snapshots();
+        std::mem::take(&mut self.effects)
+    }
+
+    fn tick(&mut self, late: bool) {
+        self.now += 1;
+        // No election is overdue while none may begin, so the first requests wait for it.
+        if self.is_waiting() {
+            self.leaderless_since = self.now;
+        }
+        if late {
+            self.raft.tick_late();
+        } else {
+            if self.takes_part() {
+                self.raft.tick();
+            }
+            self.in_flight.tick();
+        }
+        // Deadlines are coarse: checking all requests every few ticks is enough.
+        if self.now.is_multiple_of(8) {
+            self.expire();
+            self.tick_snapshots();
+        }
+        if self.seen.leader.is_none() && self.leaderless_too_long() {
+            let proposals = self.pending_proposals.give_up_queued().into_iter();
+            let reads = self.reads.give_up_queued().into_iter().map(ReadWaiter::into_reply);
+            self.fail(proposals.map(Reply::Proposal).chain(reads), RequestError::NoLeader);
+        }
+        self.repeat_read_index();
+        self.tick_leases();
+        self.tick_membership();
+        // A leader whose disk hangs, or whose state machine has halted, cannot serve clients. The
+        // core refuses the transfer when no other member can lead, and it is repeated.
+        let unfit = self.disk_stalled() || self.stopping || self.leads_halted();
+        if self.seen.role == Role::Leader && unfit {
+            if self.disk_stalled() {
+                mark(Mark::DiskHungLeading);
+            }
+            let _ = self.raft.transfer_leadership(None);
+        }
+    }
+
+    fn leaderless_too_long(&self) -> bool {
+        // Where elections take longer, so does the wait for their outcome.
+        let longer =
+            u64::from(self.raft.election_ticks_max() - self.config.raft.election_ticks_max);
+        self.now - self.leaderless_since >= u64::from(self.config.queue_ticks) + 2 * longer
+    }
+
+    fn peer_lost(&mut self, peer: NodeId) {
+        if self.seen.leader == Some(peer) {
+            // What was forwarded to it may be lost, and so may its replies.
+            self.pending_proposals
+                .shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
+            self.reads.requeue();
+        }
+        self.keep_acknowledged(peer);
+        self.raft.peer_lost(peer);
+    }
+
+    /// Submits what waits for a leader to the core, if there is one.
+    fn submit(&mut self) {
+        if self.seen.leader.is_none() || self.now < self.retry_at || self.holds_requests() {
+            return;
+        }
+        self.submit_proposals();
+        self.submit_changes();
+        self.request_read_index();
+    }
+
+    /// Turns one `Ready` into effects. False once there is nothing left.
+    fn drain(&mut self) -> bool {
+        let ready = self.raft.ready();
+        if ready.is_empty() {
+            return false;
+        }
+        let Ready {
+            mut messages,
+            persist,
+            committed,
+            reads,
+            refused,
+            snapshots_wanted,
+            soft_state,
+            configuration,
+            notices,
+        } = ready;
+        if notices.iter().any(|notice| matches!(notice, Notice::Contradicted { .. })) {
+            self.stop_contradicted();
+        }
+        self.effects.extend(notices.into_iter().map(Effect::Notice));
+        if configuration.is_some() {
+            self.configuration_changed();
+        }
+        if let Some(soft_state) = soft_state {
+            self.soft_state(soft_state);
+        }
+        messages.retain(|message| self.passes(message));
+        self.effects.extend(messages.into_iter().map(Effect::Send));
+        if let Some(persist) = persist {
+            self.persist(persist);
+        }
+        if !committed.is_empty() {
+            self.apply(committed);
+        }
+        for state in reads {
+            self.read_index_known(state);
+        }
+        for (id, why) in refused {
+            self.refused(id, why);
+        }
+        for peer in snapshots_wanted {
+            self.snapshot_wanted(peer);
+        }
+        true
+    }
+
+    fn soft_state(&mut self, soft_state: SoftState) {
+        let before = std::mem::replace(&mut self.seen, soft_state);
+        self.effects.push(Effect::SoftState(soft_state));
+        self.leases_follow(soft_state);
+        if before.leader == soft_state.leader && before.term == soft_state.term {
+            return;
+        }
+        self.retry_at = 0;
+        if mutant(Mutant::ResubmitEarly) {
+            self.pending_proposals.on_new_term(soft_state.term);
+        }
+        self.pending_proposals.shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
+        self.reads.requeue();
+        if matches!(self.catch_up, CatchUp::Requested(..)) {
+            self.catch_up = CatchUp::Wanted;
+        }
+        match soft_state.leader {
+            None if before.leader.is_some() => self.leaderless_since = self.now,
+            Some(leader) if leader != self.config.raft.id => {
+                for ((), reply) in self.transfers.take(|()| true) {
+                    self.effects.push(Effect::TransferDone(reply));
+                }
+            }
+            None | Some(_) => {}
+        }
+    }
+
+    fn persist(&mut self, mut persist: Persist) {
+        let bytes: u64 = persist.entries.iter().map(|entry| entry.size_bytes() as u64).sum();
+        self.snapshots.log_bytes += bytes;
+        if let Some(meta) = &persist.snapshot {
+            self.snapshots.log_bytes = 0;
+            self.snapshots.taken(meta.last);
+        }
+        if mutant(Mutant::SendBeforeSync) {
+            let messages = std::mem::take(&mut persist.messages_after);
+            self.effects.extend(messages.into_iter().map(Effect::Send));
+        }
+        let messages = std::mem::take(&mut persist.messages_after);
+        let after = AfterSync { restore: persist.snapshot.clone(), messages };
+        self.in_flight.push(persist.seq, bytes, after);
+        self.effects.push(Effect::Persist(persist));
+    }
+
+    fn persisted(&mut self, seq: PersistSeq) {
+        self.raft.persisted(seq);
+        while let Some(AfterSync { restore, messages }) = self.in_flight.take_durable(seq) {
+            self.effects.extend(messages.into_iter().map(Effect::Send));
+            if let Some(meta) = restore {
+                self.snapshots.latest = meta.last.index;
+                // Its entries are not applied here, so the outcome of proposals among them is
+                // unknown.
+                let unknown = self.pending_proposals.take_unknown(meta.last.term);
+                let mut why = RequestError::LeaderChanged;
+                if mutant(Mutant::SkippedDenied) {
+                    why = RequestError::NoLeader;
+                }
+                self.fail(unknown.into_iter().map(Reply::Proposal), why);
+                self.applying_term = self.applying_term.max(meta.last.term);
+                self.membership_skipped_to(&meta);
+                self.effects.push(Effect::Restore(meta));
+            }
+        }
+    }
+
+    fn apply(&mut self, committed: Vec<Entry>) {
+        let mut batch = Vec::with_capacity(committed.len());
+        for entry in committed {
+            if entry.id.term > self.applying_term {
+                self.applying_term = entry.id.term;
+                self.pending_proposals.on_new_term(entry.id.term);
+                // Not the latest in the log: that may be of a change after this entry.
+                let config = self.raft.membership_at(entry.id.index);
+                self.membership.changes.on_new_term(entry.id.term, config);
+            }
+            if let Payload::Config(config) = &entry.payload {
+                let done = self.membership.changes.applied(config);
+                self.effects.extend(done.map(Effect::ChangeDone));
+            }
+            self.leases.committed(&entry);
+            let reply = match &entry.payload {
+                Payload::Command(proposal) => self.pending_proposals.resolve(proposal.id),
+                Payload::Noop | Payload::Config(_) => None,
+            };
+            batch.push((entry, reply));
+        }
+        self.effects.push(Effect::Apply(batch));
+    }
+
+    fn on_applied(&mut self, index: Index, data_bytes: u64) {
+        assert!(index >= self.applied, "the applied index never goes back");
+        self.applied = index;
+        self.busy_until = 0;
+        self.raft.applied(index);
+        self.update_rebuilding(index);
+        let ready = self.reads.applied(index);
+        self.reads_ready(ready);
+        if let CatchUp::Until(until) = self.catch_up
+            && until <= index
+        {
+            self.catch_up = CatchUp::Done;
+        }
+        self.data_is(data_bytes);
+    }
+
+    fn refused(&mut self, id: RequestId, why: Refusal) {
+        if let CatchUp::Requested(requested, _, _) = self.catch_up
+            && requested == id
+        {
+            self.catch_up = CatchUp::Wanted;
+            self.retry_at = self.now + 1;
+            return;
+        }
+        if self.lease_proposal_refused(id) {
+            return;
+        }
+        if let Some((reply, outcome)) = self.membership.changes.refused(id, why, self.now) {
+            self.effects.push(match outcome {
+                Ok(()) => Effect::ChangeDone(reply),
+                Err(why) => Effect::Fail(Reply::Done(reply), why),
+            });
+            return;
+        }
+        match why {
+            // `changes` has handled those.
+            Refusal::Change(_) => {}
+            // Without effect, and a leader may take it soon.
+            Refusal::NotLeader | Refusal::Transferring => {
+                self.retry_at = self.now + 1;
+                if !self.pending_proposals.refused(id) {
+                    self.reads.refused(id);
+                }
+            }
+            // Without effect, too: there is room once something is applied.
+            Refusal::Busy if self.pending_proposals.refused(id) => self.leader_is_busy(),
+            Refusal::Busy => {
+                let reads = self.reads.dismiss(id).into_iter().map(ReadWaiter::into_reply);
+                self.fail(reads, RequestError::TooManyRequests);
+            }
+        }
+    }
+
+    fn stop(&mut self) {
+        self.stopping = true;
+        if self.seen.role == Role::Leader {
+            let _ = self.raft.transfer_leadership(None);
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! The proposals of this member's clients, from arrival to outcome.
+//!
+//! Each is submitted under a fresh [`RequestId`] and recognised by it when it is applied here.
+//!
+//! Proposals survive a failover: once an entry of a later term is applied here, a proposal that was
+//! submitted in an earlier term and not applied by then is in no log that can still win an election
+//! (Leader Completeness, §5.4.3; a leader accepts forwarded proposals of its own term only). So it
+//! certainly has no effect, and is submitted again instead of being failed.
+//!
+//! Flow control: at most a window of bytes is submitted and unresolved; the rest stays queued, in
+//! order of arrival. The windows of all members together fit into what a leader accepts, so clients
+//! that write faster than the cluster are slowed down, not refused. A proposal that a leader
+//! refuses all the same had no effect, and is queued again at its old place.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::node::error::RequestError;
+use crate::raft::{NodeId, Proposal, RequestId, Term};
+use crate::testpoints::{Mark, mark};
+
+use super::pending::Tick;
+
+/// Proposals that are submitted and unresolved, at most, whatever their size.
+const SUBMITTED_MAX: usize = 2048;
+
+/// Bytes for which a proposal counts in addition to its data.
+const OVERHEAD_BYTES: usize = 64;
+
+/// One proposal that a caller waits for.
+#[derive(Debug)]
+struct Waiter<T> {
+    reply: T,
+    data: Bytes,
+    /// Its place among all arrivals.
+    arrival: u64,
+    /// When the caller stops waiting.
+    gives_up: Tick,
+    /// At most `gives_up`; earlier once the leader that holds the proposal may be lost.
+    deadline: Tick,
+}
+
+impl<T> Waiter<T> {
+    fn size_bytes(&self) -> usize {
+        self.data.len() + OVERHEAD_BYTES
+    }
+}
+
+/// How much may be submitted.
+#[derive(Clone, Copy, Debug)]
+pub struct SubmitLimits {
+    /// Bytes that are submitted and unresolved, at most. One proposal alone may exceed it.
+    pub window_bytes: usize,
+    /// Bytes submitted in one message, at most. A single larger proposal is submitted alone.
+    pub message_bytes: usize,
+}
+
+/// All of them: queued (not submitted, or known to have no effect) and submitted.
+#[derive(Debug)]
+pub struct PendingProposals<T> {
+    origin: NodeId,
+    next_sequence: u64,
+    /// In order of arrival.
+    queued: VecDeque<Waiter<T>>,
+    submitted: BTreeMap<u64, (Term, Waiter<T>)>,
+    submitted_bytes: usize,
+    arrivals: u64,
+    bytes: usize,
+    count_max: usize,
+    bytes_max: usize,
+}
+
+impl<T> PendingProposals<T> {
+    /// None yet. `first_sequence` exceeds every sequence of this member's earlier runs.
+    pub fn new(origin: NodeId, first_sequence: u64, count_max: usize, bytes_max: usize) -> Self {
+        Self {
+            origin,
+            next_sequence: first_sequence,
+            queued: VecDeque::new(),
+            submitted: BTreeMap::new(),
+            submitted_bytes: 0,
+            arrivals: 0,
+            bytes: 0,
+            count_max,
+            bytes_max,
+        }
+    }
+
+    /// A fresh id, for a proposal or a read.
+    pub fn fresh_id(&mut self) -> RequestId {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        RequestId { origin: self.origin, sequence }
+    }
+
+    /// How many wait.
+    pub fn count(&self) -> usize {
+        self.queued.len() + self.submitted.len()
+    }
+
+    /// Whether any waits to be submitted.
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// Adds a proposal, unless too much waits already.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reply channel when a bound is reached.
+    pub fn enqueue(&mut self, data: Bytes, reply: T, gives_up: Tick) -> Result<(), T> {
+        if self.count() >= self.count_max || self.bytes + data.len() > self.bytes_max {
+            return Err(reply);
+        }
+        self.bytes += data.len();
+        let arrival = self.arrivals;
+        self.arrivals += 1;
+        self.queued.push_back(Waiter { reply, data, arrival, gives_up, deadline: gives_up });
+        Ok(())
+    }
+
+    /// The next of those queued, in order of arrival, as proposals of `term` for one message; none
+    /// if nothing is queued or the window is full.
+    pub fn submit(&mut self, term: Term, limits: SubmitLimits) -> Vec<Proposal> {
+        let mut proposals = Vec::new();
+        let mut message_bytes = 0;
+        while let Some(next) = self.queued.front() {
+            let size_bytes = next.size_bytes();
+            let window_full = self.submitted.len() >= SUBMITTED_MAX
+                || self.submitted_bytes + size_bytes > limits.window_bytes;
+            if window_full && !self.submitted.is_empty() {
+                break;
+            }
+            message_bytes += size_bytes;
+            if message_bytes > limits.message_bytes && !proposals.is_empty() {
+                break;
+            }
+            let Some(mut waiter) = self.queued.pop_front() else { break };
+            waiter.deadline = waiter.gives_up;
+            let id = self.fresh_id();
+            proposals.push(Proposal { id, data: waiter.data.clone() });
+            self.submitted_bytes += size_bytes;
+            self.submitted.insert(id.sequence, (term, waiter));
+        }
+        proposals
+    }
+
+    /// Removes a submitted one.
+    fn withdraw(&mut self, sequence: u64) -> Option<Waiter<T>> {
+        let (_, waiter) = self.submitted.remove(&sequence)?;
+        self.submitted_bytes -= waiter.size_bytes();
+        Some(waiter)
+    }
+
+    /// Queues one again, at its old place.
+    fn requeue(&mut self, waiter: Waiter<T>) {
+        let at = self.queued.partition_point(|one| one.arrival < waiter.arrival);
+        self.queued.insert(at, waiter);
+    }
+
+    /// The reply channel of `id`, if a caller here waits for it: it is being applied, or has
+    /// failed.
+    pub fn resolve(&mut self, id: RequestId) -> Option<T> {
+        if id.origin != self.origin {
+            return None;
+        }
+        let waiter = self.withdraw(id.sequence)?;
+        self.bytes -= waiter.data.len();
+        Some(waiter.reply)
+    }
+
+    /// `id` was refused: it had no effect, and waits again. False if it is no proposal.
+    pub fn refused(&mut self, id: RequestId) -> bool {
+        let Some(waiter) = self.withdraw(id.sequence) else { return false };
+        self.requeue(waiter);
+        true
+    }
+
+    /// The first entry of `term` is being applied: proposals that were submitted in an earlier term
+    /// and not applied certainly have no effect, and wait again, at their old places.
+    pub fn on_new_term(&mut self, term: Term) {
+        let lost: Vec<u64> = self
+            .submitted
+            .iter()
+            .filter(|(_, (submitted, _))| *submitted < term)
+            .map(|(sequence, _)| *sequence)
+            .collect();
+        for sequence in lost.into_iter().rev() {
+            mark(Mark::ProposalResubmitted);
+            if let Some(waiter) = self.withdraw(sequence) {
+                self.requeue(waiter);
+            }
+        }
+    }
+
+    /// A snapshot replaces entries up to `term`, so the outcome of proposals among them will not be
+    /// known here. Returns those that were submitted in `term` or earlier.
+    pub fn take_unknown(&mut self, term: Term) -> Vec<T> {
+        let (gone, kept) = std::mem::take(&mut self.submitted)
+            .into_iter()
+            .partition::<BTreeMap<_, _>, _>(|(_, (submitted, _))| *submitted <= term);
+        self.submitted = kept;
+        gone.into_values()
+            .map(|(_, waiter)| {
+                mark(Mark::OutcomeSkipped);
+                self.bytes -= waiter.data.len();
+                self.submitted_bytes -= waiter.size_bytes();
+                waiter.reply
+            })
+            .collect()
+    }
+
+    /// The leader that holds the submitted proposals may be lost: they expire by `deadline`.
+    pub fn shorten_deadlines(&mut self, deadline: Tick) {
+        for (_, waiter) in self.submitted.values_mut() {
+            waiter.deadline = waiter.deadline.min(deadline);
+        }
+    }
+
+    /// There is no leader: returns everything that is queued.
+    pub fn give_up_queued(&mut self) -> Vec<T> {
+        let queued = std::mem::take(&mut self.queued);
+        self.bytes -= queued.iter().map(|waiter| waiter.data.len()).sum::<usize>();
+        queued.into_iter().map(|waiter| waiter.reply).collect()
+    }
+
+    /// Nothing more is applied here: returns everything.
+    pub fn give_up(&mut self) -> Vec<T> {
+        let mut all = self.give_up_queued();
+        let submitted = std::mem::take(&mut self.submitted);
+        all.extend(submitted.into_values().map(|(_, waiter)| waiter.reply));
+        (self.bytes, self.submitted_bytes) = (0, 0);
+        all
+    }
+
+    /// Returns the proposals that have expired, with their errors: `in_doubt` for submitted ones,
+    /// `without_effect` for queued ones, which are in no log.
+    pub fn expired(
+        &mut self,
+        now: Tick,
+        in_doubt: RequestError,
+        without_effect: RequestError,
+    ) -> Vec<(T, RequestError)> {
+        let mut out = Vec::new();
+        if self.queued.iter().any(|waiter| waiter.gives_up <= now) {
+            let (late, kept): (VecDeque<_>, VecDeque<_>) =
+                self.queued.drain(..).partition(|waiter| waiter.gives_up <= now);
+            self.queued = kept;
+            for waiter in late {
+                self.bytes -= waiter.data.len();
+                out.push((waiter.reply, without_effect));
+            }
+        }
+        let late: Vec<u64> = self
+            .submitted
+            .iter()
+            .filter(|(_, (_, waiter))| waiter.deadline <= now)
+            .map(|(sequence, _)| *sequence)
+            .collect();
+        for sequence in late {
+            if let Some(waiter) = self.withdraw(sequence) {
+                self.bytes -= waiter.data.len();
+                out.push((waiter.reply, in_doubt));
+            }
+        }
+        out
+    }
+}

@@ -1,0 +1,220 @@
+//! When this member wrote and applied the latest entries of its log, for traces of requests.
+//!
+//! The driver records this once per batch, and only if traces are turned on.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use crate::node::clock::UnixClock;
+use crate::raft::{Entry, Index, Persist, PersistSeq};
+
+/// Batches of each kind that are remembered: more than a member makes until it is asked for them, a
+/// second or two later.
+const BATCHES_MAX: usize = 8192;
+
+/// From when to when something took, in nanoseconds since 1970 by the clock of the member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Interval {
+    /// The beginning.
+    pub from_ns: u64,
+    /// The end.
+    pub to_ns: u64,
+}
+
+/// What a member did with one entry, as far as it has come and still remembers it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryTime {
+    /// Its place in the log.
+    pub index: u64,
+    /// From when it was in the log until it was durable.
+    pub written: Option<Interval>,
+    /// From when it was known to be committed until the state machine had it.
+    pub applied: Option<Interval>,
+}
+
+/// The latest batches. Clones share everything. By default nothing is noted.
+#[derive(Clone, Debug, Default)]
+pub struct EntryTimes(Option<Arc<Mutex<Recent>>>);
+
+#[derive(Debug, Default)]
+struct Recent {
+    writes: Batches,
+    applied: Batches,
+}
+
+impl EntryTimes {
+    /// Remembers times only if they are `wanted`.
+    pub fn new(wanted: bool) -> Self {
+        Self(wanted.then(Arc::default))
+    }
+
+    /// `batch` is on its way to the disk.
+    pub fn writing(&self, batch: &Persist) {
+        let Some(mut recent) = self.lock() else { return };
+        if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
+            recent.writes.begin(batch.seq.0, first.id.index, last.id.index);
+        }
+    }
+
+    /// Every batch up to this one is durable.
+    pub fn written(&self, upto: PersistSeq) {
+        if let Some(mut recent) = self.lock() {
+            recent.writes.end(upto.0);
+        }
+    }
+
+    /// `entries` are on their way into the state machine.
+    pub fn applying<T>(&self, entries: &[(Entry, Option<T>)]) {
+        let Some(mut recent) = self.lock() else { return };
+        if let (Some((first, _)), Some((last, _))) = (entries.first(), entries.last()) {
+            let last = last.id.index;
+            recent.applied.begin(last.0, first.id.index, last);
+        }
+    }
+
+    /// The state machine has everything up to this entry.
+    pub fn applied(&self, upto: Index) {
+        if let Some(mut recent) = self.lock() {
+            recent.applied.end(upto.0);
+        }
+    }
+
+    /// What is known of the entries at `indexes`, in that order.
+    pub fn of(&self, indexes: &[u64]) -> Vec<EntryTime> {
+        let Some(recent) = self.lock() else { return Vec::new() };
+        let clock = UnixClock::read();
+        let time = |index| EntryTime {
+            index,
+            written: recent.writes.of(index, clock),
+            applied: recent.applied.of(index, clock),
+        };
+        indexes.iter().copied().map(time).collect()
+    }
+
+    fn lock(&self) -> Option<MutexGuard<'_, Recent>> {
+        let recent = self.0.as_ref()?;
+        Some(recent.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Consecutive entries, and how long they took together.
+#[derive(Debug)]
+struct Batch {
+    /// Ascends from batch to batch.
+    number: u64,
+    first: u64,
+    last: u64,
+    began: Instant,
+    ended: Option<Instant>,
+}
+
+/// In the order of their entries, of which each is in one batch at the most.
+#[derive(Debug, Default)]
+struct Batches(VecDeque<Batch>);
+
+impl Batches {
+    fn begin(&mut self, number: u64, first: Index, last: Index) {
+        let (first, last) = (first.0, last.0);
+        // A new leader's entries replace the tail of the log.
+        while self.0.back().is_some_and(|batch| batch.first >= first) {
+            self.0.pop_back();
+        }
+        if let Some(before) = self.0.back_mut() {
+            before.last = before.last.min(first.saturating_sub(1));
+        }
+        if self.0.len() == BATCHES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(Batch { number, first, last, began: Instant::now(), ended: None });
+    }
+
+    fn end(&mut self, upto: u64) {
+        let now = Instant::now();
+        let begun = self.0.iter_mut().rev().skip_while(|batch| batch.number > upto);
+        for batch in begun.take_while(|batch| batch.ended.is_none()) {
+            batch.ended = Some(now);
+        }
+    }
+
+    fn of(&self, index: u64, clock: UnixClock) -> Option<Interval> {
+        let at = self.0.partition_point(|batch| batch.last < index);
+        let batch = self.0.get(at).filter(|batch| batch.first <= index)?;
+        Some(Interval { from_ns: clock.unix_ns(batch.began), to_ns: clock.unix_ns(batch.ended?) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{EntryId, HardState, Payload, Term};
+
+    fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<Entry> {
+        let entry = |index| Entry {
+            id: EntryId { index: Index(index), term: Term(1) },
+            payload: Payload::Noop,
+        };
+        indexes.map(entry).collect()
+    }
+
+    fn batch(seq: u64, indexes: std::ops::RangeInclusive<u64>) -> Persist {
+        Persist {
+            seq: PersistSeq(seq),
+            hard_state: HardState::default(),
+            snapshot: None,
+            entries: entries(indexes),
+            messages_after: Vec::new(),
+        }
+    }
+
+    /// Which of the entries 1 to 6 are known to be durable.
+    fn written(times: &EntryTimes) -> Vec<u64> {
+        let times = times.of(&[1, 2, 3, 4, 5, 6]);
+        times.iter().filter(|time| time.written.is_some()).map(|time| time.index).collect()
+    }
+
+    #[test]
+    fn an_entry_has_the_times_of_its_batch() {
+        let times = EntryTimes::new(true);
+        times.writing(&batch(1, 1..=2));
+        times.writing(&batch(2, 3..=3));
+        times.writing(&batch(3, 4..=5));
+        assert_eq!(written(&times), [0; 0]);
+        times.written(PersistSeq(2));
+        assert_eq!(written(&times), [1, 2, 3]);
+        let committed = entries(1..=2).into_iter().map(|entry| (entry, None::<()>));
+        times.applying(&committed.collect::<Vec<_>>());
+        assert_eq!(times.of(&[2])[0].applied, None);
+        times.applied(Index(2));
+        let [first, second, third] = times.of(&[1, 2, 3])[..] else { panic!("three entries") };
+        assert_eq!((first.written, first.applied), (second.written, second.applied));
+        assert_eq!(third.applied, None);
+        let (written, applied) = (first.written.expect("done"), first.applied.expect("done"));
+        assert!(written.from_ns <= written.to_ns && written.to_ns <= applied.from_ns);
+    }
+
+    #[test]
+    fn entries_that_were_replaced_are_forgotten() {
+        let times = EntryTimes::new(true);
+        times.writing(&batch(1, 1..=3));
+        times.writing(&batch(2, 4..=5));
+        times.written(PersistSeq(2));
+        times.writing(&batch(3, 3..=4));
+        assert_eq!(written(&times), [1, 2]);
+        times.written(PersistSeq(3));
+        assert_eq!(written(&times), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn memory_is_bounded_and_nothing_is_noted_unasked() {
+        let times = EntryTimes::new(true);
+        for number in 1..=BATCHES_MAX as u64 + 1 {
+            times.writing(&batch(number, number..=number));
+        }
+        times.written(PersistSeq(u64::MAX));
+        assert_eq!(written(&times), [2, 3, 4, 5, 6]);
+        let unwanted = EntryTimes::default();
+        unwanted.writing(&batch(1, 1..=1));
+        assert!(unwanted.of(&[1]).is_empty());
+    }
+}

@@ -1,0 +1,209 @@
+//! The status of this member, from which health, the status page and headers are made.
+
+pub mod entry_times;
+pub mod load;
+pub mod members;
+pub(crate) mod report;
+pub mod timeline;
+pub(crate) mod timeouts;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::raft::{Index, NodeId, Role, Term};
+
+/// Each follower of a leader, with the index up to which its log is known to match the leader's.
+pub type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
+
+/// A snapshot of one member's state. Published by the driver whenever it changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a question that a probe may ask")]
+pub struct Status {
+    /// This member.
+    pub node_id: NodeId,
+    /// The cluster it belongs to.
+    pub cluster_id: u64,
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its role.
+    pub role: Role,
+    /// Its term.
+    pub term: Term,
+    /// The leader of that term, as far as known.
+    pub leader: Option<NodeId>,
+    /// The last index known to be committed.
+    pub commit: Index,
+    /// The last index applied.
+    pub applied: Index,
+    /// The last index in the log.
+    pub last_index: Index,
+    /// The size of the log since the latest snapshot, in bytes.
+    pub log_bytes: u64,
+    /// How far the followers are, as of the latest tick. Empty unless this member leads.
+    pub match_indexes: MatchIndexes,
+    /// Proposals of this member's clients that wait for their outcome.
+    pub proposals_pending: usize,
+    /// Its event loop and its disk make progress.
+    pub alive: bool,
+    /// It is a voter, knows a leader, has applied what was committed when it started, and neither
+    /// its state machine has halted nor is it stopping.
+    pub ready: bool,
+    /// It leads, and has heard from a quorum within an election timeout.
+    pub leader_confirmed: bool,
+    /// All that was committed when it started has been applied.
+    pub applied_at_start: bool,
+    /// Its store is not the cluster's: it began empty and has not caught up, or has to stop.
+    pub lacks_data: bool,
+    /// A write has waited for the disk for too long.
+    pub disk_stalled: bool,
+    /// The entry before which its state machine has halted, since it does not understand that.
+    pub halted_before: Option<Index>,
+    /// It is stopping.
+    pub shutting_down: bool,
+    /// It is a learner, or has no configuration yet.
+    pub learner: bool,
+    /// It was removed from the cluster.
+    pub removed: bool,
+}
+
+/// A change of leaders, as one member saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimelineEvent {
+    /// When, by this member's clock, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// In which term.
+    pub term: Term,
+    /// What happened. This member is the subject of the sentence.
+    pub text: String,
+}
+
+/// What a member shows of itself to the others, for the status page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "as in `Status`")]
+pub struct MemberReport {
+    /// The version of its program.
+    pub version: String,
+    /// Its role: a word, since another version may have others.
+    pub role: String,
+    /// Its term.
+    pub term: Term,
+    /// The last index that it knows to be committed.
+    pub commit_index: Index,
+    /// The last index that it has applied.
+    pub applied_index: Index,
+    /// The time since its start; zero if it does not say.
+    pub uptime: Duration,
+    /// The size of its log since its latest snapshot, in bytes; 0 if it does not say.
+    pub log_bytes: u64,
+    /// How far its followers are. Empty unless it leads.
+    pub match_indexes: MatchIndexes,
+    /// The revision of its store.
+    pub revision: i64,
+    /// The size of its data.
+    pub data_bytes: u64,
+    /// The size past which it refuses writes; 0 if it does not say.
+    pub quota_bytes: u64,
+    /// Its event loop and its disk make progress.
+    pub alive: bool,
+    /// It may serve clients.
+    pub ready: bool,
+    /// It leads, and a quorum has confirmed that.
+    pub leader_confirmed: bool,
+    /// It is stopping.
+    pub shutting_down: bool,
+    /// The latest changes of leaders.
+    pub events: Vec<TimelineEvent>,
+}
+
+impl Status {
+    /// Whether a change since `last` is published at once. Indexes and counts wait for the next
+    /// tick: they change with every write.
+    pub(super) fn is_urgent_since(&self, last: &Self) -> bool {
+        let urgent = |status: &Self| {
+            let Self { role, term, leader, leader_confirmed, learner, removed, .. } = *status;
+            let Self { alive, ready, applied_at_start, disk_stalled, .. } = *status;
+            let Self { halted_before, shutting_down, lacks_data, .. } = *status;
+            let raft = (role, term, leader, leader_confirmed, learner, removed);
+            let process = (alive, ready, applied_at_start, disk_stalled);
+            (raft, process, halted_before, shutting_down, lacks_data)
+        };
+        urgent(self) != urgent(last)
+    }
+
+    /// Publishes this status. All receivers see it, but only an urgent change wakes them: otherwise
+    /// every write would wake all tasks that wait for another leader.
+    pub(super) fn publish(self, published: &watch::Sender<Arc<Self>>) {
+        published.send_if_modified(|last| {
+            let is_urgent = self.is_urgent_since(last);
+            *last = Arc::new(self);
+            is_urgent
+        });
+    }
+}
+
+#[cfg(any(test, feature = "sim"))]
+impl Status {
+    /// That of a member which leads and serves, for tests.
+    pub fn leading(node_id: NodeId) -> Self {
+        Self {
+            node_id,
+            cluster_id: 0xc1,
+            name: "node1".into(),
+            role: Role::Leader,
+            term: Term(5),
+            leader: Some(node_id),
+            commit: Index(0),
+            applied: Index(0),
+            last_index: Index(0),
+            log_bytes: 0,
+            match_indexes: MatchIndexes::default(),
+            proposals_pending: 0,
+            alive: true,
+            ready: true,
+            leader_confirmed: true,
+            applied_at_start: true,
+            lacks_data: false,
+            disk_stalled: false,
+            halted_before: None,
+            shutting_down: false,
+            learner: false,
+            removed: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_is_urgent_and_a_new_index_is_not() {
+        let last = Status::leading(NodeId::new(1).expect("positive"));
+        let written = Status { commit: Index(9), last_index: Index(9), ..last.clone() };
+        assert!(!written.is_urgent_since(&last));
+        let deposed = Status { leader: None, ..last.clone() };
+        assert!(deposed.is_urgent_since(&last));
+    }
+
+    #[test]
+    fn a_write_is_seen_and_wakes_nobody() {
+        let leads = Status::leading(NodeId::new(1).expect("positive"));
+        let (published, mut seen) = watch::channel(Arc::new(leads.clone()));
+        let written = Status { commit: Index(9), applied: Index(8), ..leads };
+        written.clone().publish(&published);
+        assert_eq!(seen.borrow().commit, Index(9));
+        assert!(!seen.has_changed().expect("it is open"));
+        for urgent in [
+            Status { leader: None, ..written.clone() },
+            Status { ready: false, ..written.clone() },
+            Status { shutting_down: true, ..written },
+        ] {
+            urgent.publish(&published);
+            assert!(seen.has_changed().expect("it is open"));
+            seen.mark_unchanged();
+        }
+    }
+}

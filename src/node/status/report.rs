@@ -1,0 +1,395 @@
+//! Log lines about elections: roles, leaders, votes, and the time without a leader.
+//!
+//! The core does no I/O, so its [`Notice`]s and changes of role are logged here, under the target
+//! `raft_node::raft`. `RAFT_LOG=warn,raft_node::raft=debug` shows only these, and warnings. Every
+//! line has the terms before and after the event: with only one of them, two members could seem to
+//! lead in the same term. Lines that can repeat quickly are limited. Changes of leader also go to
+//! the [`Timeline`].
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tracing::{debug, info, warn};
+
+use crate::raft::{Configuration, NodeId, Notice, Role, SoftState, Term};
+use crate::telemetry::log_limit::LogLimit;
+
+use super::timeline::Timeline;
+
+/// The target of these lines.
+const RAFT: &str = "raft_node::raft";
+
+/// How often one kind of line is logged within [`PERIOD`].
+const BURST: u32 = 3;
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// An election takes a fraction of this: longer, and something is wrong.
+const LEADERLESS_WORTH_A_WARNING: Duration = Duration::from_secs(5);
+/// The warning is repeated after this.
+const LEADERLESS_REPEATED_EVERY: Duration = Duration::from_mins(1);
+
+/// Lines that are limited, each by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Line {
+    RoleChanged(&'static str, &'static str),
+    LeaderLost(NodeId),
+    LeaderKnown(NodeId, Term),
+    VoteGiven(NodeId, Term),
+    QuorumLost,
+}
+
+/// Logs events of elections.
+#[derive(Debug)]
+pub struct Reporter {
+    tick: Duration,
+    limit: LogLimit<Line>,
+    /// Why the next transition happens.
+    cause: Option<String>,
+    leaderless_since: Option<Instant>,
+    /// The last contact with a leader; of a leader, with a quorum.
+    leader_contact: Option<Instant>,
+    /// A leader was lost at this moment, and no entry of a later one is committed yet.
+    gap_since: Option<Instant>,
+    warned: Option<Instant>,
+    membership: Option<Configuration>,
+    timeline: Timeline,
+}
+
+impl Reporter {
+    /// A member that starts at `now`, whose ticks take `tick`.
+    pub fn new(tick: Duration, now: Instant, timeline: Timeline) -> Self {
+        Self {
+            tick,
+            limit: LogLimit::new(BURST, PERIOD),
+            cause: None,
+            leaderless_since: Some(now),
+            leader_contact: None,
+            gap_since: None,
+            warned: None,
+            membership: None,
+            timeline,
+        }
+    }
+
+    /// Logs the configuration in force, unless only the attributes of members changed.
+    pub fn membership(&mut self, config: &Configuration) {
+        let attributes = BTreeMap::new();
+        let config = Configuration { attributes, request: None, ..config.clone() };
+        if self.membership.as_ref() == Some(&config) {
+            return;
+        }
+        info!(
+            voters = ids(&config.voters),
+            outgoing = ids(&config.outgoing),
+            learners = ids(&config.learners),
+            "membership"
+        );
+        self.membership = Some(config);
+    }
+
+    /// Logs an event of an election.
+    pub fn notice(&mut self, notice: Notice, now: Instant) {
+        match notice {
+            Notice::PreVoteStarted { term, cause } => {
+                let cause = cause.as_str();
+                debug!(target: RAFT, asked_term = term.0, cause, "pre-vote started");
+                self.cause = Some(cause.to_owned());
+            }
+            Notice::CampaignStarted { term, transfer, granted } => {
+                let granted = ids(&granted);
+                let cause = if transfer { "leadership transfer" } else { "pre-vote won" };
+                debug!(target: RAFT, term = term.0, cause, granted, "election started");
+                self.cause = Some(cause.to_owned());
+            }
+            Notice::VoteAnswered { candidate, term, pre_vote, granted } => {
+                self.vote_answered(candidate, term, pre_vote, granted, now);
+            }
+            Notice::VoteReceived { from, pre_vote, granted } => {
+                debug!(target: RAFT, peer = from.get(), pre_vote, granted, "vote received");
+            }
+            Notice::Elected { term, granted, refused } => {
+                let (granted, refused) = (ids(&granted), ids(&refused));
+                info!(target: RAFT, term = term.0, granted, refused, "elected");
+                self.cause = Some(format!("elected by {granted}"));
+            }
+            Notice::Refused { pre_vote, refused } => {
+                let refused = ids(&refused);
+                debug!(target: RAFT, pre_vote, refused, "votes refused by a quorum");
+                self.cause = Some(format!("refused by {refused}"));
+            }
+            Notice::HigherTerm { from, term } => {
+                debug!(target: RAFT, peer = from.get(), term = term.0, "higher term received");
+                self.cause = Some(format!("higher term from {from}"));
+            }
+            Notice::Contradicted { leader, entry, committed } => {
+                let leader = leader.get();
+                warn!(target: RAFT, leader, %entry, %committed, "committed entry contradicted");
+            }
+            Notice::QuorumLost { silent, ticks } => {
+                let silent = ids(&silent);
+                if let Some(suppressed) = self.limit.admit(Line::QuorumLost, now) {
+                    let silent_ms = (self.tick * ticks).as_millis() as u64;
+                    let suppressed = shown(suppressed);
+                    warn!(
+                        target: RAFT,
+                        silent,
+                        silent_ms,
+                        suppressed,
+                        "quorum lost: this leader did not hear these voters, and steps down"
+                    );
+                }
+                self.cause = Some(format!("quorum lost: no answer from {silent}"));
+            }
+        }
+    }
+
+    fn vote_answered(
+        &mut self,
+        candidate: NodeId,
+        term: Term,
+        pre_vote: bool,
+        granted: bool,
+        now: Instant,
+    ) {
+        if pre_vote || !granted {
+            let (candidate, term) = (candidate.get(), term.0);
+            debug!(target: RAFT, candidate, term, pre_vote, granted, "vote answered");
+        } else if self.limit.admit(Line::VoteGiven(candidate, term), now).is_some() {
+            info!(target: RAFT, candidate = candidate.get(), term = term.0, "vote given");
+        }
+    }
+
+    /// Role, term or leader changed from `before` to `after`.
+    pub fn transition(&mut self, before: SoftState, after: SoftState, now: Instant) {
+        let cause = self.cause.take();
+        let (old_term, term) = (before.term.0, after.term.0);
+        let (from, to) = (before.role.as_str(), after.role.as_str());
+        let led = [before.role, after.role].contains(&Role::Leader);
+        let limited = (from != to).then(|| self.limit.admit(Line::RoleChanged(from, to), now));
+        if let Some(suppressed) = limited
+            && (led || suppressed.is_some())
+        {
+            let (cause, suppressed) = (cause.as_deref(), suppressed.and_then(shown));
+            info!(target: RAFT, from, to, old_term, term, cause, suppressed, "role changed");
+        }
+        if before.leader == after.leader && (before.term == after.term || after.leader.is_none()) {
+            return;
+        }
+        match (before.leader, after.leader) {
+            (_, Some(leader)) => {
+                let cause = cause.filter(|_| after.role == Role::Leader);
+                self.leader_known(leader, after.term, cause.as_deref(), now);
+            }
+            (Some(old), None) => {
+                let contact = self.leader_contact.unwrap_or(now);
+                self.leaderless_since = Some(contact);
+                self.gap_since.get_or_insert(contact);
+                let why = cause.as_deref().unwrap_or("unknown cause");
+                self.timeline.add(after.term, format!("lost its leader, member {old}: {why}"));
+                if let Some(suppressed) = self.limit.admit(Line::LeaderLost(old), now) {
+                    let (old_leader, cause) = (old.get(), cause.as_deref());
+                    let suppressed = shown(suppressed);
+                    info!(
+                        target: RAFT,
+                        old_leader, old_term, term, cause, suppressed, "leader lost"
+                    );
+                }
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// The leader was heard `ticks` ago; of a leader: a quorum was.
+    pub fn leader_heard(&mut self, ticks: u32, now: Instant) {
+        self.leader_contact = now.checked_sub(self.tick * ticks);
+    }
+
+    /// Whether the first entry of a new leader is awaited.
+    pub fn awaits_commit(&self) -> bool {
+        self.gap_since.is_some()
+    }
+
+    /// The first entry of `term` is committed. On the member that `leads`, returns how long nothing
+    /// could be committed.
+    pub fn committed(&mut self, term: Term, leads: bool, now: Instant) -> Option<Duration> {
+        let gap = now - self.gap_since.take().filter(|_| leads)?;
+        let gap_ms = gap.as_millis() as u64;
+        self.timeline.add(term, format!("commits; nothing could be written for {gap_ms} ms"));
+        info!(target: RAFT, term = term.0, gap_ms, "writes resumed");
+        Some(gap)
+    }
+
+    /// `cause`: why this member is the leader, if it is.
+    fn leader_known(&mut self, leader: NodeId, term: Term, cause: Option<&str>, now: Instant) {
+        let since = self.leaderless_since.take();
+        let leaderless_ms = since.map(|since| (now - since).as_millis() as u64);
+        let gap =
+            leaderless_ms.map_or(String::new(), |ms| format!(" after {ms} ms without a leader"));
+        self.timeline.add(
+            term,
+            match cause {
+                Some(cause) => format!("leads{gap}: {cause}"),
+                None => format!("follows member {leader}{gap}"),
+            },
+        );
+        let warned = self.warned.take().is_some();
+        let admitted = self.limit.admit(Line::LeaderKnown(leader, term), now);
+        if warned || admitted.is_some() {
+            let (leader, term) = (leader.get(), term.0);
+            let suppressed = admitted.and_then(shown);
+            info!(target: RAFT, leader, term, leaderless_ms, suppressed, "leader known");
+        }
+    }
+
+    /// Warns if there has been no leader for too long.
+    pub fn tick(&mut self, term: Term, now: Instant) {
+        let Some(since) = self.leaderless_since else {
+            return;
+        };
+        let due = match self.warned {
+            None => since + LEADERLESS_WORTH_A_WARNING,
+            Some(warned) => warned + LEADERLESS_REPEATED_EVERY,
+        };
+        if now >= due {
+            self.warned = Some(now);
+            let leaderless_ms = (now - since).as_millis() as u64;
+            warn!(
+                target: RAFT,
+                leaderless_ms,
+                term = term.0,
+                "no leader: a majority of the voters must be up and reach each other"
+            );
+        }
+    }
+}
+
+/// A count that is worth a field.
+fn shown(suppressed: u64) -> Option<u64> {
+    (suppressed > 0).then_some(suppressed)
+}
+
+fn ids<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+    ids.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+    use crate::raft::Cause;
+
+    #[derive(Clone, Default)]
+    struct Lines(Arc<Mutex<Vec<u8>>>);
+
+    impl io::Write for Lines {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().expect("one thread").extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn lines_of(report: impl FnOnce(&mut Reporter, Instant)) -> Vec<String> {
+        let lines = Lines::default();
+        let sink = lines.clone();
+        let subscriber = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_max_level(tracing::Level::INFO)
+            .with_writer(move || sink.clone())
+            .finish();
+        tracing::subscriber::with_default(subscriber, || {
+            let now = Instant::now();
+            report(&mut Reporter::new(Duration::from_millis(5), now, Timeline::default()), now);
+        });
+        let text = lines.0.lock().expect("one thread").clone();
+        String::from_utf8(text).expect("text").lines().map(str::to_owned).collect()
+    }
+
+    fn at(role: Role, term: u64, leader: Option<u64>) -> SoftState {
+        SoftState { term: Term(term), role, leader: leader.and_then(NodeId::new) }
+    }
+
+    #[test]
+    fn a_member_that_flaps_fills_no_log() {
+        let lines = lines_of(|reporter, now| {
+            let (led, asks) = (at(Role::Follower, 7, Some(1)), at(Role::PreCandidate, 7, None));
+            let alone = at(Role::Follower, 7, None);
+            for times in 0..200 {
+                let now = now + Duration::from_millis(50 * times);
+                let cause = Cause::ConnectionLost;
+                reporter.notice(Notice::PreVoteStarted { term: Term(8), cause }, now);
+                reporter.transition(led, asks, now);
+                reporter.transition(asks, alone, now);
+                reporter.transition(alone, led, now);
+            }
+        });
+        assert!(lines.len() <= 4 * BURST as usize, "{} lines: {lines:#?}", lines.len());
+        assert!(lines.iter().any(|line| line.contains("connection to the leader lost")));
+    }
+
+    #[test]
+    fn a_hand_over_reads_as_two_terms() {
+        let lines = lines_of(|reporter, now| {
+            let from = NodeId::new(3).expect("positive");
+            reporter.notice(Notice::HigherTerm { from, term: Term(2) }, now);
+            reporter.transition(at(Role::Leader, 1, Some(1)), at(Role::Follower, 2, None), now);
+            reporter.transition(at(Role::Follower, 2, None), at(Role::Follower, 2, Some(3)), now);
+        });
+        for words in [
+            ["role changed", r#"from="leader" to="follower" old_term=1 term=2"#],
+            ["leader lost", "old_leader=1 old_term=1 term=2"],
+            ["leader known", "leader=3 term=2"],
+        ] {
+            let found = lines.iter().any(|line| words.iter().all(|word| line.contains(word)));
+            assert!(found, "{words:?} in {lines:#?}");
+        }
+    }
+
+    #[test]
+    fn a_gap_in_writes_is_from_the_last_contact_to_the_first_commit() {
+        let timeline = Timeline::default();
+        let start = Instant::now();
+        let after = |ms| start + Duration::from_millis(ms);
+        let mut reporter = Reporter::new(Duration::from_millis(5), start, timeline.clone());
+        let (first, none) = (at(Role::Follower, 1, Some(1)), at(Role::PreCandidate, 1, None));
+        reporter.transition(at(Role::Follower, 0, None), first, start);
+        assert!(!reporter.awaits_commit(), "no leader was lost");
+        reporter.leader_heard(4, after(120));
+        reporter.transition(first, none, after(250));
+        reporter.notice(
+            Notice::Elected { term: Term(2), granted: Vec::new(), refused: Vec::new() },
+            after(260),
+        );
+        reporter.transition(none, at(Role::Leader, 2, Some(2)), after(260));
+        // It loses its quorum before it has committed anything, and is elected again.
+        reporter.leader_heard(0, after(260));
+        let elected = at(Role::Leader, 2, Some(2));
+        reporter.transition(elected, at(Role::Follower, 2, None), after(265));
+        reporter.transition(at(Role::Follower, 2, None), at(Role::Leader, 3, Some(2)), after(268));
+        assert!(reporter.awaits_commit());
+        let gap = reporter.committed(Term(3), true, after(270));
+        assert_eq!(gap, Some(Duration::from_millis(170)));
+        assert_eq!(reporter.committed(Term(3), true, after(280)), None, "once");
+        let last = timeline.events().pop().expect("an event");
+        assert_eq!(last.text, "commits; nothing could be written for 170 ms");
+    }
+
+    #[test]
+    fn a_long_time_without_leader_is_logged_at_intervals_and_its_end_too() {
+        let lines = lines_of(|reporter, now| {
+            for second in 0..100 {
+                reporter.tick(Term(4), now + Duration::from_secs(second));
+            }
+            let (before, after) = (at(Role::Follower, 4, None), at(Role::Follower, 5, Some(2)));
+            reporter.transition(before, after, now + Duration::from_secs(100));
+        });
+        let warnings = lines.iter().filter(|line| line.contains("no leader")).count();
+        assert_eq!(warnings, 2, "after 5 s and a minute later: {lines:#?}");
+        assert!(lines.iter().any(|line| line.contains("leaderless_ms=100000")), "{lines:#?}");
+    }
+}

@@ -1,0 +1,48 @@
+//! The latest changes of leader that this member saw, for the status page. The log has all events
+//! of elections, with details.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::node::clock;
+use crate::raft::Term;
+
+use super::TimelineEvent;
+
+/// Events kept.
+const EVENTS_MAX: usize = 64;
+
+/// The events, oldest first. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline(Arc<Mutex<VecDeque<TimelineEvent>>>);
+
+impl Timeline {
+    /// Adds an event that happens now.
+    pub fn add(&self, term: Term, text: String) {
+        let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if events.len() == EVENTS_MAX {
+            events.pop_front();
+        }
+        events.push_back(TimelineEvent { at_ms: clock::unix_ms(), term, text });
+    }
+
+    /// All that are kept.
+    pub fn events(&self) -> Vec<TimelineEvent> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_events_are_kept() {
+        let timeline = Timeline::default();
+        for term in 0..100 {
+            timeline.add(Term(term), format!("event {term}"));
+        }
+        let events = timeline.events();
+        assert_eq!((events.len(), events[0].term), (EVENTS_MAX, Term(36)));
+    }
+}

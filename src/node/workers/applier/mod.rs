@@ -1,0 +1,502 @@
+//! The state machine's thread: it applies committed entries in order and replies to their callers.
+//!
+//! [`Applier`] has one method for each step; [`run`] is the thread that calls them in the real
+//! node, and the simulator calls them in simulated time. [`ApplierHandle`] is the driver's side:
+//! while the thread is idle, the driver applies a few small commands itself, since handing them
+//! over takes longer than applying them.
+//!
+//! A command that this version does not understand halts the applier before that entry. If it
+//! skipped the command, the state would differ from the other members'; if it ended the process,
+//! every start would end in the same way. It continues when a snapshot replaces the entry, or after
+//! an upgrade.
+//!
+//! Readers share the store's lock. So a batch is applied in slices, and compaction runs in short
+//! steps between them: no reader waits for long, and consensus does not wait.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError};
+use std::time::{Duration, Instant};
+use std::vec;
+
+use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::sync::watch;
+use tracing::{error, info, warn};
+
+use crate::kv::{self, DecodeError, Envelope, LeaseChange, Machine, SnapshotCursor};
+use crate::node::client::reply::{Applied, ProposalReply, Replies, ReplyChannels};
+use crate::node::client::reply_batcher::ReplyBatch;
+use crate::node::error::RequestError;
+use crate::node::event::Event;
+use crate::node::recovery::{self, Error};
+use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
+use crate::storage::{Disk, SnapshotStore};
+use crate::telemetry::metrics::Metrics;
+use crate::testpoints::{Mutant, mutant};
+
+use super::committed::{command_of, position_of};
+use super::snapshotter;
+use super::throttle::Throttle;
+
+#[cfg(test)]
+mod tests;
+
+/// Entries applied under one hold of the store's lock.
+const SLICE_MAX: usize = 64;
+
+/// A slice also ends with the entry that makes it so large: the store copies each value.
+const SLICE_BYTES: usize = 1 << 20;
+
+/// Between two attempts at a compaction that a reader holds back.
+const HELD_PAUSE: Duration = Duration::from_millis(100);
+
+/// Changes looked at by one step of compaction while there is nothing else to do.
+const COMPACT_CHANGES: usize = 1000;
+
+/// The same with each slice of entries: more than a slice of small commands adds.
+const COMPACT_WITH_SLICE: usize = 2 * SLICE_MAX;
+
+/// Entries that are applied on the spot, at most, and their bytes: a fraction of a millisecond.
+const AT_ONCE_MAX: usize = SLICE_MAX;
+const AT_ONCE_BYTES_MAX: usize = 32 << 10;
+
+/// Committed entries, each with the caller that waits for it.
+pub type Entries<T> = Vec<(Entry, Option<T>)>;
+
+/// Work for the owner of the state machine.
+#[derive(Debug)]
+pub enum Job<T> {
+    /// Apply these in order, and reply to their callers.
+    Apply(Entries<T>),
+    /// Replace the state by this snapshot, which is on disk.
+    Restore(Box<SnapshotMeta>),
+    /// Let a snapshot of the state as of now be written.
+    SaveSnapshot,
+}
+
+/// The state machine and where it stands in the log.
+pub struct Applier<D: Disk> {
+    /// The state.
+    pub machine: Arc<RwLock<Machine>>,
+    /// The last entry applied.
+    pub applied: EntryId,
+    /// The membership as of that entry.
+    pub config: Configuration,
+    /// Where received snapshots are found.
+    pub snapshots: SnapshotStore<D>,
+    /// For the time that applying takes.
+    pub metrics: Arc<Metrics>,
+    /// Where the revision of the state is announced, after each change of it.
+    pub revisions: watch::Sender<i64>,
+    /// The entry after `applied`, if this version does not understand it.
+    pub halted: Option<UnknownCommand>,
+    /// What became of leases since the last [`report`](Self::report).
+    pub leases: Vec<LeaseChange>,
+}
+
+/// A committed entry whose command this version does not understand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("entry {id} holds a command that this version does not understand: {source}")]
+pub struct UnknownCommand {
+    /// The entry.
+    pub id: EntryId,
+    /// What is not understood.
+    pub source: DecodeError,
+}
+
+/// Entries under way into the state machine.
+pub type Batch<T> = vec::IntoIter<(Entry, Option<T>)>;
+
+/// What came of a slice of entries.
+#[derive(Debug)]
+pub struct Slice<T> {
+    /// The callers whose commands were applied, and their answers.
+    pub answers: Vec<(T, Applied)>,
+    /// The callers whose entries were not applied here, so that the outcome is unknown.
+    pub unanswered: Vec<T>,
+    /// The entry before which the applier halted, if it did so in this slice.
+    pub halted: Option<UnknownCommand>,
+}
+
+impl<D: Disk> Applier<D> {
+    /// Applies the next slice of `batch`, and leaves the rest. After a halt, nothing is applied.
+    pub fn apply_slice<T>(&mut self, batch: &mut Batch<T>) -> Slice<T> {
+        let halted_before = self.halted;
+        let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
+        let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+        let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
+        while bytes < SLICE_BYTES
+            && let Some((entry, reply)) = entries.next()
+        {
+            bytes += entry.size_bytes();
+            if self.halted.is_some() {
+                unanswered.extend(reply);
+                continue;
+            }
+            assert!(entry.id.index == self.applied.index.next(), "entries are applied in order");
+            let command = match command_of(&entry) {
+                Ok(command) => command,
+                Err(source) => {
+                    self.halted = Some(UnknownCommand { id: entry.id, source });
+                    unanswered.extend(reply);
+                    continue;
+                }
+            };
+            if let Some(command) = command {
+                let at = position_of(entry.id);
+                let changes = LeaseChange::of(&command.command);
+                let refusal = match reply {
+                    Some(reply) => {
+                        let answer = machine.apply_and_answer(at, command);
+                        let refusal = answer.as_ref().err().copied();
+                        let EntryId { index, term } = entry.id;
+                        answers.push((reply, Applied { answer, index, term, batch_began: None }));
+                        refusal
+                    }
+                    None => machine.apply(at, command).err(),
+                };
+                note_leases(changes, refusal, &mut self.leases, &self.metrics);
+            } else {
+                unanswered.extend(reply);
+            }
+            if let Payload::Config(config) = &entry.payload {
+                self.config.clone_from(config);
+            }
+            self.applied = entry.id;
+        }
+        // Keeps pace with what a compaction has to free, however busy the log is.
+        machine.compact_step(COMPACT_WITH_SLICE);
+        let revision = machine.store().revision();
+        drop(machine);
+        self.announce(revision);
+        let halted = self.halted.filter(|_| halted_before.is_none());
+        Slice { answers, unanswered, halted }
+    }
+
+    /// Replaces the state by the received snapshot `meta`. The log names this one, or a newer one
+    /// that is restored after it.
+    ///
+    /// After each piece this calls `goes_on`, which may pause. If that returns false, the state
+    /// stays as it was, and nothing more can be applied to it.
+    ///
+    /// # Errors
+    ///
+    /// When the snapshot cannot be read, or makes no state.
+    pub fn restore(
+        &mut self,
+        meta: &SnapshotMeta,
+        goes_on: impl FnMut() -> bool,
+    ) -> Result<(), Error> {
+        let reader = self.snapshots.take_received();
+        let reader = reader.expect("a snapshot counts before it is restored");
+        assert!(reader.info().meta == *meta, "snapshots are restored as they were received");
+        if mutant(Mutant::RestoreSkipped) {
+            (self.applied, self.config) = (meta.last, meta.config.clone());
+            return Ok(());
+        }
+        let Some(restored) = recovery::load(reader, goes_on)? else { return Ok(()) };
+        let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+        let replaced = machine.replace(restored);
+        let revision = machine.store().revision();
+        let leases = machine.store().leases().collect();
+        drop(machine);
+        self.leases.push(LeaseChange::Replaced(leases));
+        self.revisions.send_replace(revision);
+        // Freeing millions of keys takes a while, and no reader should wait for it.
+        drop(replaced);
+        self.applied = meta.last;
+        self.config = meta.config.clone();
+        if let Some(unknown) = self.halted.take() {
+            info!(index = unknown.id.index.0, "apply goes on: a snapshot holds the entry");
+        }
+        Ok(())
+    }
+
+    fn announce(&self, revision: i64) {
+        self.revisions
+            .send_if_modified(|announced| std::mem::replace(announced, revision) != revision);
+    }
+
+    /// A snapshot of the state as of now, to be written.
+    pub fn snapshot(&self) -> snapshotter::Job {
+        let mut meta = SnapshotMeta { last: self.applied, config: self.config.clone() };
+        if mutant(Mutant::SnapshotMislabelled) {
+            meta.last.index = meta.last.index.prev().max(Index(1));
+        }
+        snapshotter::Job { meta, cursor: SnapshotCursor::new(self.lock().store()) }
+    }
+
+    /// How far it has come, for the replica.
+    pub fn report<T: Replies>(&mut self) -> Event<T> {
+        let leases = std::mem::take(&mut self.leases);
+        Event::Applied { index: self.applied.index, data_bytes: self.data_bytes(), leases }
+    }
+
+    /// The size of the data. This waits for no reader: the driver asks too.
+    pub fn data_bytes(&self) -> u64 {
+        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        machine.store().size_bytes()
+    }
+
+    /// Frees some of what a compaction has left behind. Returns true when nothing is left of it. To
+    /// be called when nothing else is to be done.
+    pub fn compact_step(&self) -> bool {
+        self.lock().compact_step(COMPACT_CHANGES)
+    }
+
+    /// Whether compacted history still occupies memory.
+    fn is_compacting(&self) -> bool {
+        self.machine.read().unwrap_or_else(PoisonError::into_inner).store().compaction_pending()
+    }
+
+    /// Whether the store is being read right now.
+    fn is_read(&self) -> bool {
+        matches!(self.machine.try_write(), Err(TryLockError::WouldBlock))
+    }
+
+    fn lock(&self) -> RwLockWriteGuard<'_, Machine> {
+        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Notes the `changes` that a command was to make to leases, for [`Applier::report`] and the
+/// metrics. `refusal` is the state machine's error, if it refused the command.
+fn note_leases(
+    changes: Vec<LeaseChange>,
+    refusal: Option<kv::Error>,
+    noted: &mut Vec<LeaseChange>,
+    metrics: &Metrics,
+) {
+    match refusal {
+        None => {
+            count(metrics, &changes);
+            noted.extend(changes);
+        }
+        Some(kv::Error::Corrupt) => {
+            noted.extend(changes.into_iter().filter_map(LeaseChange::forbidden));
+        }
+        Some(_) => {}
+    }
+}
+
+/// Counts leases that were granted and revoked.
+fn count(metrics: &Metrics, changes: &[LeaseChange]) {
+    for change in changes {
+        match change {
+            LeaseChange::Granted(_) => {
+                metrics.leases.granted.inc();
+            }
+            LeaseChange::Revoked(_) => {
+                metrics.leases.revoked.inc();
+            }
+            LeaseChange::Checkpointed(_)
+            | LeaseChange::NotRevoked(_)
+            | LeaseChange::Replaced(_) => {}
+        }
+    }
+}
+
+/// The driver's end, which the simulator uses too: with its own reply channels.
+pub struct ApplierHandle<D: Disk, T: Replies = ReplyChannels> {
+    applier: Arc<Mutex<Applier<D>>>,
+    jobs: Sender<Job<T::Proposal>>,
+    replies: UnboundedSender<ReplyBatch<T::Proposal>>,
+    /// Jobs that the thread has not reported done. Order is kept because nothing is applied on the
+    /// spot before this is none.
+    unreported: usize,
+}
+
+impl<D: Disk, T: Replies> ApplierHandle<D, T> {
+    /// To the thread that [`run`]s with the same applier and takes these jobs. The replies go to
+    /// the [`reply_batcher`](crate::node::client::reply_batcher).
+    pub fn new(
+        applier: Arc<Mutex<Applier<D>>>,
+        jobs: Sender<Job<T::Proposal>>,
+        replies: UnboundedSender<ReplyBatch<T::Proposal>>,
+    ) -> Self {
+        Self { applier, jobs, replies, unreported: 0 }
+    }
+
+    /// Does `job`. If that is quick, it is done here, and the report is returned. Otherwise the
+    /// thread does it, and reports to the driver.
+    pub fn submit(&mut self, job: Job<T::Proposal>) -> Option<Event<T>> {
+        let job = match job {
+            Job::Apply(entries) => match self.apply_at_once(entries) {
+                Ok(applied) => return Some(applied),
+                Err(entries) => Job::Apply(entries),
+            },
+            Job::Restore(_) | Job::SaveSnapshot => job,
+        };
+        match &job {
+            Job::Apply(_) | Job::Restore(_) => self.unreported += 1,
+            Job::SaveSnapshot => {}
+        }
+        // The thread is gone only when the process is ending.
+        if self.jobs.send(job).is_err() {
+            warn!("the state machine has stopped");
+        }
+        None
+    }
+
+    /// The thread has reported a job done.
+    pub fn job_done(&mut self) {
+        assert!(self.unreported > 0, "the applier reports only what it was given");
+        self.unreported -= 1;
+    }
+
+    /// Applies `entries` and replies to the callers, if that is quick and waits for no reader and
+    /// no thread; else returns them.
+    fn apply_at_once(
+        &mut self,
+        entries: Entries<T::Proposal>,
+    ) -> Result<Event<T>, Entries<T::Proposal>> {
+        if self.unreported > 0 || !is_quick(&entries) {
+            return Err(entries);
+        }
+        let mut applier = match self.applier.try_lock() {
+            Ok(applier) => applier,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return Err(entries),
+        };
+        // A reader that comes in between holds the store for one chunk at the most.
+        if applier.is_read() {
+            return Err(entries);
+        }
+        let began = Instant::now();
+        let halted = apply(&mut applier, entries.into_iter(), began, &self.replies);
+        assert!(halted.is_none(), "every command was just decoded");
+        applier.metrics.observe_apply(began.elapsed());
+        Ok(applier.report())
+    }
+}
+
+/// Whether applying `entries` takes no longer than handing them over.
+fn is_quick<T>(entries: &[(Entry, Option<T>)]) -> bool {
+    let bytes: usize = entries.iter().map(|(entry, _)| entry.size_bytes()).sum();
+    entries.len() <= AT_ONCE_MAX
+        && bytes <= AT_ONCE_BYTES_MAX
+        && entries.iter().all(|(entry, _)| match &entry.payload {
+            Payload::Noop | Payload::Config(_) => true,
+            Payload::Command(proposal) => Envelope::decode(&proposal.data)
+                .is_ok_and(|envelope| envelope.command.names_its_keys()),
+        })
+}
+
+/// The channels of the thread.
+pub struct Channels {
+    /// Its work.
+    pub jobs: Receiver<Job<ProposalReply>>,
+    /// The snapshot writer.
+    pub snapshotter: Sender<snapshotter::Job>,
+    /// The driver.
+    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many replies as there are
+    /// proposals.
+    pub replies: UnboundedSender<ReplyBatch>,
+}
+
+/// Runs until the senders of the jobs or the driver are gone. What it leaves undone then, the next
+/// start does: the log and the snapshots on disk have everything.
+///
+/// # Errors
+///
+/// When the state cannot go on as the log says.
+pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
+    let mut shrinking = false;
+    while !channels.done.is_closed() {
+        // Leftovers of a compaction go away while there is nothing else to do.
+        let job = match channels.jobs.try_recv() {
+            Ok(job) => job,
+            Err(_) if !lock(applier).compact_step() => {
+                shrinking = true;
+                continue;
+            }
+            Err(_) => {
+                if std::mem::take(&mut shrinking) {
+                    let data_bytes = lock(applier).data_bytes();
+                    let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
+                }
+                // A reader holds back the rest. No job tells when it is done, and while the quota
+                // is full there may be no job at all.
+                let is_held = lock(applier).is_compacting();
+                match channels.jobs.recv_timeout(if is_held { HELD_PAUSE } else { Duration::MAX }) {
+                    Ok(job) => job,
+                    Err(RecvTimeoutError::Timeout) => {
+                        shrinking = true;
+                        continue;
+                    }
+                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                }
+            }
+        };
+        let mut applier = lock(applier);
+        let mut halted = None;
+        match job {
+            Job::Apply(entries) => {
+                let began = Instant::now();
+                halted = apply(&mut applier, entries.into_iter(), began, &channels.replies);
+                applier.metrics.observe_apply(began.elapsed());
+            }
+            Job::Restore(meta) => {
+                let mut throttle = Throttle::begin();
+                applier.restore(&meta, || {
+                    throttle.rest();
+                    !channels.done.is_closed()
+                })?;
+            }
+            Job::SaveSnapshot => {
+                // The snapshotter is gone only when the process is ending.
+                let _ = channels.snapshotter.send(applier.snapshot());
+                continue;
+            }
+        }
+        let report = applier.report();
+        drop(applier);
+        // The driver is gone only when the process is ending.
+        let _ = channels.done.blocking_send(report);
+        if let Some(before) = halted {
+            let _ = channels.done.blocking_send(Event::ApplyHalted { before });
+        }
+    }
+    Ok(())
+}
+
+fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
+    applier.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Applies all of it, as far as it is understood, from `began` on. Where it halted, if it did so
+/// now.
+fn apply<D: Disk, T>(
+    applier: &mut Applier<D>,
+    mut batch: Batch<T>,
+    began: Instant,
+    replies: &UnboundedSender<ReplyBatch<T>>,
+) -> Option<Index> {
+    let mut halted_before = None;
+    loop {
+        let Slice { answers, unanswered, halted } = applier.apply_slice(&mut batch);
+        let answered = answers
+            .into_iter()
+            .map(|(reply, applied)| (reply, Ok(Applied { batch_began: Some(began), ..applied })));
+        let failed = unanswered.into_iter().map(|reply| (reply, Err(RequestError::ApplyHalted)));
+        let outcomes: ReplyBatch<T> = answered.chain(failed).collect();
+        if !outcomes.is_empty() {
+            // The callers are gone only when the process is ending.
+            let _ = replies.send(outcomes);
+        }
+        if let Some(UnknownCommand { id, source }) = halted {
+            error!(
+                index = id.index.0,
+                term = id.term.0,
+                reason = %source,
+                "apply halted: a committed entry is not understood by this version. Start the \
+                 release that wrote it, or a later one, on this member: it goes on there. Until \
+                 then it serves no clients, and counts in quorums"
+            );
+            halted_before = Some(id.index);
+        }
+        if batch.as_slice().is_empty() {
+            return halted_before;
+        }
+    }
+}

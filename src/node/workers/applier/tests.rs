@@ -1,0 +1,321 @@
+//! Which commands the driver applies itself, and that the order is kept.
+
+use std::sync::mpsc::{self as thread_channel, Receiver};
+
+use bytes::Bytes;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::{oneshot, watch};
+
+use crate::kv::{
+    Alarm, AlarmAction, AlarmKind, AlarmRequest, Command, CompactionRequest, DeleteRangeRequest,
+    LeaseGrantRequest, LeaseId, LeaseRevokeRequest, PutRequest,
+};
+use crate::node::RequestError;
+use crate::node::client::reply_batcher;
+use crate::node::recovery::recover;
+use crate::node::workers::persister::{self, Persister};
+use crate::node::workers::snapshotter::Saving;
+use crate::raft::{HardState, Index, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};
+use crate::storage::testing::SimDisk;
+use crate::storage::{Identity, Options};
+
+use super::*;
+
+type Answer = oneshot::Receiver<Result<Applied, RequestError>>;
+
+struct Desk {
+    machine: Arc<RwLock<Machine>>,
+    applier: Arc<Mutex<Applier<SimDisk>>>,
+    handle: ApplierHandle<SimDisk>,
+    jobs: Receiver<Job<ProposalReply>>,
+    to_callers: UnboundedSender<ReplyBatch>,
+    replies: UnboundedReceiver<ReplyBatch>,
+    last: u64,
+}
+
+impl Desk {
+    fn new() -> Self {
+        let me = NodeId::new(1).expect("not zero");
+        let identity = Identity { cluster_id: 7, node_id: me };
+        let first = Configuration::of_voters([me]);
+        let options =
+            Options { segment_bytes: 4096, urgent_segment_bytes: 4096, ..Options::default() };
+        let recovered = recover(&SimDisk::new(1), options, identity, &first, 0)
+            .unwrap_or_else(|error| panic!("an empty disk opens: {error}"));
+        let machine = Arc::new(RwLock::new(recovered.machine));
+        let applier = Arc::new(Mutex::new(Applier {
+            machine: Arc::clone(&machine),
+            applied: recovered.applied,
+            config: recovered.config,
+            snapshots: recovered.snapshots,
+            metrics: Arc::new(Metrics::new()),
+            revisions: watch::Sender::default(),
+            halted: None,
+            leases: Vec::new(),
+        }));
+        let (to_thread, jobs) = thread_channel::channel();
+        let (to_callers, replies) = mpsc::unbounded_channel();
+        let handle = ApplierHandle::new(Arc::clone(&applier), to_thread, to_callers.clone());
+        Self { machine, applier, handle, jobs, to_callers, replies, last: 0 }
+    }
+
+    fn entry(&mut self, data: &Bytes) -> (Vec<(Entry, Option<ProposalReply>)>, Answer) {
+        self.last += 1;
+        let (reply, answer) = oneshot::channel();
+        let origin = NodeId::new(1).expect("not zero");
+        let id = RequestId { origin, sequence: self.last };
+        let payload = Payload::Command(Proposal { id, data: data.clone() });
+        let id = EntryId { index: Index(self.last), term: Term(1) };
+        (vec![(Entry { id, payload }, Some(reply))], answer)
+    }
+
+    /// Puts `command` before the event loop's end; what went to the thread stays in `jobs`.
+    fn put_forward(&mut self, command: &Command) -> (bool, Answer) {
+        let (entries, answer) = self.entry(&command.encode());
+        let at_once = self.handle.submit(Job::Apply(entries)).is_some();
+        self.send_replies();
+        (at_once, answer)
+    }
+
+    /// What the task of the callers would do.
+    fn send_replies(&mut self) {
+        while let Ok(batch) = self.replies.try_recv() {
+            reply_batcher::send(batch);
+        }
+    }
+
+    /// What the thread would do.
+    fn thread_works(&mut self) {
+        while let Ok(job) = self.jobs.try_recv() {
+            let Job::Apply(entries) = job else { panic!("only entries were given") };
+            let mut applier = self.applier.lock().expect("nobody panicked");
+            apply(&mut applier, entries.into_iter(), Instant::now(), &self.to_callers);
+            drop(applier);
+            self.send_replies();
+            self.handle.job_done();
+        }
+    }
+}
+
+fn put(key: &'static str) -> Command {
+    let (key, value) = (key.into(), "value".into());
+    Command::Put(PutRequest { key, value, ..PutRequest::default() })
+}
+
+fn delete_all() -> Command {
+    let (key, range_end) = ("a".into(), vec![0].into());
+    Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+fn index(answer: &mut Answer) -> u64 {
+    answer.try_recv().expect("answered").expect("applied").index.0
+}
+
+#[test]
+fn a_single_put_is_answered_on_the_spot() {
+    let mut desk = Desk::new();
+    let (at_once, mut answer) = desk.put_forward(&put("a"));
+    assert!(at_once);
+    assert_eq!(index(&mut answer), 1);
+}
+
+#[test]
+fn nothing_overtakes_what_the_thread_was_given() {
+    let mut desk = Desk::new();
+    let (at_once, mut first) = desk.put_forward(&delete_all());
+    assert!(!at_once, "a range can take long");
+    let (at_once, mut second) = desk.put_forward(&put("a"));
+    assert!(!at_once, "it would come before the deletion");
+    assert!(first.try_recv().is_err() && second.try_recv().is_err());
+    desk.thread_works();
+    assert_eq!((index(&mut first), index(&mut second)), (1, 2));
+    let (at_once, mut third) = desk.put_forward(&put("b"));
+    assert!(at_once, "the thread has nothing left");
+    assert_eq!(index(&mut third), 3);
+}
+
+#[test]
+fn what_can_take_long_is_for_the_thread() {
+    let mut desk = Desk::new();
+    let compact = Command::Compact(CompactionRequest { revision: 1 });
+    assert!(!desk.put_forward(&compact).0);
+    desk.thread_works();
+    let long = Command::Put(PutRequest {
+        key: "a".into(),
+        value: vec![0; AT_ONCE_BYTES_MAX].into(),
+        ..PutRequest::default()
+    });
+    assert!(!desk.put_forward(&long).0);
+    desk.thread_works();
+    let many: Vec<_> = (0..=AT_ONCE_MAX).flat_map(|_| desk.entry(&put("a").encode()).0).collect();
+    assert!(desk.handle.apply_at_once(many).is_err());
+}
+
+#[test]
+fn the_event_loop_waits_for_no_reader_and_not_for_the_thread() {
+    let mut desk = Desk::new();
+    let machine = Arc::clone(&desk.machine);
+    let reader = machine.read().expect("nobody panicked");
+    assert!(!desk.put_forward(&put("a")).0, "a reader holds the lock");
+    drop(reader);
+    desk.thread_works();
+    let applier = Arc::clone(&desk.applier);
+    let compacting = applier.lock().expect("nobody panicked");
+    assert!(!desk.put_forward(&put("a")).0, "the thread has the state machine");
+    drop(compacting);
+    desk.thread_works();
+}
+
+/// The batch by which the log restarts at `meta`.
+fn received(seq: u64, meta: &SnapshotMeta) -> persister::Job<SimDisk> {
+    let hard_state = HardState { term: meta.last.term, vote: None, commit: meta.last.index };
+    persister::Job::Write(Persist {
+        seq: PersistSeq(seq),
+        hard_state,
+        snapshot: Some(meta.clone()),
+        entries: Vec::new(),
+        messages_after: Vec::new(),
+    })
+}
+
+/// What a later version would write.
+fn unknown() -> Bytes {
+    Bytes::from_static(&[9, 9, 9])
+}
+
+fn fate(answer: &mut Answer) -> Result<u64, RequestError> {
+    answer.try_recv().expect("answered").map(|applied| applied.index.0)
+}
+
+#[test]
+fn a_command_that_is_not_understood_halts_in_front_of_its_entry_and_all_that_follow() {
+    let mut desk = Desk::new();
+    let (mut batch, mut before) = desk.entry(&put("a").encode());
+    let (poison, mut at) = desk.entry(&unknown());
+    let (next, mut after) = desk.entry(&put("b").encode());
+    batch.extend(poison);
+    batch.extend(next);
+    let batch = desk.handle.apply_at_once(batch).expect_err("the thread says what is wrong");
+    let mut applier = desk.applier.lock().expect("nobody panicked");
+    let halted = apply(&mut applier, batch.into_iter(), Instant::now(), &desk.to_callers);
+    assert_eq!(halted, Some(Index(2)));
+    assert_eq!(applier.applied.index, Index(1));
+    assert_eq!(applier.halted.expect("it halted").id.index, Index(2));
+    drop(applier);
+    desk.send_replies();
+    assert_eq!(fate(&mut before), Ok(1));
+    assert_eq!(fate(&mut at), Err(RequestError::ApplyHalted));
+    assert_eq!(fate(&mut after), Err(RequestError::ApplyHalted));
+
+    let (more, mut later) = desk.entry(&put("c").encode());
+    let report = desk.handle.apply_at_once(more).expect("nothing is done");
+    desk.send_replies();
+    assert!(matches!(report, Event::Applied { index: Index(1), .. }), "{report:?}");
+    assert_eq!(fate(&mut later), Err(RequestError::ApplyHalted));
+    let machine = desk.machine.read().expect("nobody panicked");
+    assert_eq!(machine.store().revision(), 2, "what follows the entry has no effect");
+}
+
+/// An applier, and snapshots up to `indexes` that came in and count before it gets to the first.
+fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [SnapshotMeta; N]) {
+    let disk = SimDisk::new(1);
+    let node_id = NodeId::new(1).expect("not zero");
+    let config = Configuration::of_voters([node_id]);
+    let identity = Identity { cluster_id: 7, node_id };
+    let found =
+        recover(&disk, Options::default(), identity, &config, 1 << 20).expect("an empty disk");
+    let applier = Applier {
+        machine: Arc::new(RwLock::new(found.machine)),
+        applied: found.applied,
+        config: found.config,
+        snapshots: found.snapshots.clone(),
+        metrics: Arc::new(Metrics::new()),
+        revisions: watch::Sender::default(),
+        halted: None,
+        leases: Vec::new(),
+    };
+    let mut log = Persister::new(found.wal, found.snapshots.clone());
+    let metas = indexes.map(|index| SnapshotMeta {
+        last: EntryId { index: Index(index), term: Term(1) },
+        config: config.clone(),
+    });
+    for (seq, meta) in (1..).zip(&metas) {
+        let cursor = SnapshotCursor::new(applier.lock().store());
+        let job = snapshotter::Job { meta: meta.clone(), cursor };
+        let mut saving = Saving::begin(job, &found.snapshots).expect("room");
+        while saving.write(&applier.machine).expect("room") {}
+        saving.finish().expect("room");
+        log.take(received(seq, meta)).expect("room");
+    }
+    assert_eq!(log.sync().expect("a sound disk"), Some(PersistSeq(N as u64)));
+    (applier, metas)
+}
+
+#[test]
+fn a_snapshot_is_restored_though_a_newer_one_has_taken_its_place_on_disk() {
+    let (mut applier, metas) = with_received([5, 9]);
+    applier.halted = Some(UnknownCommand {
+        id: EntryId { index: Index(1), term: Term(1) },
+        source: DecodeError::Version(9),
+    });
+    for meta in &metas {
+        applier.restore(meta, || true).expect("a sound disk");
+        assert_eq!(applier.applied, meta.last);
+        assert_eq!(applier.halted, None, "a snapshot ends a halt");
+    }
+}
+
+#[test]
+fn the_end_of_the_node_does_not_wait_for_a_snapshot() {
+    let (mut applier, [meta]) = with_received([5]);
+    applier.restore(&meta, || false).expect("a sound disk");
+    assert_eq!(applier.applied, EntryId::default(), "the state is what it was");
+}
+
+#[test]
+fn the_end_of_the_node_does_not_wait_for_what_a_compaction_has_to_free() {
+    let mut desk = Desk::new();
+    // More than is freed beside other work.
+    let puts = 1000;
+    for _ in 0..puts {
+        assert!(desk.put_forward(&put("a")).0);
+    }
+    desk.put_forward(&Command::Compact(CompactionRequest { revision: puts }));
+    desk.thread_works();
+    let Desk { machine, applier, handle, jobs, to_callers: replies, .. } = desk;
+    // The driver goes, with its ends of the channels.
+    drop(handle);
+    let (snapshotter, _) = thread_channel::channel();
+    let (done, _) = mpsc::channel(1);
+    run(&applier, &Channels { jobs, snapshotter, done, replies }).expect("nothing goes wrong");
+    assert!(machine.read().expect("nobody panicked").store().compaction_pending());
+}
+
+#[test]
+fn the_lessor_is_told_what_an_alarm_keeps() {
+    let mut desk = Desk::new();
+    let grant = LeaseGrantRequest { id: LeaseId(7), ttl_s: 9 };
+    let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
+    let raise = AlarmRequest { action: AlarmAction::Raise, alarm, automatic: true };
+    let revoke = LeaseRevokeRequest { id: LeaseId(7), expired_in: Some(1) };
+    for command in [Command::LeaseGrant(grant), Command::Alarm(raise), Command::LeaseRevoke(revoke)]
+    {
+        let (entries, _) = desk.entry(&command.encode());
+        let mut applier = desk.applier.lock().expect("nobody panicked");
+        let slice = applier.apply_slice(&mut entries.into_iter());
+        assert_eq!(slice.answers.len(), 1);
+    }
+    let applier = desk.applier.lock().expect("nobody panicked");
+    assert_eq!(applier.leases.last(), Some(&LeaseChange::NotRevoked(LeaseId(7))));
+}
+
+#[test]
+fn readers_wait_for_few_large_values_at_a_time() {
+    let mut desk = Desk::new();
+    let value = vec![b'v'; SLICE_BYTES / 2].into();
+    let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();
+    let entries: Vec<_> = (0..5).flat_map(|_| desk.entry(&put).0).collect();
+    let mut batch = entries.into_iter();
+    let mut applier = desk.applier.lock().expect("nobody panicked");
+    assert_eq!([(); 3].map(|()| applier.apply_slice(&mut batch).answers.len()), [2, 2, 1]);
+}

@@ -1,0 +1,27 @@
+//! Converts committed entries to commands for the state machine.
+//!
+//! The applier and the replay at startup both use this. So both stop before the same command if
+//! this version does not understand it.
+
+use crate::kv::{DecodeError, Envelope, LogPosition};
+use crate::raft::{Entry, EntryId, Payload};
+use crate::testpoints::{Mutant, mutant};
+
+/// The command in `entry`, if it holds one.
+///
+/// # Errors
+///
+/// When this version does not understand the command. The entry must not be applied then.
+pub(crate) fn command_of(entry: &Entry) -> Result<Option<Envelope>, DecodeError> {
+    let Payload::Command(proposal) = &entry.payload else { return Ok(None) };
+    let command = Envelope::decode(&proposal.data);
+    if mutant(Mutant::UnknownSkipped) {
+        return Ok(command.ok());
+    }
+    command.map(Some)
+}
+
+/// The position of an entry, as the state machine takes it.
+pub(crate) fn position_of(id: EntryId) -> LogPosition {
+    LogPosition { term: id.term.0, index: id.index.0 }
+}

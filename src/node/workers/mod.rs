@@ -1,0 +1,10 @@
+//! The threads beside the event loop: they write the log, apply it, and write snapshots.
+
+pub mod applier;
+pub(crate) mod committed;
+pub mod disk_space;
+pub mod persister;
+pub mod received;
+pub mod snapshot_stream;
+pub mod snapshotter;
+pub(crate) mod throttle;

@@ -1,0 +1,516 @@
+//! The log writer: it makes batches durable and reports the last one. All batches that wait share
+//! one `fdatasync` (group commit).
+//!
+//! [`Persister`] has one method for each step. [`run`] is the thread that calls them in the real
+//! node, and the simulator calls them in simulated time. [`WalHandle`] is the driver's side: on a
+//! follower with nothing else to write, the driver syncs a small batch itself while the disk is
+//! fast, since the leader waits for that.
+//!
+//! If the disk has no space for a batch, the batch waits, and all later ones wait behind it. No
+//! part of them is written or acknowledged until then. Any other error ends the log writer, and
+//! with it the process: after a failed write or sync, the content of the disk is unknown, and a
+//! successful retry proves nothing.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tracing::warn;
+
+use crate::node::client::reply::ReplyChannels;
+use crate::node::event::Event;
+use crate::raft::{Entry, EntryId, Persist, PersistSeq, SnapshotMeta};
+use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SpareJob, SpareSegment, Wal};
+use crate::telemetry::metrics::Metrics;
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::disk_space::DiskSpace;
+
+#[cfg(test)]
+mod tests;
+
+/// Work for the log writer.
+pub enum Job<D: Disk> {
+    /// Append and sync this batch.
+    Write(Persist),
+    /// This snapshot is durable: record so, and recycle the log below it.
+    Release(SnapshotMeta),
+    /// The core has ignored a received snapshot up to this entry: remove its file.
+    RemoveReceived(EntryId),
+    /// A blank segment, or why there is none.
+    Spare(Result<SpareSegment<D>, storage::Error>),
+    /// The driver has stopped writing to the log itself, which the thread cannot see: mark the log
+    /// as durable, as after the thread's own writes.
+    LogIdle,
+    /// Free space is short: delete files that are kept for reuse, and try the held batches again.
+    DiskSpaceShort,
+    /// The end. This thread and the one that makes segments hold each other's senders, so neither
+    /// would end by itself.
+    End,
+}
+
+/// Batches under one sync. Bounds how long the first of them waits for the last.
+pub const GROUP_MAX: usize = 256;
+
+/// Bytes under one sync past which no batch is added: a sync of tens of megabytes would delay the
+/// next batch, perhaps a vote, for as long as an election takes.
+pub const GROUP_BYTES_MAX: usize = 4 << 20;
+
+/// The delay after a blank segment could not be made.
+const SPARE_RETRY: Duration = Duration::from_secs(2);
+
+/// How often the free space on the disk is checked.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The log is marked as durable after it was idle for this long: in a stream of writes the next
+/// group has the same effect, and the marker would cost time.
+const MARK_AFTER: Duration = Duration::from_millis(2);
+
+/// The largest batch that the driver writes itself.
+const AT_ONCE_MAX: usize = 128;
+const AT_ONCE_BYTES_MAX: usize = 64 << 10;
+
+/// The driver writes nothing itself if the last sync took longer.
+const QUICK: Duration = Duration::from_millis(3);
+
+/// The log, and the jobs since its last sync.
+///
+/// In one round, its owner calls:
+/// 1. [`take`](Self::take) for each job that waits, until the group [is full](Self::is_full), then
+///    [`take_held`](Self::take_held);
+/// 2. [`sync`](Self::sync), and reports what that returns;
+/// 3. [`release`](Self::release), until that returns nothing;
+/// 4. [`write_durability_marker`](Self::write_durability_marker), if no job waits by then.
+pub struct Persister<D: Disk> {
+    wal: Wal<D>,
+    snapshots: SnapshotStore<D>,
+    group: Group,
+    /// Batches that wait for free space, in order.
+    held: VecDeque<Persist>,
+    /// There may be space for them now.
+    retry_held: bool,
+    disk_space: DiskSpace,
+    ahead: Ahead,
+    /// How long the last sync took.
+    last_sync: Duration,
+    /// The error of a write by the driver, which the thread reports.
+    failed: Option<storage::Error>,
+}
+
+/// The state of making segments in advance.
+#[derive(Default)]
+struct Ahead {
+    /// There was no space for the next segment or the reserve, and one of them is still missing.
+    lacks_segment: bool,
+    /// The last try failed, just now.
+    failed: bool,
+    /// The last failure was logged, and none has succeeded since.
+    failure_logged: bool,
+    /// No attempt before this.
+    due: Duration,
+}
+
+/// The jobs since the last sync.
+#[derive(Default)]
+struct Group {
+    written: Option<PersistSeq>,
+    jobs: usize,
+    bytes: usize,
+    /// Snapshots at which the log restarts.
+    received: Vec<SnapshotInfo>,
+    /// Snapshots of our own.
+    released: VecDeque<SnapshotMeta>,
+    ended: bool,
+}
+
+impl Group {
+    fn is_full(&self) -> bool {
+        self.jobs >= GROUP_MAX || self.bytes >= GROUP_BYTES_MAX
+    }
+}
+
+impl<D: Disk> Persister<D> {
+    /// The writer of `wal`, which also records the files of `snapshots` in it.
+    pub fn new(wal: Wal<D>, snapshots: SnapshotStore<D>) -> Self {
+        Self {
+            wal,
+            snapshots,
+            group: Group::default(),
+            held: VecDeque::new(),
+            retry_held: false,
+            disk_space: DiskSpace::default(),
+            ahead: Ahead::default(),
+            last_sync: Duration::MAX,
+            failed: None,
+        }
+    }
+
+    /// The same, which reports to `disk_space` whether the log lacks space.
+    #[must_use]
+    pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
+        Self { disk_space, ..self }
+    }
+
+    /// The log.
+    pub fn wal(&self) -> &Wal<D> {
+        &self.wal
+    }
+
+    /// The last sync took this long. The driver writes nothing itself while the disk is slow.
+    pub fn synced_in(&mut self, took: Duration) {
+        self.last_sync = took;
+    }
+
+    /// Whether no more jobs should be added before the next sync.
+    pub fn is_full(&self) -> bool {
+        self.group.is_full()
+    }
+
+    /// The making of a blank segment, if one is wanted. `now` counts from any fixed point.
+    pub fn spare_job(&mut self, now: Duration) -> Option<SpareJob<D>> {
+        if std::mem::take(&mut self.ahead.failed) {
+            self.ahead.due = now + SPARE_RETRY;
+        }
+        if now < self.ahead.due { None } else { self.wal.spare_job() }
+    }
+
+    /// Does a job; what it writes is durable after the next [`sync`](Self::sync).
+    ///
+    /// # Errors
+    ///
+    /// The first error of the disk, at once. Nothing may be done after it. A full disk is no error:
+    /// the batch waits.
+    pub fn take(&mut self, job: Job<D>) -> Result<(), storage::Error> {
+        if let Some(error) = self.failed.take() {
+            return Err(error);
+        }
+        self.group.jobs += 1;
+        match job {
+            Job::Write(persist) if self.is_waiting() => self.held.push_back(persist),
+            Job::Write(persist) => self.write_or_hold(persist)?,
+            Job::Release(meta) => self.group.released.push_back(meta),
+            Job::RemoveReceived(last) => {
+                self.snapshots.remove_received(last)?;
+                self.retry_held = true;
+            }
+            Job::LogIdle | Job::DiskSpaceShort => {
+                self.retry_held = true;
+                if self.disk_space.is_low() && self.wal.has_spare() {
+                    self.wal.remove_recyclable()?;
+                }
+            }
+            Job::End => self.group.ended = true,
+            Job::Spare(Ok(spare)) => {
+                self.wal.add_spare(spare);
+                self.retry_held = true;
+                self.ahead.failure_logged = false;
+            }
+            Job::Spare(Err(error)) => {
+                if !std::mem::replace(&mut self.ahead.failure_logged, true) {
+                    warn!(%error, "no segment made ahead");
+                }
+                self.ahead.lacks_segment |= error.is_full();
+                self.wal.spare_failed();
+                self.ahead.failed = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes batches that waited for free space, if there may be some by now. To be called after
+    /// [`take`](Self::take).
+    ///
+    /// # Errors
+    ///
+    /// As [`take`](Self::take).
+    pub fn take_held(&mut self) -> Result<(), storage::Error> {
+        if std::mem::take(&mut self.retry_held) {
+            while let Some(next) = self.held.pop_front() {
+                let behind = self.held.len();
+                self.write_or_hold(next)?;
+                if self.held.len() > behind {
+                    break;
+                }
+            }
+        }
+        self.ahead.lacks_segment &= !(self.wal.has_spare() && self.wal.has_reserve());
+        self.disk_space.set_log_state(self.ahead.lacks_segment, self.is_waiting());
+        Ok(())
+    }
+
+    /// Whether batches wait for free space.
+    pub fn is_waiting(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    fn write_or_hold(&mut self, persist: Persist) -> Result<(), storage::Error> {
+        match self.write(&persist) {
+            Err(error) if error.may_be_tried_again() => {
+                mark(Mark::WriteHeld);
+                if mutant(Mutant::HeldWriteCounted) {
+                    self.group.written = Some(persist.seq);
+                }
+                self.held.push_front(persist);
+                Ok(())
+            }
+            done => done,
+        }
+    }
+
+    fn write(&mut self, persist: &Persist) -> Result<(), storage::Error> {
+        let Persist { seq, hard_state, snapshot, entries, messages_after: _ } = persist;
+        let received = match snapshot {
+            Some(meta) => Some(self.snapshots.claim(meta)?),
+            None => None,
+        };
+        if mutant(Mutant::AdoptEarly) {
+            received.iter().try_for_each(|early| self.snapshots.adopt(early.clone()))?;
+        }
+        self.wal.append(*hard_state, snapshot.as_ref(), entries)?;
+        self.group.bytes += entries.iter().map(Entry::size_bytes).sum::<usize>();
+        self.group.received.extend(received);
+        if self.group.written.replace(*seq).is_some() {
+            mark(Mark::GroupOfBatches);
+        }
+        Ok(())
+    }
+
+    /// Makes everything since the last call durable. Returns the last batch, to be reported.
+    ///
+    /// # Errors
+    ///
+    /// As [`take`](Self::take).
+    pub fn sync(&mut self) -> Result<Option<PersistSeq>, storage::Error> {
+        (self.group.jobs, self.group.bytes) = (0, 0);
+        let Some(seq) = self.group.written.take() else { return Ok(None) };
+        self.wal.sync()?;
+        for received in self.group.received.drain(..) {
+            self.snapshots.adopt_received(received)?;
+        }
+        Ok(Some(seq))
+    }
+
+    /// Discards the log up to the next finished snapshot. Returns that, to be reported.
+    ///
+    /// # Errors
+    ///
+    /// As [`take`](Self::take).
+    pub fn release(&mut self) -> Result<Option<SnapshotMeta>, storage::Error> {
+        let Some(meta) = self.group.released.pop_front() else { return Ok(None) };
+        let written = match self.snapshots.finished(&meta) {
+            // A received snapshot of a later entry has replaced it, and perhaps removed its file.
+            Err(_) if self.wal.base().last.index > meta.last.index => return Ok(Some(meta)),
+            written => written?,
+        };
+        match self.wal.release(&meta) {
+            Err(error) if error.may_be_tried_again() => {
+                self.group.released.push_front(meta);
+                return Ok(None);
+            }
+            done => done?,
+        }
+        self.snapshots.adopt(written)?;
+        self.retry_held = true;
+        Ok(Some(meta))
+    }
+
+    /// Marks the log as durable, when nothing waits.
+    ///
+    /// # Errors
+    ///
+    /// As [`take`](Self::take).
+    pub fn write_durability_marker(&mut self) -> Result<(), storage::Error> {
+        self.wal.write_durability_marker()
+    }
+}
+
+/// The driver's side, which the simulator uses too.
+pub struct WalHandle<D: Disk> {
+    persister: Arc<Mutex<Persister<D>>>,
+    jobs: Sender<Job<D>>,
+    /// The last batch that the thread has not reported.
+    given: Option<PersistSeq>,
+    /// Ticks since the driver last wrote to the log itself. None once the thread has work.
+    ticks_since_own_write: Option<u32>,
+    metrics: Arc<Metrics>,
+}
+
+impl<D: Disk> WalHandle<D> {
+    /// To the thread that [`run`]s with the same persister and takes these jobs.
+    pub fn new(
+        persister: Arc<Mutex<Persister<D>>>,
+        jobs: Sender<Job<D>>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self { persister, jobs, given: None, ticks_since_own_write: None, metrics }
+    }
+
+    /// Makes `persist` durable. If the caller `may_wait` and the disk is quick, that is done here,
+    /// and the number of the batch is returned. Otherwise the thread does it, and reports to the
+    /// driver.
+    pub fn submit(&mut self, persist: Persist, may_wait: bool) -> Option<PersistSeq> {
+        let written = if may_wait { self.write_at_once(&persist) } else { None };
+        if written.is_none() {
+            self.given = Some(persist.seq);
+            self.ticks_since_own_write = None;
+            self.send(Job::Write(persist));
+        }
+        written
+    }
+
+    /// The core has ignored a received snapshot up to `last`.
+    pub fn remove_received(&self, last: EntryId) {
+        self.send(Job::RemoveReceived(last));
+    }
+
+    /// A tick has passed.
+    pub fn tick(&mut self) {
+        match self.ticks_since_own_write {
+            None => {}
+            Some(0) => self.ticks_since_own_write = Some(1),
+            Some(_) => {
+                self.ticks_since_own_write = None;
+                self.send(Job::LogIdle);
+            }
+        }
+    }
+
+    fn send(&self, job: Job<D>) {
+        // The thread is gone only when the process is ending.
+        if self.jobs.send(job).is_err() {
+            warn!("the log writer has stopped");
+        }
+    }
+
+    /// The thread has reported every batch up to `seq`.
+    pub fn done(&mut self, seq: PersistSeq) {
+        self.given = self.given.filter(|given| *given > seq);
+    }
+
+    /// Writes `persist` and syncs, if the disk was quick the last time and the thread has nothing
+    /// to do. `None` after an error as well: the thread gets the batch next, and reports the error.
+    fn write_at_once(&mut self, persist: &Persist) -> Option<PersistSeq> {
+        let bytes: usize = persist.entries.iter().map(Entry::size_bytes).sum();
+        let small = persist.entries.len() <= AT_ONCE_MAX && bytes <= AT_ONCE_BYTES_MAX;
+        if self.given.is_some() || !small || persist.snapshot.is_some() {
+            return None;
+        }
+        let mut persister = self.persister.try_lock().ok()?;
+        if persister.last_sync > QUICK || !persister.wal.has_room_for(bytes) {
+            return None;
+        }
+        let began = Instant::now();
+        let written = persister
+            .wal
+            .append(persist.hard_state, None, &persist.entries)
+            .and_then(|()| persister.wal.sync());
+        if let Err(error) = written {
+            persister.failed = Some(error);
+            return None;
+        }
+        let took = began.elapsed();
+        persister.synced_in(took);
+        self.metrics.observe_wal_fsync(took);
+        self.ticks_since_own_write = Some(0);
+        Some(persist.seq)
+    }
+}
+
+/// The channels of the thread.
+pub struct Channels<D: Disk> {
+    /// Its work.
+    pub jobs: Receiver<Job<D>>,
+    /// The driver.
+    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    /// The thread that makes blank segments. It replies with [`Job::Spare`].
+    pub spares: Sender<SpareJob<D>>,
+    /// For the time that a sync takes.
+    pub metrics: Arc<Metrics>,
+}
+
+/// Runs until [`Job::End`], or until the driver is gone.
+///
+/// # Errors
+///
+/// The first error of the disk, at once.
+pub fn run<D: Disk>(
+    persister: &Mutex<Persister<D>>,
+    channels: &Channels<D>,
+) -> Result<(), storage::Error> {
+    let start = Instant::now();
+    loop {
+        if let Some(job) = lock(persister).spare_job(start.elapsed()) {
+            // Without that thread, a segment is made when it is needed.
+            let _ = channels.spares.send(job);
+        }
+        let first = match channels.jobs.recv_timeout(MARK_AFTER) {
+            Ok(job) => job,
+            Err(RecvTimeoutError::Timeout) => {
+                lock(persister).write_durability_marker()?;
+                let Ok(job) = channels.jobs.recv() else { return Ok(()) };
+                job
+            }
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+        };
+        let mut persister = lock(persister);
+        persister.take(first)?;
+        while !persister.group.is_full()
+            && let Ok(job) = channels.jobs.try_recv()
+        {
+            persister.take(job)?;
+        }
+        persister.take_held()?;
+        let began = Instant::now();
+        if let Some(seq) = persister.sync()? {
+            let took = began.elapsed();
+            persister.synced_in(took);
+            channels.metrics.observe_wal_fsync(took);
+            if channels.done.blocking_send(Event::Persisted { seq }).is_err() {
+                return Ok(());
+            }
+        }
+        while let Some(meta) = persister.release()? {
+            if channels.done.blocking_send(Event::SnapshotSaved { meta }).is_err() {
+                return Ok(());
+            }
+        }
+        if persister.group.ended {
+            return persister.write_durability_marker();
+        }
+    }
+}
+
+fn lock<D: Disk>(persister: &Mutex<Persister<D>>) -> MutexGuard<'_, Persister<D>> {
+    persister.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes blank segments, on a thread of its own, since zeroing one takes longer than an append may
+/// wait. Also checks the free space on the disk, which may take a while. Runs until the log writer
+/// has ended.
+pub fn make_spares<D: Disk>(
+    jobs: &Receiver<SpareJob<D>>,
+    back: &Sender<Job<D>>,
+    disk: &D,
+    disk_space: &DiskSpace,
+) {
+    loop {
+        if let Ok(free_bytes) = disk.free_bytes() {
+            disk_space.record_free_bytes(free_bytes);
+        }
+        disk_space.log_changes();
+        if disk_space.is_short() && back.send(Job::DiskSpaceShort).is_err() {
+            return;
+        }
+        match jobs.recv_timeout(SPACE_CHECK_INTERVAL) {
+            Ok(job) => {
+                if back.send(Job::Spare(job.run())).is_err() {
+                    return;
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}

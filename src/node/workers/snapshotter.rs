@@ -1,0 +1,148 @@
+//! The snapshot writer: writes the state as of one revision to disk while later writes continue.
+//!
+//! [`Saving`] writes one snapshot, chunk by chunk; [`Snapshotter::run`] is the thread that calls it
+//! in the real node, and the simulator calls it in simulated time.
+//!
+//! The store is multi-version, so its state at a revision stays readable while that revision is
+//! pinned: the export holds the store's lock for one chunk at a time, and no write waits for the
+//! disk. The file counts once the log refers to it, so the last step is the log writer's.
+
+use std::sync::mpsc::{Receiver, Sender};
+use std::sync::{Arc, RwLock};
+use std::time::Instant;
+
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use crate::kv::{self, Machine, SnapshotCursor};
+use crate::node::client::reply::ReplyChannels;
+use crate::node::event::Event;
+use crate::raft::SnapshotMeta;
+use crate::storage::{self, Disk, SnapshotStore, SnapshotWriter};
+use crate::telemetry::metrics::Metrics;
+
+use super::throttle::Throttle;
+use super::{persister, snapshot_stream};
+
+/// One snapshot to write.
+#[derive(Debug)]
+pub struct Job {
+    /// Its last entry and configuration.
+    pub meta: SnapshotMeta,
+    /// The state as of then, pinned.
+    pub cursor: SnapshotCursor,
+}
+
+/// A snapshot that is being written. If it is dropped before its end, its file is deleted.
+pub struct Saving<D: Disk> {
+    cursor: SnapshotCursor,
+    writer: SnapshotWriter<D>,
+}
+
+impl<D: Disk> Saving<D> {
+    /// Begins the file. Received snapshots that are left and not needed make room for it.
+    ///
+    /// # Errors
+    ///
+    /// When the disk fails or is full. Only this snapshot is affected.
+    pub fn begin(job: Job, snapshots: &SnapshotStore<D>) -> Result<Self, Error> {
+        snapshots.remove_ignored(job.meta.last.index)?;
+        Ok(Self { writer: snapshots.create(&job.meta)?, cursor: job.cursor })
+    }
+
+    /// Writes the next chunk of the state of `machine`; false when there is none.
+    ///
+    /// # Errors
+    ///
+    /// As [`begin`](Self::begin); or if a snapshot from outside replaced the state meanwhile.
+    pub fn write(&mut self, machine: &RwLock<Machine>) -> Result<bool, Error> {
+        let Some(chunk) = snapshot_stream::next_chunk(machine, &mut self.cursor)? else {
+            return Ok(false);
+        };
+        self.writer.write(&snapshot_stream::head(&chunk))?;
+        self.writer.write(&chunk)?;
+        Ok(true)
+    }
+
+    /// Completes the file and makes it durable, so that the log writer may refer to it. Returns its
+    /// length.
+    ///
+    /// # Errors
+    ///
+    /// As [`begin`](Self::begin).
+    pub fn finish(self) -> Result<u64, Error> {
+        Ok(self.writer.finish()?.bytes)
+    }
+}
+
+/// What the snapshot writer needs.
+pub struct Snapshotter<D: Disk> {
+    /// The state.
+    pub machine: Arc<RwLock<Machine>>,
+    /// Where snapshots are kept.
+    pub snapshots: SnapshotStore<D>,
+    /// The log writer, which records a finished snapshot.
+    pub persister: Sender<persister::Job<D>>,
+    /// The driver.
+    pub done: mpsc::Sender<Event<ReplyChannels>>,
+    /// For the count and the duration of snapshots.
+    pub metrics: Arc<Metrics>,
+}
+
+impl<D: Disk> Snapshotter<D> {
+    /// Runs until the senders of `jobs` are dropped. A snapshot that cannot be written is reported:
+    /// the log still holds everything, and the disk may have room again later.
+    pub fn run(self, jobs: &Receiver<Job>) {
+        while let Ok(job) = jobs.recv() {
+            let (meta, began) = (job.meta.clone(), Instant::now());
+            let next = match self.write(job) {
+                Ok(bytes) => {
+                    let took_ms = began.elapsed().as_millis() as u64;
+                    info!(
+                        last_index = meta.last.index.0,
+                        last_term = meta.last.term.0,
+                        bytes,
+                        took_ms,
+                        "snapshot written"
+                    );
+                    self.metrics.snapshots_saved.inc();
+                    self.metrics.snapshot_save_seconds.observe(began.elapsed().as_secs_f64());
+                    self.persister.send(persister::Job::Release(meta)).is_ok()
+                }
+                Err(error) => {
+                    warn!(last_index = meta.last.index.0, %error, "snapshot not written");
+                    self.done.blocking_send(Event::SnapshotFailed).is_ok()
+                }
+            };
+            if !next {
+                return;
+            }
+        }
+    }
+
+    fn write(&self, job: Job) -> Result<u64, Error> {
+        let mut saving = Saving::begin(job, &self.snapshots)?;
+        let mut throttle = Throttle::begin();
+        while saving.write(&self.machine)? {
+            if self.done.is_closed() {
+                return Err(Error::Ending);
+            }
+            throttle.rest();
+        }
+        saving.finish()
+    }
+}
+
+/// Why a snapshot was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The disk.
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    /// The node ends, and does not wait.
+    #[error("the node is ending")]
+    Ending,
+    /// The state.
+    #[error(transparent)]
+    Export(#[from] kv::SnapshotError),
+}

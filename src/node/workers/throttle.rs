@@ -1,0 +1,48 @@
+//! Slows down background work, so that processors and disk remain available for requests. On a
+//! machine with two cores, a snapshot at full speed triples the 99th percentile of the write
+//! latency.
+//!
+//! A low thread priority does not help: it has no effect between containers, and the thread could
+//! be preempted while it holds a lock that requests need (priority inversion).
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The longest pause: a step may have waited for a slow disk.
+const REST_MAX: Duration = Duration::from_millis(20);
+
+/// Paces one piece of work.
+#[derive(Debug)]
+pub struct Throttle {
+    /// The end of the last pause.
+    began: Instant,
+}
+
+impl Throttle {
+    /// Begins the work.
+    pub fn begin() -> Self {
+        Self { began: Instant::now() }
+    }
+
+    /// A step is done: pauses for as long as it took.
+    pub fn rest(&mut self) {
+        thread::sleep(rest_after(self.began.elapsed()));
+        self.began = Instant::now();
+    }
+}
+
+/// The pause after a step that took so long.
+pub(crate) fn rest_after(worked: Duration) -> Duration {
+    worked.min(REST_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_is_not_waited_for_again() {
+        assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(1));
+        assert_eq!(rest_after(Duration::from_secs(5)), REST_MAX);
+    }
+}

@@ -1,0 +1,79 @@
+//! Threads and runtimes: everything that the system may refuse to start.
+
+use std::io;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::spawn_blocking;
+
+/// How long the end of a runtime waits for threads that are blocked by a disk or a name server.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The system gives no more threads or sockets.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {what}: {source}")]
+pub struct SystemError {
+    /// What was tried.
+    pub what: &'static str,
+    /// The error of the system.
+    pub source: io::Error,
+}
+
+/// Starts a thread of the process.
+pub(crate) fn start_thread(
+    name: &'static str,
+    work: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, SystemError> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn(work);
+    spawned.map_err(|source| SystemError { what: "start a thread", source })
+}
+
+/// After so many tasks, a thread looks for what has arrived from the network and from other
+/// threads. A large response is sent by tasks that are always ready, each for some 0.1 ms: with the
+/// runtime's own number, 61, a small request beside it would wait for 6 ms.
+const TASKS_BETWEEN_EVENTS: u32 = 8;
+
+/// Starts a runtime with timers and sockets.
+pub(crate) fn runtime(mut builder: Builder) -> Result<Runtime, SystemError> {
+    builder.event_interval(TASKS_BETWEEN_EVENTS).global_queue_interval(TASKS_BETWEEN_EVENTS);
+    let built = builder.enable_all().build();
+    built.map_err(|source| SystemError { what: "start a runtime", source })
+}
+
+/// Ends a runtime without waiting for blocked threads. Dropping it would wait until every name is
+/// resolved. Threads that write to a disk may be abandoned, because nothing that they write counts
+/// before they report it.
+pub(crate) fn end_runtime(runtime: Runtime) {
+    runtime.shutdown_timeout(BLOCKED_TIMEOUT);
+}
+
+/// Runs `work`, which may wait for the disk, on another thread, so that no event loop waits.
+pub(crate) async fn off_loop<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_runtime_ends_while_a_name_is_being_resolved() {
+        const PATIENCE: Duration = Duration::from_mins(1);
+        let runtime = runtime(Builder::new_current_thread()).expect("the system has room");
+        let (start, started) = mpsc::channel();
+        let (answer, answered) = mpsc::channel::<()>();
+        let resolving = runtime.spawn_blocking(move || {
+            start.send(()).expect("the test waits");
+            answered.recv_timeout(PATIENCE)
+        });
+        started.recv().expect("it has a thread");
+        end_runtime(runtime);
+        assert!(!resolving.is_finished(), "it was waited for");
+        drop(answer);
+    }
+}

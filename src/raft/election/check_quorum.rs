@@ -1,0 +1,89 @@
+//! CheckQuorum: a leader that does not hear from a quorum for an election timeout steps down
+//! (thesis §6.2).
+//!
+//! Followers refuse candidates while they hear from the leader. So without this rule, a leader
+//! whose messages arrive while the replies are lost would commit nothing and prevent the election
+//! of another.
+
+use std::cmp::Reverse;
+
+use crate::raft::node::RaftNode;
+use crate::raft::notice::Notice;
+use crate::raft::quorum;
+use crate::raft::replication::progress::Progress;
+use crate::raft::types::NodeId;
+use crate::testpoints::{Mark, mark};
+
+impl RaftNode {
+    /// Steps down if no quorum was heard from for an election timeout. Returns whether it did.
+    pub(crate) fn step_down_without_quorum(&mut self) -> bool {
+        let silent_max = self.election_ticks_max();
+        let silence = self.quorum_silence(|progress| progress.ticks_since_contact);
+        if silence.is_some_and(|ticks| ticks < silent_max) {
+            return false;
+        }
+        mark(Mark::QuorumLost);
+        self.note_quorum_lost(silent_max);
+        self.become_follower(None);
+        true
+    }
+
+    /// Records which voters were silent for `ticks`.
+    fn note_quorum_lost(&mut self, ticks: u32) {
+        let Some(leader) = self.role.leader() else { return };
+        let is_silent = |voter: &NodeId| {
+            leader.peers.get(voter).is_none_or(|progress| progress.ticks_since_contact >= ticks)
+        };
+        let silent = self.other_voters().filter(is_silent).collect();
+        self.out.note(Notice::QuorumLost { silent, ticks });
+    }
+
+    /// A reply of a follower has arrived. `None` if `from` is not one.
+    pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
+        let ticks_since_contact = self.role.progress(from)?.ticks_since_contact;
+        // Only then can this end a notable silence of the quorum.
+        let overdue = ticks_since_contact > self.config.heartbeat_ticks;
+        let before =
+            if overdue { self.quorum_silence(|one| one.ticks_since_contact) } else { None };
+        self.role.progress_mut(from)?.ticks_since_contact = 0;
+        if let (Some(before), Some(after)) =
+            (before, self.quorum_silence(|one| one.ticks_since_contact))
+            && after < before
+        {
+            self.detector.observe(before, &self.config);
+        }
+        let progress = self.role.progress_mut(from)?;
+        progress.missed_ticks = 0;
+        Some(progress)
+    }
+
+    /// Ticks since a quorum was last heard from. `None` without voters, or on a member that does
+    /// not lead.
+    pub fn quorum_contact_ticks(&self) -> Option<u32> {
+        self.quorum_silence(|progress| {
+            progress.ticks_since_contact.saturating_add(progress.missed_ticks)
+        })
+    }
+
+    /// Ticks since the leader was heard; on the leader itself, since a quorum was. `None` where no
+    /// leader is within reach.
+    pub fn leader_contact_ticks(&self) -> Option<u32> {
+        match self.role.follower() {
+            Some(follower) => follower.reachable_leader().map(|_| follower.elapsed_ticks),
+            None => self.quorum_contact_ticks(),
+        }
+    }
+
+    /// Ticks since a quorum was last heard from, where `silent` gives the ticks of one peer.
+    fn quorum_silence(&self, silent: impl Fn(&Progress) -> u32) -> Option<u32> {
+        let leader = self.role.leader()?;
+        let lately = quorum::reached(self.membership.current(), |voter| {
+            Reverse(match leader.peers.get(&voter) {
+                Some(progress) => silent(progress),
+                None if voter == self.config.id => 0,
+                None => u32::MAX,
+            })
+        });
+        lately.map(|Reverse(ticks)| ticks)
+    }
+}

@@ -1,0 +1,466 @@
+//! Elections: votes (§5.2, §5.4.1) and pre-votes (thesis §9.6).
+//!
+//! A member without a leader first requests pre-votes, which change no state on any member. Only
+//! with a quorum of them does it raise its term and request votes. Members refuse both kinds of
+//! request while they hear from a live leader, unless that leader ordered the campaign, or their
+//! own connection to it broke too. The candidate's vote for itself counts once it is durable, and
+//! only in its term.
+//!
+//! A broken connection to the leader counts as a hint that it crashed: the pre-vote begins after a
+//! small random delay instead of the whole election timeout. A false alarm is harmless, since the
+//! others still hear the leader and refuse.
+//!
+//! A member whose requests reach the others, while the leader's messages do not reach it, is
+//! refused for as long as that lasts. After some refusals in a row it requests pre-votes less
+//! often.
+//!
+//! A vote takes a sync at the candidate and then one at the voter, which on a slow disk is far
+//! longer than an election timeout. So no timer runs while term and vote are written, a candidate
+//! allows the voters for the time that its own disk took, and elections that get no answer back
+//! off.
+
+pub(crate) mod check_quorum;
+pub(crate) mod detector;
+pub(crate) mod transfer;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::message::Body;
+use super::node::RaftNode;
+use super::notice::{Cause, Notice};
+use super::quorum::{self, Tally};
+use super::role::{Candidacy, RoleState};
+use super::types::{EntryId, NodeId, Term};
+
+/// After this many refused pre-votes in a row, the delay before the next one doubles each time. An
+/// ordinary election takes far fewer.
+const PRE_VOTES_AT_FULL_PACE: u32 = 8;
+
+/// How often it doubles at most. The others may lose their leader too and need this member for a
+/// quorum: they must not wait for long.
+const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
+
+/// How often the timeout of a candidate doubles at most, while elections get no answer.
+const ELECTION_DOUBLINGS_MAX: u32 = 4;
+
+/// A voter may need two syncs, for the term and for the vote.
+const VOTER_SYNCS: u32 = 2;
+
+/// The most that a candidate's own sync counts for, in longest election timeouts. A disk that hung
+/// says nothing about the others.
+const SYNC_TIMEOUTS_MAX: u32 = 10;
+
+/// The kinds of campaign (etcd's `CampaignType`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Campaign {
+    /// Requests pre-votes for the next term.
+    PreVote,
+    /// Requests votes, after a quorum granted pre-votes.
+    Election,
+    /// Requests votes without pre-votes, as ordered by the leader (thesis §3.10).
+    Transfer,
+}
+
+/// The fields of a request for a vote or a pre-vote.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct VoteRequest {
+    pub(super) candidate: NodeId,
+    pub(super) term: Term,
+    pub(super) last: EntryId,
+    pub(super) pre_vote: bool,
+    pub(super) transfer: bool,
+}
+
+impl RaftNode {
+    /// Starts an election now.
+    pub fn campaign(&mut self) {
+        self.election_timeout(Cause::Requested);
+        self.assert_invariants();
+    }
+
+    /// Whether election timers stand still, because this member's messages wait for its disk.
+    pub(super) fn awaits_hard_state(&self) -> bool {
+        !self.disk.hard_state_durable() && !mutant(Mutant::TimerRunsInSync)
+    }
+
+    /// A tick of a candidate or a pre-candidate.
+    pub(super) fn tick_candidate(&mut self) {
+        let is_election = matches!(self.role, RoleState::Candidate(_));
+        let is_syncing = self.awaits_hard_state();
+        let sync_ticks_max = SYNC_TIMEOUTS_MAX * self.config.election_ticks_max;
+        let Some(candidacy) = self.role.candidacy_mut() else { return };
+        if is_syncing {
+            candidacy.sync_ticks = (candidacy.sync_ticks + 1).min(sync_ticks_max);
+            return;
+        }
+        candidacy.elapsed_ticks += 1;
+        let voter_ticks = if is_election { VOTER_SYNCS * candidacy.sync_ticks } else { 0 };
+        if candidacy.elapsed_ticks < candidacy.timeout_ticks.saturating_add(voter_ticks) {
+            return;
+        }
+        let is_unanswered = is_election && candidacy.votes.values().all(|granted| *granted);
+        if is_unanswered && !mutant(Mutant::ElectionsNotBackedOff) {
+            self.elections_unanswered = (self.elections_unanswered + 1).min(ELECTION_DOUBLINGS_MAX);
+        }
+        self.election_timeout(Cause::NotElected);
+    }
+
+    /// The election timeout has expired, or `cause` ended it early.
+    pub(super) fn election_timeout(&mut self, cause: Cause) {
+        if self.role.is_leader() {
+            return;
+        }
+        self.note_suspicion();
+        if self.promotable() && !self.skips_campaign() {
+            self.start_pre_vote(cause);
+        } else {
+            // It may not lead, or not yet. Its leader counts as lost all the same.
+            self.become_follower(None);
+        }
+    }
+
+    /// An election begins. If its only reason is the silence of the leader, the leader may still be
+    /// alive.
+    pub(super) fn note_suspicion(&mut self) {
+        if let Some(follower) = self.role.follower()
+            && let Some(leader) = follower.reachable_leader()
+            && follower.elapsed_ticks >= self.config.election_ticks_min
+        {
+            self.detector.suspect(leader, follower.elapsed_ticks);
+        }
+    }
+
+    /// Whether this member may lead.
+    ///
+    /// A voter that a change removes may lead until the change is committed. Its log contains that
+    /// change, so it refuses its vote to members that lack it, and without this vote they may be
+    /// unable to elect a leader. Its own vote does not count then (thesis §4.2.2).
+    pub(super) fn promotable(&self) -> bool {
+        let own = self.config.id;
+        let mut is_committed_voter = self.membership.at(self.log.committed()).is_voter(own);
+        is_committed_voter &= !mutant(Mutant::LeftOutSilent);
+        let is_voter = self.membership.current().is_voter(own) || is_committed_voter;
+        // A received snapshot replaces the log before the state machine has loaded it.
+        let has_restored_state = self.log.applied() >= self.log.base().index;
+        is_voter && has_restored_state && self.may_vote()
+    }
+
+    fn start_pre_vote(&mut self, cause: Cause) {
+        let mut candidacy = self.new_candidacy(BTreeMap::from([(self.config.id, true)]));
+        // A pre-vote changes nothing: if messages are lost, it is repeated soon.
+        candidacy.timeout_ticks = self.draw_retry();
+        self.enter(RoleState::PreCandidate(candidacy));
+        self.out.note(Notice::PreVoteStarted { term: self.term.next(), cause });
+        self.request_votes(self.term.next(), Campaign::PreVote);
+        self.count_votes();
+    }
+
+    /// Requests votes, in a new term (§5.2).
+    pub(super) fn start_election(&mut self, campaign: Campaign) {
+        let granted = self.answered(true);
+        let transfer = campaign == Campaign::Transfer;
+        self.raise_term(self.term.next());
+        self.out.note(Notice::CampaignStarted { term: self.term, transfer, granted });
+        self.vote = Some(self.config.id);
+        let candidacy = self.new_candidacy(BTreeMap::new());
+        self.enter(RoleState::Candidate(candidacy));
+        self.request_votes(self.term, campaign);
+    }
+
+    fn new_candidacy(&mut self, votes: BTreeMap<NodeId, bool>) -> Candidacy {
+        let timeout_ticks = self.draw_election_timeout();
+        let timeout_ticks = self.detector.stretched(timeout_ticks, &self.config);
+        let timeout_ticks = timeout_ticks.saturating_mul(1 << self.elections_unanswered);
+        Candidacy { votes, elapsed_ticks: 0, timeout_ticks, sync_ticks: 0 }
+    }
+
+    fn request_votes(&mut self, term: Term, campaign: Campaign) {
+        let last = self.log.last();
+        let pre_vote = campaign == Campaign::PreVote;
+        let transfer = campaign == Campaign::Transfer;
+        let voters: Vec<NodeId> = self.other_voters().collect();
+        for voter in voters {
+            self.send_as(term, voter, Body::RequestVote { last, pre_vote, transfer });
+        }
+    }
+
+    /// A new random timeout, for each campaign and each leader (§5.2). Not stretched yet.
+    pub(super) fn draw_election_timeout(&mut self) -> u32 {
+        self.rng.between(self.config.election_ticks_min, self.config.election_ticks_max)
+    }
+
+    /// The shortest election timeout in force: candidates are refused for so long after the last
+    /// message of a leader.
+    pub fn election_ticks_min(&self) -> u32 {
+        self.detector.stretched(self.config.election_ticks_min, &self.config)
+    }
+
+    /// The longest election timeout in force: when a leader without a quorum steps down.
+    pub fn election_ticks_max(&self) -> u32 {
+        self.detector.stretched(self.config.election_ticks_max, &self.config)
+    }
+
+    /// The delay before the next pre-vote, when the last one failed.
+    fn draw_retry(&mut self) -> u32 {
+        let doublings = self.pre_votes_refused.saturating_sub(PRE_VOTES_AT_FULL_PACE);
+        let ticks = self.rng.between(self.config.heartbeat_ticks, self.config.election_ticks_min);
+        ticks.saturating_mul(1 << doublings.min(PRE_VOTE_DOUBLINGS_MAX))
+    }
+
+    /// Whether a request for a vote is considered at all. If not, its term is ignored too.
+    ///
+    /// While a leader is alive, candidates are refused (thesis §4.2.3, §6.2), except the target of
+    /// its transfer. A candidate that is no voter here needs a log that is newer than this one,
+    /// since that may contain a configuration which has not arrived here, and must have standing. A
+    /// removed member does not have such a log, and an unknown host has no standing.
+    pub(super) fn should_consider(&self, request: VoteRequest) -> bool {
+        let may_lead = self.membership.current().is_voter(request.candidate)
+            || (request.last > self.log.last() && self.has_standing(request.candidate));
+        let refused_by_lease = self.leader_lease_refuses(request);
+        if may_lead && refused_by_lease {
+            mark(Mark::CandidateRefusedByLease);
+        }
+        may_lead && !refused_by_lease
+    }
+
+    /// Whether the candidate is refused because this member hears from a live leader, or is one. A
+    /// campaign that this leader ordered is exempt.
+    fn leader_lease_refuses(&self, request: VoteRequest) -> bool {
+        if mutant(Mutant::LeaderLeaseIgnored) {
+            return false;
+        }
+        let hears_leader = match &self.role {
+            RoleState::Leader(_) => true,
+            RoleState::Follower(follower) => follower.hears_leader(self.election_ticks_min()),
+            RoleState::PreCandidate(_) | RoleState::Candidate(_) => false,
+        };
+        let ordered_by_leader = request.transfer
+            && !request.pre_vote
+            && request.term == self.term.next()
+            && self.is_successor(request.candidate);
+        hears_leader && !ordered_by_leader
+    }
+
+    /// Asks other members about a candidate that has no standing here, but may be a member.
+    fn inquire_about(&mut self, request: VoteRequest) {
+        let unknown = request.last > self.log.last() && !self.has_standing(request.candidate);
+        if unknown && !self.leader_lease_refuses(request) {
+            self.ask_for_members();
+        }
+    }
+
+    /// Answers a request for a vote. `step` has raised the term already where it should.
+    pub(super) fn handle_request_vote(&mut self, request: VoteRequest) {
+        let VoteRequest { candidate, term, pre_vote, .. } = request;
+        if self.has_removed(candidate) {
+            self.send(candidate, Body::Removed { pre_vote });
+            return;
+        }
+        let mut granted = self.is_up_to_date(request)
+            && self.may_vote()
+            && if pre_vote { self.grants_pre_vote(request) } else { self.grants_vote(request) };
+        if mutant(Mutant::LearnerMute) {
+            granted &= self.membership.current().is_voter(self.config.id);
+        }
+        self.out.note(Notice::VoteAnswered { candidate, term, pre_vote, granted });
+        let body = Body::Vote { granted, pre_vote };
+        if !granted {
+            self.inquire_about(request);
+            self.send(candidate, body);
+            return;
+        }
+        if pre_vote {
+            self.defer_campaign();
+        } else {
+            self.record_vote(candidate);
+        }
+        // A granted pre-vote carries the term that it was requested for.
+        self.send_as(term, candidate, body);
+    }
+
+    /// Whether the candidate's log is at least as up to date as this one (§5.4.1).
+    fn is_up_to_date(&self, request: VoteRequest) -> bool {
+        let mut up_to_date = request.last >= self.log.last();
+        up_to_date |= mutant(Mutant::VoteBlind);
+        up_to_date |= request.transfer && mutant(Mutant::TransferVoteBlind);
+        if !up_to_date {
+            mark(Mark::ShorterLogRefused);
+        }
+        up_to_date
+    }
+
+    /// Whether a candidate with an up-to-date log gets a pre-vote (thesis §9.6).
+    fn grants_pre_vote(&self, request: VoteRequest) -> bool {
+        request.term > self.term
+            && self.should_consider(request)
+            && !self.has_priority_over(request)
+    }
+
+    /// Whether a candidate with an up-to-date log gets the vote of this term (§5.2). The candidate
+    /// that has it gets it again, since the reply may have been lost.
+    fn grants_vote(&self, request: VoteRequest) -> bool {
+        let mut free = self.vote.is_none() && self.term_leader.is_none();
+        free |= mutant(Mutant::VoteTwice);
+        request.term == self.term
+            && (self.vote == Some(request.candidate) || (free && self.should_consider(request)))
+    }
+
+    /// `candidate` gets the vote of this term.
+    fn record_vote(&mut self, candidate: NodeId) {
+        if self.vote.is_none() {
+            self.vote = Some(candidate);
+            if !mutant(Mutant::VoteUnsaved) {
+                self.disk.hard_state_changed();
+            }
+        } else {
+            mark(Mark::VoteRepeated);
+        }
+        self.reset_election_timer();
+    }
+
+    /// Whether this member has requested pre-votes for the same term and has priority: with equal
+    /// logs the lower id has it. Otherwise both could win their pre-votes, and then split the vote.
+    fn has_priority_over(&self, rival: VoteRequest) -> bool {
+        let rank = |last: EntryId, id: NodeId| (last, Reverse(id));
+        let has_priority_over = matches!(self.role, RoleState::PreCandidate(_))
+            && rival.term == self.term.next()
+            && rank(self.log.last(), self.config.id) > rank(rival.last, rival.candidate);
+        if has_priority_over {
+            mark(Mark::RivalOutranked);
+        }
+        has_priority_over
+    }
+
+    /// A pre-vote was granted: the candidate gets time for its campaign.
+    fn defer_campaign(&mut self) {
+        self.pre_votes_refused = 0;
+        match &mut self.role {
+            RoleState::Follower(follower) => {
+                follower.defer_campaign(self.config.leader_lost_delay_ticks_max);
+            }
+            RoleState::PreCandidate(_) => self.abort_campaign(),
+            RoleState::Candidate(_) | RoleState::Leader(_) => {}
+        }
+    }
+
+    /// Ends a campaign. The next one begins before a whole election timeout is over.
+    fn abort_campaign(&mut self) {
+        let delay_ticks = self.draw_retry();
+        self.become_follower(None);
+        if let Some(follower) = self.role.follower_mut() {
+            follower.campaign_in_ticks = Some(delay_ticks);
+            // No leader is known, so its silence means nothing before that.
+            follower.timeout_ticks = follower.timeout_ticks.max(delay_ticks);
+        }
+    }
+
+    /// A vote was granted: a new leader gets time to send its first heartbeat, and this member
+    /// requests no pre-votes meanwhile.
+    fn reset_election_timer(&mut self) {
+        let timeout_ticks = self.draw_election_timeout();
+        match &mut self.role {
+            RoleState::Follower(follower) => {
+                follower.elapsed_ticks = 0;
+                follower.timeout_ticks = timeout_ticks;
+                follower.campaign_in_ticks = None;
+            }
+            RoleState::PreCandidate(_) => self.become_follower(None),
+            RoleState::Candidate(_) | RoleState::Leader(_) => {}
+        }
+    }
+
+    /// An answer to a request for a vote. `term` is that of the voter; in a granted pre-vote, that
+    /// of the request.
+    pub(super) fn handle_vote(&mut self, from: NodeId, term: Term, granted: bool, pre_vote: bool) {
+        let mut is_vote = !pre_vote;
+        is_vote |= mutant(Mutant::PreVoteCounted);
+        let about_now = match &self.role {
+            RoleState::PreCandidate(_) => {
+                pre_vote && term == if granted { self.term.next() } else { self.term }
+            }
+            RoleState::Candidate(_) => is_vote && term == self.term,
+            RoleState::Follower(_) | RoleState::Leader(_) => false,
+        };
+        if about_now && self.membership.current().is_voter(from) {
+            if let Some(candidacy) = self.role.candidacy_mut() {
+                candidacy.votes.entry(from).or_insert(granted);
+            }
+            self.out.note(Notice::VoteReceived { from, pre_vote, granted });
+            if !granted {
+                self.shorten_timeout();
+            }
+            self.count_votes();
+        }
+    }
+
+    /// The hard state is durable: the candidate's vote for itself counts from here on.
+    pub(super) fn count_own_vote(&mut self) {
+        let id = self.config.id;
+        if let RoleState::Candidate(candidacy) = &mut self.role {
+            candidacy.votes.insert(id, true);
+            self.count_votes();
+        }
+    }
+
+    /// The members that granted their vote in the present campaign, or else those that refused it.
+    fn answered(&self, granted: bool) -> Vec<NodeId> {
+        let votes = self.role.candidacy().into_iter().flat_map(|candidacy| &candidacy.votes);
+        votes.filter(|(_, vote)| **vote == granted).map(|(id, _)| *id).collect()
+    }
+
+    fn count_votes(&mut self) {
+        let (candidacy, pre_vote) = match &self.role {
+            RoleState::PreCandidate(candidacy) => (candidacy, true),
+            RoleState::Candidate(candidacy) => (candidacy, false),
+            RoleState::Follower(_) | RoleState::Leader(_) => return,
+        };
+        let votes = |id: NodeId| candidacy.votes.get(&id).copied();
+        let mut config = self.membership.current();
+        if mutant(Mutant::ConfigByApply) {
+            config = self.membership.at(self.log.applied());
+        }
+        match quorum::tally(config, votes) {
+            Tally::Won if pre_vote => self.start_election(Campaign::Election),
+            // Nothing of this term may be done before the term is durable.
+            Tally::Won if self.disk.hard_state_durable() => {
+                let (granted, refused) = (self.answered(true), self.answered(false));
+                self.out.note(Notice::Elected { term: self.term, granted, refused });
+                self.become_leader();
+            }
+            Tally::Won | Tally::Open => {}
+            Tally::Lost => self.campaign_lost(pre_vote),
+        }
+    }
+
+    /// One voter refused. With another candidate, and a member down, no further reply may come: the
+    /// candidate does not wait for a whole election timeout.
+    fn shorten_timeout(&mut self) {
+        let delay_ticks = self.draw_retry();
+        if let RoleState::Candidate(candidacy) = &mut self.role {
+            let due = candidacy.elapsed_ticks + delay_ticks;
+            candidacy.timeout_ticks = candidacy.timeout_ticks.min(due);
+        }
+    }
+
+    /// A quorum refused.
+    fn campaign_lost(&mut self, pre_vote: bool) {
+        let refused = self.answered(false);
+        self.out.note(Notice::Refused { pre_vote, refused });
+        if pre_vote {
+            let matters_max = PRE_VOTES_AT_FULL_PACE + PRE_VOTE_DOUBLINGS_MAX;
+            self.pre_votes_refused = (self.pre_votes_refused + 1).min(matters_max);
+        }
+        self.abort_campaign();
+        if let Some(follower) = self.role.follower_mut()
+            && !pre_vote
+        {
+            // The vote was split; a pre-vote quorum was there a moment ago.
+            mark(Mark::VoteSplit);
+            let delay_ticks = self.rng.between(1, self.config.leader_lost_delay_ticks_max);
+            follower.campaign_in_ticks = Some(delay_ticks);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Leadership transfer (thesis §3.10).
+//!
+//! The leader accepts no more requests, brings the target's log up to its own, and orders it to
+//! campaign at once (`TimeoutNow`). The target needs no pre-vote, and its request for votes carries
+//! a flag that the leader ordered it. The flag alone would let any host depose a live leader, so
+//! the leader's heartbeats name the target, and members consider that candidate only. If no
+//! election has followed after an election timeout, the leader continues; if it may choose, it
+//! chooses another target next time. Reads are still answered if a quorum confirms their round.
+
+use thiserror::Error;
+
+use crate::raft::message::Body;
+use crate::raft::node::RaftNode;
+use crate::raft::role::{RoleState, Transfer};
+use crate::raft::types::NodeId;
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::Campaign;
+
+/// Why no transfer began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum TransferError {
+    /// This member does not lead.
+    #[error("not the leader")]
+    NotLeader,
+    /// The target may not lead.
+    #[error("member {0} is not a voter")]
+    NotVoter(NodeId),
+    /// The target leads already.
+    #[error("member {0} leads already")]
+    AlreadyLeader(NodeId),
+    /// No other voter was heard from within an election timeout.
+    #[error("no other voter is in touch")]
+    NoTarget,
+}
+
+impl RaftNode {
+    /// Transfers leadership to `to`, or to the most caught-up voter that was heard from lately. A
+    /// call with another target replaces the first. Success shows as a change of the `SoftState`.
+    pub fn transfer_leadership(&mut self, to: Option<NodeId>) -> Result<(), TransferError> {
+        let target = match to {
+            Some(target) => target,
+            None => self.best_target()?,
+        };
+        let Some(leader) = self.role.leader_mut() else {
+            return Err(TransferError::NotLeader);
+        };
+        if target == self.config.id {
+            return Err(TransferError::AlreadyLeader(target));
+        }
+        if !self.membership.current().voters.contains(&target) {
+            return Err(TransferError::NotVoter(target));
+        }
+        if leader.transfer.as_ref().is_none_or(|transfer| transfer.target != target) {
+            leader.transfer = Some(Transfer { target, elapsed_ticks: 0, ordered: false });
+            if let Some(progress) = leader.peers.get_mut(&target) {
+                progress.resume();
+            }
+            self.advance_transfer(target, false);
+        }
+        self.assert_invariants();
+        Ok(())
+    }
+
+    /// The most caught-up other voter heard from within an election timeout, except targets of
+    /// failed attempts, unless all were.
+    fn best_target(&mut self) -> Result<NodeId, TransferError> {
+        let Some(leader) = self.role.leader_mut() else {
+            return Err(TransferError::NotLeader);
+        };
+        let config = self.membership.current();
+        let in_touch = leader.peers.iter().filter(|(id, progress)| {
+            config.voters.contains(id)
+                && progress.ticks_since_contact < self.config.election_ticks_min
+        });
+        // The lowest id among equals, so that the choice is deterministic.
+        let best = in_touch.max_by_key(|(id, progress)| {
+            (
+                !leader.targets_failed.contains(id),
+                progress.matched(),
+                std::cmp::Reverse(progress.ticks_since_contact),
+                std::cmp::Reverse(**id),
+            )
+        });
+        let best = best.map(|(id, _)| *id).ok_or(TransferError::NoTarget)?;
+        if leader.targets_failed.contains(&best) {
+            leader.targets_failed.clear();
+        }
+        Ok(best)
+    }
+
+    /// `peer` was heard from: orders it to campaign if it is the target and has the whole log.
+    /// `again` repeats an order that may have been lost.
+    pub(crate) fn advance_transfer(&mut self, peer: NodeId, again: bool) {
+        let last = self.log.last().index;
+        let Some(leader) = self.role.leader_mut() else { return };
+        let Some(transfer) = &mut leader.transfer else {
+            return;
+        };
+        let mut caught_up = leader.peers.get(&peer).is_some_and(|peer| peer.matched() == last);
+        caught_up |= mutant(Mutant::TransferTooEarly);
+        if transfer.target == peer && caught_up && (again || !transfer.ordered) {
+            transfer.ordered = true;
+            // The others first: they refuse the candidate until a heartbeat has named it.
+            let voters: Vec<NodeId> = self.other_voters().filter(|voter| *voter != peer).collect();
+            for voter in voters {
+                self.send_heartbeat(voter);
+            }
+            self.send(peer, Body::TimeoutNow);
+        }
+    }
+
+    /// Whether the leader of this term has named `candidate` as the target of its transfer.
+    pub(super) fn is_successor(&self, candidate: NodeId) -> bool {
+        if mutant(Mutant::SuccessorUnnamed) {
+            return true;
+        }
+        let successor = match &self.role {
+            RoleState::Follower(follower) => follower.successor,
+            RoleState::Leader(leader) => leader.successor(),
+            RoleState::PreCandidate(_) | RoleState::Candidate(_) => None,
+        };
+        successor == Some(candidate)
+    }
+
+    /// Ends a transfer that takes longer than an election.
+    pub(crate) fn tick_transfer(&mut self) {
+        let ticks_max = self.config.election_ticks_max;
+        let Some(leader) = self.role.leader_mut() else { return };
+        if let Some(transfer) = &mut leader.transfer {
+            transfer.elapsed_ticks += 1;
+            if transfer.elapsed_ticks >= ticks_max {
+                mark(Mark::TransferTimedOut);
+                leader.targets_failed.insert(transfer.target);
+                leader.transfer = None;
+            }
+        }
+    }
+
+    /// The leader orders this member to campaign.
+    pub(crate) fn handle_timeout_now(&mut self, from: NodeId) {
+        let follower = self.role.follower();
+        let mut follows = follower.is_some_and(|follower| follower.leader == Some(from));
+        follows |= mutant(Mutant::StaleTimeoutNow);
+        if follows && self.promotable() && self.halt.is_none() {
+            self.start_election(Campaign::Transfer);
+        } else {
+            mark(Mark::TimeoutNowIgnored);
+        }
+    }
+}

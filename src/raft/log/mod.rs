@@ -1,0 +1,385 @@
+//! The log in memory (§5.3), with a cursor for each stage of the pipeline.
+//!
+//! ```text
+//!   base       applied    applying  committed      issued       last
+//!    | in the     | in the   | can be   | replicating | not in a   |
+//!    | state      | applier  | applied  |             | batch for  |
+//!    | machine    |          |          |             | the disk   |
+//!                 persisted is between base and issued
+//! ```
+//!
+//! Where the log conflicts with that of a leader, it is truncated (§5.3).
+//!
+//! Entries up to `base` were discarded. Several batches may be on their way to the disk at a time,
+//! and the log may change before they are durable. So each batch records up to which index its
+//! entries are still those of the log. Truncating the log at `i` lowers that to `i - 1` at most. A
+//! late report about overwritten entries then never counts for the entries that replaced them,
+//! although their indexes are the same.
+
+use std::collections::VecDeque;
+
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::types::{Entry, EntryId, Index, PersistSeq, Term};
+
+#[cfg(feature = "sim")]
+use super::testing::state_encoding::StateEncoder;
+
+/// Entries that are discarded in one step: about a millisecond.
+const DISCARDED_AT_ONCE_MAX: usize = 16_384;
+
+/// Entries after `base`, and the cursors.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Log {
+    base: EntryId,
+    entries: VecDeque<Entry>,
+    /// Sizes of the entries.
+    bytes: usize,
+    /// The disk holds this log up to here.
+    persisted: Index,
+    /// Up to here entries went into some batch for the disk.
+    issued: Index,
+    /// A snapshot replaced the log and is in no batch yet.
+    snapshot_unissued: bool,
+    batches: VecDeque<Batch>,
+    committed: Index,
+    /// The state machine has been given the entries up to here.
+    applying: Index,
+    applied: Index,
+    /// Sizes of the entries beyond `applied`.
+    unapplied_bytes: usize,
+    /// Sizes of the entries that the state machine is applying: between `applied` and `applying`.
+    applying_bytes: usize,
+}
+
+/// A batch on its way to the disk.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Batch {
+    seq: PersistSeq,
+    /// Once durable, the disk holds the present log up to here.
+    upto: Index,
+}
+
+impl Log {
+    /// A log as restored from the disk: all durable.
+    pub fn new(base: EntryId, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
+        let mut log = Self {
+            base,
+            entries: VecDeque::new(),
+            bytes: 0,
+            persisted: base.index,
+            issued: base.index,
+            snapshot_unissued: false,
+            batches: VecDeque::new(),
+            committed: base.index,
+            applying: applied,
+            applied,
+            unapplied_bytes: 0,
+            applying_bytes: 0,
+        };
+        for entry in entries {
+            log.append(entry);
+        }
+        let last = log.last().index;
+        assert!(base.index <= applied && applied <= last, "the disk holds what was applied");
+        log.persisted = last;
+        log.issued = last;
+        log.committed = commit.min(last).max(applied);
+        log.unapplied_bytes = log.bytes_between(applied, last);
+        log
+    }
+
+    /// The last discarded entry (index 0 if there is none).
+    pub fn base(&self) -> EntryId {
+        self.base
+    }
+
+    /// The last entry.
+    pub fn last(&self) -> EntryId {
+        self.entries.back().map_or(self.base, |entry| entry.id)
+    }
+
+    /// Up to where the disk holds this log.
+    pub fn persisted(&self) -> Index {
+        self.persisted
+    }
+
+    /// Up to where it is known to be committed.
+    pub fn committed(&self) -> Index {
+        self.committed
+    }
+
+    /// Up to where the state machine has it.
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Bytes of entries that are not yet applied.
+    pub fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes
+    }
+
+    /// How many batches the disk has yet to report.
+    pub fn batches_in_flight(&self) -> usize {
+        self.batches.len()
+    }
+
+    /// The term of the entry at `index`, if that is `base` or in memory.
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        if index == self.base.index {
+            return Some(self.base.term);
+        }
+        self.position(index).map(|at| self.entries[at].id.term)
+    }
+
+    /// Whether this very entry is in the log (as far as memory reaches).
+    pub fn holds(&self, id: EntryId) -> bool {
+        self.term_at(id.index) == Some(id.term)
+    }
+
+    /// The id of the entry at `index`, which is `base` or in memory.
+    pub fn id_at(&self, index: Index) -> EntryId {
+        let term = self.term_at(index).expect("the caller asks for what is in memory");
+        EntryId { term, index }
+    }
+
+    /// How many of these consecutive entries the log holds. The next one conflicts with the log, or
+    /// follows its last entry.
+    pub fn count_held(&self, entries: &[Entry]) -> usize {
+        entries.iter().take_while(|entry| self.holds(entry.id)).count()
+    }
+
+    /// The last entry that this log could share with a log that holds `limit`: neither its index
+    /// nor its term exceeds that of `limit`. Index 0 if no such entry is in memory. Both sides of a
+    /// conflict use it, so a probe skips a whole term (§5.3).
+    pub fn highest_possible(&self, limit: EntryId) -> EntryId {
+        let fits = |id: EntryId| id.index <= limit.index && id.term <= limit.term;
+        let count = self.entries.partition_point(|entry| fits(entry.id));
+        match count.checked_sub(1) {
+            Some(at) => self.entries[at].id,
+            None if fits(self.base) => self.base,
+            None => EntryId::default(),
+        }
+    }
+
+    /// Entries from `from` on, at most `bytes_max` bytes, but at least one if there is any.
+    pub fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
+        let Some(start) = self.position(from) else {
+            return Vec::new();
+        };
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            let first = bytes == 0;
+            bytes += entry.size_bytes();
+            entry.id.index <= upto && (first || bytes <= bytes_max)
+        };
+        self.entries.range(start..).take_while(fits).cloned().collect()
+    }
+
+    /// Entries `from` to `upto`, as far as they are here.
+    pub fn iter(&self, from: Index, upto: Index) -> impl Iterator<Item = &Entry> {
+        let start = self.position(from).unwrap_or(self.entries.len());
+        self.entries.range(start..).take_while(move |entry| entry.id.index <= upto)
+    }
+
+    /// Adds the next entry.
+    pub fn append(&mut self, entry: Entry) {
+        let last = self.last();
+        assert!(entry.id.index == last.index.next(), "indexes are consecutive");
+        assert!(entry.id.term >= last.term, "terms never fall along a log");
+        self.unapplied_bytes += entry.size_bytes();
+        self.bytes += entry.size_bytes();
+        self.entries.push_back(entry);
+    }
+
+    /// Drops everything from `from` on: it conflicts with a leader's log (§5.3).
+    pub fn truncate(&mut self, from: Index) {
+        assert!(from > self.committed, "a committed entry never changes");
+        let at = self.position(from).expect("only what is there can conflict");
+        let bytes: usize = self.entries.range(at..).map(Entry::size_bytes).sum();
+        self.unapplied_bytes -= bytes;
+        self.bytes -= bytes;
+        self.entries.truncate(at);
+        let kept = from.prev();
+        self.persisted = self.persisted.min(kept);
+        self.issued = self.issued.min(kept);
+        for batch in self.batches.iter_mut().filter(|batch| batch.upto > kept) {
+            mark(Mark::WriteOvertaken);
+            if !mutant(Mutant::OvertakenWriteCounted) {
+                batch.upto = kept;
+            }
+        }
+    }
+
+    /// A snapshot that ends with `last` replaces the whole log (§7).
+    pub fn restore(&mut self, last: EntryId) {
+        assert!(last.index > self.committed, "a snapshot is newer than the commit index");
+        // What was committed is part of the snapshot. Nothing else on disk counts until the
+        // snapshot is durable too.
+        self.persisted = self.persisted.min(self.committed);
+        if mutant(Mutant::SnapshotUnsaved) {
+            self.persisted = last.index;
+        }
+        for batch in &mut self.batches {
+            batch.upto = batch.upto.min(self.persisted);
+        }
+        self.base = last;
+        self.entries.clear();
+        self.bytes = 0;
+        self.issued = last.index;
+        self.snapshot_unissued = true;
+        self.committed = last.index;
+        self.applying = last.index;
+        self.unapplied_bytes = 0;
+        self.applying_bytes = 0;
+    }
+
+    /// Whether entries or a snapshot are in no batch yet.
+    pub fn needs_batch(&self) -> bool {
+        self.snapshot_unissued || self.issued < self.last().index
+    }
+
+    /// Begins batch `seq`. Returns whether it restarts the log at `base`, and its entries: at most
+    /// `bytes_max`, unless a single one is larger. The next batch takes the rest.
+    pub fn begin_batch(&mut self, seq: PersistSeq, bytes_max: usize) -> (bool, Vec<Entry>) {
+        let entries = self.slice(self.issued.next(), self.last().index, bytes_max);
+        let upto = entries.last().map_or(self.issued, |entry| entry.id.index);
+        let restart = std::mem::take(&mut self.snapshot_unissued);
+        self.issued = upto;
+        self.batches.push_back(Batch { seq, upto });
+        (restart, entries)
+    }
+
+    /// Every batch up to `seq` is durable.
+    pub fn batches_done(&mut self, seq: PersistSeq) {
+        while self.batches.front().is_some_and(|batch| batch.seq <= seq) {
+            let batch = self.batches.pop_front().expect("just seen");
+            self.persisted = self.persisted.max(batch.upto);
+        }
+    }
+
+    /// Raises the commit index. Never lowers it.
+    pub fn commit_to(&mut self, index: Index) {
+        assert!(index <= self.last().index, "only what is in the log can be committed");
+        self.committed = self.committed.max(index);
+    }
+
+    /// Committed and durable entries for the state machine, as far as it keeps up.
+    pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
+        // A snapshot goes into the state machine before anything that follows it.
+        if self.applied < self.base.index || self.applying_bytes >= bytes_max {
+            return Vec::new();
+        }
+        let mut upto = self.committed.min(self.persisted);
+        if mutant(Mutant::ApplyUndurable) {
+            upto = self.committed;
+        }
+        let entries = self.slice(self.applying.next(), upto, bytes_max);
+        if let Some(last) = entries.last() {
+            self.applying = last.id.index;
+            self.applying_bytes += entries.iter().map(Entry::size_bytes).sum::<usize>();
+        }
+        entries
+    }
+
+    /// The state machine has everything up to `index`.
+    pub fn applied_to(&mut self, index: Index) {
+        assert!(index <= self.applying, "applied what was never handed out");
+        if index <= self.applied {
+            return;
+        }
+        let bytes = self.bytes_between(self.applied, index);
+        self.applied = index;
+        self.unapplied_bytes -= bytes;
+        self.applying_bytes -= bytes;
+    }
+
+    /// Discards entries up to `upto`, which the state machine has.
+    pub fn compact(&mut self, upto: Index) {
+        assert!(upto <= self.applied, "only applied entries are discarded");
+        let Some(at) = self.position(upto) else {
+            return;
+        };
+        self.base = self.entries[at].id;
+        self.bytes -= self.entries.drain(..=at).map(|entry| entry.size_bytes()).sum::<usize>();
+    }
+
+    /// Up to where the log can be compacted until the rest takes at most `bytes_max`: only applied
+    /// entries, and no more of them than one step may discard. `None` if there is nothing to do.
+    pub fn compactable_to(&self, bytes_max: usize) -> Option<Index> {
+        let mut left = self.bytes;
+        let goes = |entry: &&Entry| {
+            let goes = left > bytes_max && entry.id.index <= self.applied;
+            left -= entry.size_bytes();
+            goes
+        };
+        self.entries
+            .iter()
+            .take(DISCARDED_AT_ONCE_MAX)
+            .take_while(goes)
+            .last()
+            .map(|entry| entry.id.index)
+    }
+
+    /// Holds after every input.
+    pub fn assert_invariants(&self) {
+        let last = self.last().index;
+        assert!(self.base.index <= self.committed, "only committed entries are compacted");
+        assert!(self.applied <= self.applying, "applied what was never handed out");
+        assert!(self.applying <= self.committed, "handed out what is not committed");
+        assert!(self.committed <= last, "committed what is not in the log");
+        assert!(self.persisted <= self.issued, "durable before it was issued");
+        assert!(self.issued <= last, "issued what is not in the log");
+        assert!(self.applying_bytes <= self.unapplied_bytes, "handed out more than there is");
+    }
+
+    fn position(&self, index: Index) -> Option<usize> {
+        let at = usize::try_from(index.0.checked_sub(self.base.index.0 + 1)?).ok()?;
+        (at < self.entries.len()).then_some(at)
+    }
+
+    /// Sizes of the entries in memory after `from`, up to and including `upto`.
+    fn bytes_between(&self, from: Index, upto: Index) -> usize {
+        let first = from.max(self.base.index).next();
+        let (Some(first), Some(last)) = (self.position(first), self.position(upto)) else {
+            return 0;
+        };
+        self.entries.range(first..=last).map(Entry::size_bytes).sum()
+    }
+}
+
+#[cfg(feature = "sim")]
+impl Log {
+    /// For fingerprints of the model checker.
+    pub fn encode(&self, out: &mut StateEncoder<'_>, done: PersistSeq) {
+        let Self {
+            base,
+            entries,
+            bytes: _,
+            persisted,
+            issued,
+            snapshot_unissued,
+            batches,
+            committed,
+            applying,
+            applied,
+            unapplied_bytes,
+            applying_bytes,
+        } = self;
+        out.entry_id(*base);
+        out.list_of(entries.iter(), StateEncoder::entry);
+        for index in [persisted, issued, committed, applying, applied] {
+            out.number(index.0);
+        }
+        out.flag(*snapshot_unissued);
+        out.list_of(batches.iter(), |out, Batch { seq, upto }| {
+            out.batch_number(*seq, done);
+            out.number(upto.0);
+        });
+        out.number(*unapplied_bytes as u64);
+        out.number(*applying_bytes as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests;

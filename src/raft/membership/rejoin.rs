@@ -1,0 +1,59 @@
+//! A member that lost its disk and rejoins under its own id (ADR 21).
+//!
+//! Its new data directory has another id, which the leader writes into the configuration. That
+//! entry is the *rejoin entry*. From then on, messages from the old directory are ignored, and once
+//! the entry is committed, the new directory starts.
+//!
+//! Until then neither directory has acknowledged the rejoin entry, so a quorum has it without this
+//! member. While all members use the same configuration, that is enough: no candidate without the
+//! entry wins an election, and no leader of an earlier term has a quorum. But a member that missed
+//! a membership change uses an older configuration. Perhaps only an acknowledgement or a vote of
+//! the lost directory kept it from getting a quorum there. Therefore:
+//!
+//! 1. The member grants no vote and does not campaign before its log contains the rejoin entry. A
+//!    candidate that missed an earlier change lacks that entry, too.
+//! 2. It starts in a term at least as high as that of the rejoin entry. So no leader of an earlier
+//!    term can count it for a commit or a read.
+//!
+//! The leader refuses while it still hears from the old directory, and if the other members are no
+//! quorum: after the loss of a majority of the disks, only an operator can decide which data
+//! counts.
+
+use crate::raft::node::RaftNode;
+use crate::raft::types::{Configuration, DirectoryId, NodeId};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+impl RaftNode {
+    /// Whether this member may vote and campaign: it has what its votes must account for.
+    pub fn may_vote(&self) -> bool {
+        let mut may_vote = match self.membership.current().directories.get(&self.config.id) {
+            Some(directory) => *directory == self.config.directory_id,
+            None => !self.rejoined,
+        };
+        may_vote |= mutant(Mutant::RejoinedVotesEarly);
+        may_vote
+    }
+
+    /// Whether any member whose data directory is replaced between `present` and `target` was heard
+    /// from within the longest election timeout. A directory that is in use is not lost.
+    pub(super) fn hears_replaced(&self, present: &Configuration, target: &Configuration) -> bool {
+        let heard = target.replaced_since(present).any(|id| {
+            let progress = self.role.progress(id);
+            progress.is_none_or(|one| one.ticks_since_contact < self.config.election_ticks_max)
+        });
+        if heard {
+            mark(Mark::RejoinRefused);
+        }
+        heard
+    }
+}
+
+impl Configuration {
+    /// The members that have another data directory than in `earlier`.
+    pub(super) fn replaced_since(&self, earlier: &Self) -> impl Iterator<Item = NodeId> {
+        let known =
+            |id: &NodeId, directory: &DirectoryId| earlier.directories.get(id) == Some(directory);
+        let replaced = self.directories.iter().filter(move |(id, directory)| !known(id, directory));
+        replaced.map(|(id, _)| *id)
+    }
+}

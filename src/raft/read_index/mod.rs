@@ -1,0 +1,159 @@
+//! Linearizable reads without a log entry (ReadIndex, thesis §6.4).
+//!
+//! The leader records its commit index, then confirms that it still leads: a quorum must reply to a
+//! heartbeat that was sent afterwards. Each round of heartbeats has a number that is never reused
+//! in a term, so a late or repeated reply confirms its own round and older ones, never a later one.
+//! Reads that arrive meanwhile share the next one, which does not wait for a round that takes long.
+//!
+//! A forwarded read needs no round if its follower and the leader are a quorum, as two of three
+//! are. The request left the follower after the read began, and in the leader's term. So it shows
+//! what a reply to a heartbeat would: the follower had not voted for a later leader by then.
+//!
+//! A new leader does not know the commit index of its predecessors until it has committed an entry
+//! of its own term; until then reads wait. There are no lease reads: they depend on clocks.
+
+pub(crate) mod pending_reads;
+
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::message::{Body, Refusal};
+use super::node::RaftNode;
+use super::quorum;
+use super::ready::ReadState;
+use super::types::{Index, NodeId, RequestId};
+
+/// A forwarded read is dropped after this many election timeouts. A caller that still waits has
+/// repeated it long before. A request that was lost and one that a slow link delays look the same
+/// from here, and a late reply is as valid as any.
+const FORWARDED_READ_TIMEOUTS: u32 = 32;
+
+impl RaftNode {
+    /// Requests a read index: once the state machine has applied it, a linearizable read may be
+    /// answered. The outcome comes in `Ready.reads` or `Ready.refused`, under `id`.
+    pub fn read_index(&mut self, id: RequestId) {
+        let admitted = match self.role.reachable_leader() {
+            Some(leader) => self.forward_read(leader, id),
+            None => self.admit_read(id),
+        };
+        if let Err(why) = admitted {
+            self.out.refused.push((id, why));
+        }
+        self.assert_invariants();
+    }
+
+    fn forward_read(&mut self, leader: NodeId, id: RequestId) -> Result<(), Refusal> {
+        let follower = self.role.follower_mut().ok_or(Refusal::NotLeader)?;
+        if !follower.reads.has_room(id, self.config.reads_pending_max) {
+            return Err(Refusal::Busy);
+        }
+        follower.reads.add(id);
+        self.send(leader, Body::ReadIndex { id });
+        Ok(())
+    }
+
+    fn admit_read(&mut self, id: RequestId) -> Result<(), Refusal> {
+        let leader = self.role.leader_mut().ok_or(Refusal::NotLeader)?;
+        leader.admit_read(id, self.config.reads_pending_max)
+    }
+
+    /// A follower forwards a read. If it repeats one that has its reply, it gets another.
+    pub(super) fn handle_read_index(&mut self, from: NodeId, id: RequestId) {
+        if self.is_confirmed_by(from) {
+            mark(Mark::ReadConfirmedByRequest);
+            self.release_read(id, self.log.committed());
+        } else if let Err(why) = self.admit_read(id) {
+            self.send(from, Body::Refused { ids: vec![id], why });
+        }
+    }
+
+    /// Whether the commit index is a read index for a request that `follower` sent in this term.
+    fn is_confirmed_by(&self, follower: NodeId) -> bool {
+        let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
+        let agrees = |voter| voter == self.config.id || voter == follower;
+        let mut is_quorum = quorum::is_quorum(self.membership.current(), agrees);
+        is_quorum |= mutant(Mutant::ReadConfirmedByMinority);
+        serves && is_quorum && self.has_own_commit()
+    }
+
+    /// §8, thesis §6.4: without a commit of this term, the commit index may be out of date.
+    fn has_own_commit(&self) -> bool {
+        let mut own_commit = self.log.term_at(self.log.committed()) == Some(self.term);
+        own_commit |= mutant(Mutant::ReadBeforeCommit);
+        own_commit
+    }
+
+    /// The leader's reply. It is valid however late it comes: the leader confirmed that it leads
+    /// after the read had begun.
+    pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: RequestId, index: Index) {
+        if let Some(follower) = self.role.follower_mut()
+            && follower.leader == Some(from)
+            && follower.reads.remove(id)
+        {
+            self.out.reads.push(ReadState { id, index });
+        }
+    }
+
+    /// Starts a round for the reads that wait, once the commit index is known.
+    pub(super) fn start_read_round(&mut self) {
+        let (committed, own_commit) = (self.log.committed(), self.has_own_commit());
+        let Some(leader) = self.role.leader_mut() else { return };
+        if !own_commit {
+            if leader.reads.pending() > 0 {
+                mark(Mark::ReadBeforeFirstCommit);
+            }
+            return;
+        }
+        if leader.reads.start(committed).is_some() {
+            let voters: Vec<NodeId> = self.other_voters().collect();
+            for voter in voters {
+                self.send_heartbeat(voter);
+            }
+            self.release_reads();
+        }
+    }
+
+    /// Releases the reads of the rounds that a quorum has confirmed.
+    pub(super) fn release_reads(&mut self) {
+        let Some(leader) = self.role.leader_mut() else { return };
+        let own_round = leader.reads.round();
+        let id = self.config.id;
+        let mut confirmed = quorum::reached(self.membership.current(), |voter| {
+            if voter == id { own_round } else { leader.round_confirmed(voter) }
+        });
+        if mutant(Mutant::ReadUnconfirmed) {
+            confirmed = Some(own_round);
+        }
+        let Some(confirmed) = confirmed else { return };
+        for (id, index) in leader.reads.confirmed(confirmed) {
+            self.release_read(id, index);
+        }
+    }
+
+    /// Gives a read its index, at the member from which it came.
+    fn release_read(&mut self, id: RequestId, index: Index) {
+        if id.origin == self.config.id {
+            self.out.reads.push(ReadState { id, index });
+            return;
+        }
+        if let Some(progress) = self.role.progress_mut(id.origin) {
+            progress.commit_wanted = progress.commit_wanted.max(index);
+        }
+        self.send(id.origin, Body::ReadIndexReply { id, index });
+    }
+
+    /// Refuses reads, to the members from which they came.
+    pub(super) fn refuse_reads(&mut self, reads: Vec<RequestId>, why: Refusal) {
+        for id in reads {
+            if id.origin == self.config.id {
+                self.out.refused.push((id, why));
+            } else {
+                self.send(id.origin, Body::Refused { ids: vec![id], why });
+            }
+        }
+    }
+
+    /// How long a forwarded read may stay unanswered.
+    pub(super) fn forwarded_read_ticks_max(&self) -> u32 {
+        self.config.election_ticks_max * FORWARDED_READ_TIMEOUTS
+    }
+}

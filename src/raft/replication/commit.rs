@@ -1,0 +1,62 @@
+//! Commitment (§5.3, §5.4.2): when the leader's commit index rises.
+//!
+//! An entry is committed once a quorum holds it durably, and it is of the leader's own term.
+//! Entries of earlier terms are committed with it, and never by counting their copies: another
+//! leader could still replace them (figure 8).
+//!
+//! The commit index alone is never a reason to write to disk: it is part of other writes.
+
+use crate::raft::node::RaftNode;
+use crate::raft::quorum;
+use crate::raft::types::{Configuration, Index, NodeId, Payload};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::progress::Progress;
+
+impl RaftNode {
+    /// Commits what a quorum holds, if its last entry is of this term.
+    pub(crate) fn advance_commit(&mut self) {
+        let Some(leader) = self.role.leader() else { return };
+        let (id, config) = (self.config.id, self.membership.current());
+        let mut persisted = self.log.persisted();
+        if mutant(Mutant::CountUndurable) {
+            persisted = self.log.last().index;
+        }
+        let matched = |voter: NodeId| {
+            if voter == id {
+                return persisted;
+            }
+            leader.peers.get(&voter).map_or(Index(0), Progress::matched)
+        };
+        let mut held = quorum::reached(config, matched);
+        if mutant(Mutant::RemovedCounted) && !config.is_voter(id) {
+            let with_leader = Configuration::of_voters(config.voters.iter().copied().chain([id]));
+            held = quorum::reached(&with_leader, matched);
+        }
+        let Some(index) = held.filter(|index| *index > self.log.committed()) else {
+            return;
+        };
+        let mut own_term = self.log.term_at(index) == Some(self.term);
+        own_term |= mutant(Mutant::CommitOldTerm);
+        if !own_term {
+            mark(Mark::OldTermWithheld);
+            return;
+        }
+        let before = self.log.committed();
+        self.log.commit_to(index);
+        self.record_commit_waiters(before);
+        self.advance_change();
+    }
+
+    /// Members that forwarded a proposal which was committed after `before` wait for its commit.
+    fn record_commit_waiters(&mut self, before: Index) {
+        let Some(leader) = self.role.leader_mut() else { return };
+        for entry in self.log.iter(before.next(), self.log.committed()) {
+            if let Payload::Command(proposal) = &entry.payload
+                && let Some(progress) = leader.peers.get_mut(&proposal.id.origin)
+            {
+                progress.commit_wanted = entry.id.index;
+            }
+        }
+    }
+}

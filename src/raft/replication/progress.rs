@@ -1,0 +1,462 @@
+//! The leader's view of one follower (§5.3), and how fast it may send entries.
+//!
+//! ```text
+//!           probe acknowledged                     log no longer reaches back
+//!   Probe ───────────────────▶ Replicate    any ──────────────────────────────▶ Snapshot
+//!     ▲                            │          ▲                                     │
+//!     └──── rejected, link lost ───┘          └───── installed, failed, given up ───┘
+//! ```
+//!
+//! Probe sends one message and waits; Replicate streams within a window counted in messages and in
+//! bytes; Snapshot sends nothing. While a connection lasts, `matched` only grows, and `next` stays
+//! beyond it, so no stale, reordered or repeated reply can undo an acknowledgement.
+//!
+//! A full queue may drop a message while the connection lasts. So if a follower replies to a
+//! heartbeat and has not acknowledged everything, the leader sends an empty append after the last
+//! entry that it sent: the follower rejects that if it lacks any of them. A slow disk is no reason
+//! to send entries again.
+
+use std::collections::VecDeque;
+
+#[cfg(feature = "sim")]
+use crate::raft::testing::state_encoding::StateEncoder;
+use crate::raft::types::Index;
+
+/// A follower or learner, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Progress {
+    matched: Index,
+    next: Index,
+    state: ProgressState,
+    /// Ticks since it was last heard from, without those in which this member did not run.
+    pub(crate) ticks_since_contact: u32,
+    /// The ticks in which this member did not run.
+    pub(crate) missed_ticks: u32,
+    /// The latest read round that it confirmed.
+    pub(crate) round_confirmed: u64,
+    /// The commit index that was last sent to it.
+    pub(crate) commit_sent: Index,
+    /// A caller there waits for this commit index: a proposal or a read that it forwarded.
+    pub(crate) commit_wanted: Index,
+    /// Whether a learner keeps up.
+    pub(crate) catch_up: CatchUpRound,
+    /// Since the last heartbeat, it was already checked whether messages to it were lost.
+    pub(super) loss_checked: bool,
+    /// Snapshots that failed since the last that arrived.
+    snapshot_failures: u32,
+    /// Ticks until the next snapshot may be sent.
+    pub(super) snapshot_rest_ticks: u32,
+}
+
+/// A learner's round of replication (thesis §4.2.1): it ends when the learner holds what the log
+/// held when the round began. A learner that needs less than an election timeout for a round keeps
+/// up, whatever the latency of the network. Only counted for learners.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct CatchUpRound {
+    goal: Index,
+    ticks: u32,
+    /// The previous round ended in time.
+    kept_up: bool,
+}
+
+impl CatchUpRound {
+    /// Counts a tick, up to `ticks_max`.
+    pub fn tick(&mut self, ticks_max: u32) {
+        self.ticks = self.ticks.saturating_add(1).min(ticks_max);
+    }
+
+    /// Begins the next round if this one is over. `last` is the end of the log.
+    pub fn advance(&mut self, matched: Index, last: Index, ticks_max: u32) {
+        if matched >= self.goal {
+            self.kept_up = self.ticks < ticks_max;
+            self.goal = last;
+            self.ticks = 0;
+        }
+    }
+
+    /// Whether the learner lags less than `ticks_max` behind.
+    pub fn keeps_up(&self, ticks_max: u32) -> bool {
+        self.kept_up && self.ticks < ticks_max
+    }
+}
+
+/// The longest delay between two failed snapshots is this power of two times the first.
+const SNAPSHOT_REST_DOUBLINGS_MAX: u32 = 6;
+
+/// How entries travel to it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum ProgressState {
+    /// It is not known where its log agrees: one message at a time.
+    Probe {
+        /// The last entry that was sent. Nothing more is sent until there is a reply.
+        unanswered: Option<Index>,
+    },
+    /// Its log agrees up to what was sent: stream.
+    Replicate(Inflights),
+    /// It waits for a snapshot.
+    Snapshot {
+        /// Ticks since the snapshot was asked for.
+        waited_ticks: u32,
+    },
+}
+
+/// Appends on their way, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Inflights {
+    /// Index of the last entry, and bytes, of each.
+    messages: VecDeque<(Index, usize)>,
+    bytes: usize,
+}
+
+impl Inflights {
+    /// Whether one more has to wait.
+    pub fn is_full(&self, messages_max: usize, bytes_max: usize) -> bool {
+        self.messages.len() >= messages_max || self.bytes >= bytes_max
+    }
+
+    /// One more is on its way, ending with `last`.
+    pub fn push(&mut self, last: Index, bytes: usize) {
+        self.bytes += bytes;
+        self.messages.push_back((last, bytes));
+    }
+
+    /// Everything up to `index` has arrived.
+    pub fn free_to(&mut self, index: Index) {
+        while self.messages.front().is_some_and(|(last, _)| *last <= index) {
+            let (_, bytes) = self.messages.pop_front().expect("just seen");
+            self.bytes -= bytes;
+        }
+    }
+}
+
+impl Progress {
+    /// A follower whose log may agree up to before `next`.
+    pub fn new(next: Index) -> Self {
+        Self {
+            matched: Index(0),
+            next,
+            state: ProgressState::Probe { unanswered: None },
+            ticks_since_contact: 0,
+            missed_ticks: 0,
+            round_confirmed: 0,
+            commit_sent: Index(0),
+            commit_wanted: Index(0),
+            catch_up: CatchUpRound { goal: next.prev(), ticks: 0, kept_up: false },
+            loss_checked: false,
+            snapshot_failures: 0,
+            snapshot_rest_ticks: 0,
+        }
+    }
+
+    /// It holds the leader's log up to here, durably.
+    pub fn matched(&self) -> Index {
+        self.matched
+    }
+
+    /// The first entry it has not been sent.
+    pub fn next(&self) -> Index {
+        self.next
+    }
+
+    /// How entries travel to it.
+    pub fn state(&self) -> &ProgressState {
+        &self.state
+    }
+
+    /// How entries travel to it, to be changed.
+    pub(super) fn state_mut(&mut self) -> &mut ProgressState {
+        &mut self.state
+    }
+
+    /// It confirmed everything up to `index`, which the leader has.
+    pub fn confirm(&mut self, index: Index, log_base: Index) {
+        self.matched = self.matched.max(index);
+        self.next = self.next.max(self.matched.next());
+        match &mut self.state {
+            ProgressState::Replicate(window) => window.free_to(index),
+            ProgressState::Probe { .. } => {
+                self.next = self.matched.next();
+                self.state = ProgressState::Replicate(Inflights::default());
+                self.snapshot_arrived();
+            }
+            ProgressState::Snapshot { .. } => {
+                // Once the log reaches back to what it holds, it needs no snapshot.
+                if self.matched >= log_base {
+                    self.next = self.matched.next();
+                    self.state = ProgressState::Replicate(Inflights::default());
+                    self.snapshot_arrived();
+                }
+            }
+        }
+    }
+
+    /// It does not hold the entry at `prev`, and can at best agree up to `possible`. False if the
+    /// rejection is stale.
+    pub fn reject(&mut self, prev: Index, possible: Index) -> bool {
+        match &mut self.state {
+            ProgressState::Replicate(_) => {
+                // Something before `prev` was lost on the way.
+                if prev <= self.matched {
+                    return false;
+                }
+                self.probe_from(self.matched.next());
+                true
+            }
+            ProgressState::Probe { unanswered } => {
+                // It lacks the entry before the probe, or the last one in it.
+                let is_current = prev.next() == self.next || *unanswered == Some(prev);
+                if !is_current || prev <= self.matched {
+                    return false;
+                }
+                let next = possible.next().min(prev).min(self.next).max(self.matched.next());
+                self.probe_from(next);
+                true
+            }
+            ProgressState::Snapshot { .. } => false,
+        }
+    }
+
+    /// The connection broke: messages may be lost. The transfer of a snapshot has its own report.
+    ///
+    /// `matched` is valid for one connection only: the peer may come back with an empty disk, and
+    /// its rejection must not count as stale then. Resetting it can delay a commit by one round
+    /// trip, and undoes none.
+    pub fn link_lost(&mut self) {
+        self.catch_up.kept_up = false;
+        match &self.state {
+            // The second report of one broken connection: where to probe is known already.
+            ProgressState::Probe { .. } if self.matched == Index(0) => self.probe_from(self.next),
+            ProgressState::Probe { .. } | ProgressState::Replicate(_) => {
+                let next = self.matched.next();
+                self.matched = Index(0);
+                self.probe_from(next);
+            }
+            ProgressState::Snapshot { .. } => {}
+        }
+    }
+
+    /// Starts probing at `next`.
+    pub fn probe_from(&mut self, next: Index) {
+        assert!(next > self.matched, "what matched stays matched");
+        self.next = next;
+        self.state = ProgressState::Probe { unanswered: None };
+    }
+
+    /// Stops probing until it replies to a heartbeat, as if a probe without entries had been sent.
+    pub fn pause(&mut self) {
+        if let ProgressState::Probe { unanswered } = &mut self.state {
+            *unanswered = Some(self.next.prev());
+        }
+    }
+
+    /// The next probe may be sent, whether there was a reply to the last one or not.
+    pub fn resume(&mut self) {
+        if let ProgressState::Probe { unanswered } = &mut self.state {
+            *unanswered = None;
+        }
+    }
+
+    /// A snapshot did not arrive. After the first failure, which may be the network's, the next is
+    /// sent at once. Then the delay doubles with each failure, beginning with `first_rest_ticks`.
+    pub fn snapshot_failed(&mut self, first_rest_ticks: u32) {
+        self.snapshot_failures = self.snapshot_failures.saturating_add(1);
+        if let Some(doublings) = self.snapshot_failures.checked_sub(2) {
+            let doublings = doublings.min(SNAPSHOT_REST_DOUBLINGS_MAX);
+            self.snapshot_rest_ticks = first_rest_ticks.saturating_mul(1 << doublings);
+        }
+    }
+
+    /// A snapshot arrived, or none is needed.
+    pub fn snapshot_arrived(&mut self) {
+        self.snapshot_failures = 0;
+        self.snapshot_rest_ticks = 0;
+    }
+
+    /// It needs a snapshot.
+    pub fn await_snapshot(&mut self) {
+        self.state = ProgressState::Snapshot { waited_ticks: 0 };
+    }
+
+    /// Entries of `bytes` bytes up to `last` were sent.
+    pub fn sent(&mut self, last: Index, bytes: usize) {
+        match &mut self.state {
+            ProgressState::Probe { unanswered } => *unanswered = Some(last),
+            ProgressState::Replicate(window) => {
+                if last >= self.next {
+                    self.next = last.next();
+                    window.push(last, bytes);
+                }
+            }
+            ProgressState::Snapshot { .. } => {}
+        }
+    }
+
+    /// Holds after every input.
+    pub fn assert_invariants(&self, log_last: Index) {
+        assert!(self.matched < self.next, "next is beyond what matches");
+        assert!(self.matched <= log_last, "no follower confirms more than the leader has");
+        assert!(self.next <= log_last.next(), "nothing was sent that the leader lacks");
+    }
+}
+
+#[cfg(feature = "sim")]
+impl Progress {
+    /// For fingerprints of the model checker.
+    pub fn encode(&self, out: &mut StateEncoder<'_>) {
+        let Self {
+            matched,
+            next,
+            state,
+            ticks_since_contact,
+            missed_ticks,
+            round_confirmed,
+            commit_sent,
+            commit_wanted,
+            catch_up: CatchUpRound { goal, ticks, kept_up },
+            loss_checked,
+            snapshot_failures,
+            snapshot_rest_ticks,
+        } = self;
+        out.number(matched.0);
+        out.number(next.0);
+        out.tick_count(*ticks_since_contact);
+        out.tick_count(*missed_ticks);
+        out.number(*round_confirmed);
+        out.number(commit_sent.0);
+        out.number(commit_wanted.0);
+        out.number(goal.0);
+        out.tick_count(*ticks);
+        out.flag(*kept_up);
+        out.flag(*loss_checked);
+        // Also where ticks are ignored: a tick of a leader ends a rest.
+        out.number(u64::from(*snapshot_failures));
+        out.number(u64::from(*snapshot_rest_ticks));
+        match state {
+            ProgressState::Probe { unanswered } => {
+                out.number(1);
+                out.number(unanswered.map_or(0, |last| last.0 + 1));
+            }
+            ProgressState::Replicate(Inflights { messages, bytes: _ }) => {
+                out.number(2);
+                out.list_of(messages.iter(), |out, (last, bytes)| {
+                    out.number(last.0);
+                    out.number(*bytes as u64);
+                });
+            }
+            ProgressState::Snapshot { waited_ticks } => {
+                out.number(3);
+                out.tick_count(*waited_ticks);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn replicating(matched: u64) -> Progress {
+        let mut progress = Progress::new(Index(matched + 1));
+        progress.confirm(Index(matched), Index(0));
+        progress
+    }
+
+    #[test]
+    fn the_window_counts_messages_and_bytes() {
+        let mut window = Inflights::default();
+        assert!(!window.is_full(2, 100));
+        window.push(Index(1), 40);
+        assert!(!window.is_full(2, 100));
+        window.push(Index(3), 40);
+        assert!(window.is_full(2, 100));
+        assert!(window.is_full(9, 80));
+        window.free_to(Index(2));
+        assert!(!window.is_full(2, 41));
+        assert!(window.is_full(2, 40));
+        window.free_to(Index(9));
+        assert_eq!(window, Inflights::default());
+    }
+
+    #[test]
+    fn stale_rejections_change_nothing() {
+        let mut progress = replicating(5);
+        progress.sent(Index(9), 10);
+        let before = progress.clone();
+        for prev in 0..=5 {
+            assert!(!progress.reject(Index(prev), Index(0)), "matched prev {prev}");
+        }
+        assert_eq!(progress, before);
+
+        assert!(progress.reject(Index(9), Index(0)));
+        assert_eq!(progress.next(), Index(6), "falls back to what matches, never below");
+        let before = progress.clone();
+        for prev in [0, 4, 5, 6, 9, u64::MAX - 1] {
+            assert!(!progress.reject(Index(prev), Index(0)), "not the probe's prev: {prev}");
+        }
+        assert_eq!(progress, before);
+    }
+
+    #[test]
+    fn a_probe_moves_back_by_the_hint_but_always_moves() {
+        let mut progress = Progress::new(Index(11));
+        assert!(progress.reject(Index(10), Index(4)));
+        assert_eq!(progress.next(), Index(5));
+        // A hint that points at or beyond the rejected entry still moves back by one.
+        assert!(progress.reject(Index(4), Index(99)));
+        assert_eq!(progress.next(), Index(4));
+        assert!(progress.reject(Index(3), Index(0)));
+        assert_eq!(progress.next(), Index(1));
+        assert!(!progress.reject(Index(0), Index(0)), "nothing comes before the log");
+        assert_eq!(progress.next(), Index(1));
+    }
+
+    #[test]
+    fn a_lost_probe_is_repeated_when_its_last_entry_is_rejected() {
+        let mut progress = Progress::new(Index(5));
+        progress.sent(Index(9), 10);
+        assert!(!progress.reject(Index(7), Index(2)), "nothing was asked about this entry");
+        assert!(progress.reject(Index(9), Index(7)));
+        assert_eq!(progress.next(), Index(5), "a probe never moves forward");
+        progress.sent(Index(9), 10);
+        assert!(progress.reject(Index(9), Index(2)));
+        assert_eq!(progress.next(), Index(3), "the hint is as good as that of any rejection");
+    }
+
+    #[test]
+    fn one_probe_is_sent_at_a_time() {
+        let mut progress = Progress::new(Index(1));
+        progress.sent(Index(3), 9);
+        assert_eq!(progress.state(), &ProgressState::Probe { unanswered: Some(Index(3)) });
+        progress.resume();
+        assert_eq!(progress.state(), &ProgressState::Probe { unanswered: None });
+        progress.sent(Index(3), 9);
+        assert_eq!(progress.next(), Index(1), "a probe promises nothing");
+        progress.confirm(Index(3), Index(0));
+        assert_eq!(progress.state(), &ProgressState::Replicate(Inflights::default()));
+        assert_eq!(progress.next(), Index(4));
+    }
+
+    #[test]
+    fn a_snapshot_ends_when_the_log_reaches_back_again() {
+        let mut progress = Progress::new(Index(1));
+        progress.await_snapshot();
+        assert!(!progress.reject(Index(0), Index(0)));
+        progress.confirm(Index(4), Index(9));
+        assert_eq!(progress.state(), &ProgressState::Snapshot { waited_ticks: 0 });
+        progress.confirm(Index(9), Index(9));
+        assert_eq!(progress.state(), &ProgressState::Replicate(Inflights::default()));
+        assert_eq!((progress.matched(), progress.next()), (Index(9), Index(10)));
+    }
+
+    #[test]
+    fn a_rejection_counts_after_a_member_lost_its_disk() {
+        // Bug: its rejections counted as stale, since it had once acknowledged more, and it stayed
+        // empty for as long as the same leader led.
+        let mut progress = Progress::new(Index(1));
+        progress.confirm(Index(9), Index(0));
+        progress.link_lost();
+        assert_eq!((progress.matched(), progress.next()), (Index(0), Index(10)));
+        assert!(progress.reject(Index(9), Index(0)), "valid on a new connection");
+        assert_eq!(progress.next(), Index(1));
+    }
+}

@@ -1,0 +1,109 @@
+//! Proposals: how commands get into the log (§5.3, §8), on the leader or through a follower.
+//!
+//! Only the leader appends. A follower forwards proposals and recognises their entries when they
+//! are applied. Messages may be repeated, so the leader keeps the highest sequence that it has
+//! handled per origin and term: no proposal is appended twice, and a refused one stays refused. A
+//! refusal guarantees that the proposal will never take effect, so only a member that can know that
+//! sends one. Otherwise there is no reply, and the change of leader shows the origin that the
+//! outcome is unknown.
+
+use crate::raft::message::{Body, Refusal};
+use crate::raft::node::RaftNode;
+use crate::raft::types::{Entry, EntryId, NodeId, Payload, Proposal, RequestId};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+/// What the leader decides itself may take this much more room than what clients propose, as a part
+/// of that: however much they write, leases end in time.
+const RESERVED_PART: usize = 8;
+
+impl RaftNode {
+    /// Appends commands to the log if this member leads, else forwards them to the leader. Refused
+    /// ones come back in `Ready.refused`; the outcome of the others shows when they are applied.
+    pub fn propose(&mut self, proposals: Vec<Proposal>) {
+        if let Some(leader) = self.role.reachable_leader() {
+            if !proposals.is_empty() {
+                self.send(leader, Body::Propose { proposals });
+            }
+        } else if let Some((ids, why)) =
+            self.append_proposals(proposals, self.config.uncommitted_bytes_max)
+        {
+            self.out.refused.extend(ids.into_iter().map(|id| (id, why)));
+        }
+        self.assert_invariants();
+    }
+
+    /// Appends commands that the leader decides on itself, if this member leads. Refused ones come
+    /// back in `Ready.refused`.
+    pub fn propose_as_leader(&mut self, proposals: Vec<Proposal>) {
+        let bytes_max = self.config.uncommitted_bytes_max;
+        let with_reserve = bytes_max.saturating_add(bytes_max / RESERVED_PART);
+        if let Some((ids, why)) = self.append_proposals(proposals, with_reserve) {
+            self.out.refused.extend(ids.into_iter().map(|id| (id, why)));
+        }
+        self.assert_invariants();
+    }
+
+    /// A follower forwards proposals, in this term.
+    pub(crate) fn handle_propose(&mut self, from: NodeId, proposals: Vec<Proposal>) {
+        if !self.forwards.is_complete() {
+            mark(Mark::ProposalUnanswered);
+            return;
+        }
+        let proposals = self.forwards.fresh_proposals(from, proposals);
+        let bytes_max = self.config.uncommitted_bytes_max;
+        if let Some((ids, why)) = self.append_proposals(proposals, bytes_max)
+            && !ids.is_empty()
+        {
+            self.send(from, Body::Refused { ids, why });
+        }
+    }
+
+    /// A leader refused what this member forwarded.
+    pub(crate) fn handle_refused(&mut self, ids: Vec<RequestId>, why: Refusal) {
+        let own = self.config.id;
+        for id in ids.into_iter().filter(|id| id.origin == own) {
+            if let Some(follower) = self.role.follower_mut() {
+                follower.reads.remove(id);
+            }
+            self.out.refused.push((id, why));
+        }
+    }
+
+    /// Appends as many as fit, in order, if this member leads: with what is not applied, at most
+    /// `bytes_max`. Returns what did not, and why.
+    fn append_proposals(
+        &mut self,
+        proposals: Vec<Proposal>,
+        bytes_max: usize,
+    ) -> Option<(Vec<RequestId>, Refusal)> {
+        let all = |proposals: Vec<Proposal>| proposals.iter().map(|one| one.id).collect();
+        let Some(leader) = self.role.leader() else {
+            return Some((all(proposals), Refusal::NotLeader));
+        };
+        let mut transferring = leader.transfer.is_some();
+        transferring &= !mutant(Mutant::ProposeInTransfer);
+        if transferring {
+            mark(Mark::ProposalInTransfer);
+            return Some((all(proposals), Refusal::Transferring));
+        }
+        let mut proposals = proposals.into_iter();
+        while let Some(proposal) = proposals.next() {
+            let id = proposal.id;
+            let entry = self.next_entry(Payload::Command(proposal));
+            let waiting = self.log.unapplied_bytes();
+            let total = waiting.saturating_add(entry.size_bytes());
+            if waiting > 0 && total > bytes_max {
+                // Nor smaller ones after it: the order per origin is kept.
+                let ids = std::iter::once(id).chain(proposals.map(|one| one.id)).collect();
+                return Some((ids, Refusal::Busy));
+            }
+            self.log.append(entry);
+        }
+        None
+    }
+
+    /// An entry of this term, to stand at the end of the log.
+    pub(crate) fn next_entry(&self, payload: Payload) -> Entry {
+        Entry { id: EntryId { term: self.term, index: self.log.last().index.next() }, payload }
+    }
+}

@@ -1,0 +1,148 @@
+//! Snapshots for followers that need discarded parts of the log (§7).
+//!
+//! The core handles only the metadata of a snapshot. The caller transfers the content, checks it
+//! before it passes `InstallSnapshot` to the core, and loads it into the state machine. The leader
+//! requests the transfer of a snapshot once and waits for the caller's report. Since the report may
+//! be lost, it probes the follower regularly, and finally requests a snapshot again. If snapshots
+//! to a follower fail repeatedly (its disk may be full), the delay between them grows: each attempt
+//! costs disk and network in proportion to the state.
+
+use crate::raft::message::Body;
+use crate::raft::node::RaftNode;
+use crate::raft::types::{Index, NodeId, SnapshotMeta};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+use super::progress::{Progress, ProgressState};
+
+/// After this many election timeouts without a report, a snapshot is requested again.
+const SNAPSHOT_PATIENCE_TIMEOUTS: u32 = 32;
+
+/// How much memory applied entries may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogCacheLimits {
+    /// Those that only an unreachable follower may need, in bytes.
+    pub bytes_max: usize,
+    /// Those that a reachable follower lacks, in bytes: at least as much.
+    pub lagging_bytes_max: usize,
+}
+
+impl RaftNode {
+    /// The transfer of a snapshot up to `upto` to `peer` has ended. `ok`: it was received
+    /// completely. The follower acknowledges it by a message.
+    pub fn snapshot_sent(&mut self, peer: NodeId, ok: bool, upto: Index) {
+        let last = self.log.last().index;
+        let timeout_ticks = self.config.election_ticks_max;
+        let Some(progress) = self.role.progress_mut(peer) else { return };
+        match progress.state() {
+            ProgressState::Snapshot { .. } => {
+                if ok {
+                    progress.snapshot_arrived();
+                } else {
+                    mark(Mark::SnapshotFailed);
+                    progress.snapshot_failed(timeout_ticks);
+                }
+                let reached = if ok { upto.min(last) } else { Index(0) };
+                progress.probe_from(reached.max(progress.matched()).next());
+                // Until the follower's next reply: one that fails at once does not get another at
+                // once.
+                progress.pause();
+            }
+            ProgressState::Probe { .. } | ProgressState::Replicate(_) => {}
+        }
+        self.assert_invariants();
+    }
+
+    /// A tick for followers that wait for a snapshot.
+    pub(super) fn tick_snapshots(&mut self) {
+        let timeout_ticks = self.config.election_ticks_max;
+        let Some(leader) = self.role.leader_mut() else { return };
+        let mut look_at = Vec::new();
+        for (id, progress) in &mut leader.peers {
+            let next = progress.matched().next();
+            progress.snapshot_rest_ticks = progress.snapshot_rest_ticks.saturating_sub(1);
+            if let ProgressState::Snapshot { waited_ticks } = progress.state_mut() {
+                *waited_ticks += 1;
+                if *waited_ticks >= timeout_ticks * SNAPSHOT_PATIENCE_TIMEOUTS {
+                    progress.probe_from(next);
+                } else if *waited_ticks % timeout_ticks == 0 {
+                    look_at.push(*id);
+                }
+            }
+        }
+        // A peer that has the snapshot acknowledges this; any other reply is stale.
+        let (prev, commit) = (self.log.base(), self.log.committed());
+        for id in look_at {
+            self.send(id, Body::Append { prev, entries: Vec::new(), commit });
+        }
+    }
+
+    /// A complete snapshot has arrived.
+    pub(crate) fn handle_install_snapshot(&mut self, meta: SnapshotMeta) {
+        let last = meta.last;
+        let mut stale = last.index <= self.log.committed();
+        stale &= !mutant(Mutant::StaleSnapshot);
+        let mut held = self.log.holds(last);
+        held &= !mutant(Mutant::SnapshotCutsLog);
+        if stale {
+            mark(Mark::StaleSnapshotIgnored);
+            // Everything in it is committed here already.
+            self.set_pending_ack(self.log.committed());
+        } else if held {
+            mark(Mark::SnapshotHeldAlready);
+            // The log contains all of it: only the commit index is new (§7).
+            self.log.commit_to(last.index);
+            self.set_pending_ack(last.index);
+        } else {
+            mark(Mark::SnapshotReplacesLog);
+            self.log.restore(last);
+            if !mutant(Mutant::SnapshotKeepsMembership) {
+                self.membership.restore(meta.config);
+            }
+            self.set_pending_ack(last.index);
+        }
+    }
+
+    /// Discards applied entries, oldest first, until the rest is within `limits`, but keeps what a
+    /// reachable follower lacks. Without these entries the follower would need a snapshot, and by
+    /// the time it had that, the log might begin later: while writes continue, it would never catch
+    /// up. Each call discards a bounded number.
+    pub fn shrink_log(&mut self, limits: LogCacheLimits) {
+        let base = self.log.base().index;
+        let held = self.least_matched_in_touch();
+        let lacking = held.is_some_and(|held| held <= base);
+        let bytes_max = if lacking { limits.lagging_bytes_max } else { limits.bytes_max };
+        let Some(compactable) = self.log.compactable_to(bytes_max) else {
+            return;
+        };
+        if lacking {
+            mark(Mark::LaggardGivenUp);
+        }
+        let upto = held.filter(|_| !lacking).map_or(compactable, |held| compactable.min(held));
+        if upto < compactable {
+            mark(Mark::LogKeptForLaggard);
+        }
+        self.compact(upto);
+    }
+
+    /// Whether this member leads, and a follower is unreachable. That needs entries on its return.
+    pub fn has_absent_follower(&self) -> bool {
+        let mut followers = self.role.leader().into_iter().flat_map(|leader| leader.peers.values());
+        followers.any(|progress| progress.ticks_since_contact >= self.config.election_ticks_max)
+    }
+
+    /// What every reachable follower holds.
+    fn least_matched_in_touch(&self) -> Option<Index> {
+        let leader = self.role.leader()?;
+        let in_touch =
+            |progress: &&Progress| progress.ticks_since_contact < self.config.election_ticks_max;
+        leader.peers.values().filter(in_touch).map(Progress::matched).min()
+    }
+
+    /// Discards entries up to `upto`, all of them applied. A follower that lacks one of them will
+    /// need a snapshot.
+    pub fn compact(&mut self, upto: Index) {
+        self.log.compact(upto);
+        self.membership.compact(upto.min(self.log.base().index));
+        self.assert_invariants();
+    }
+}

@@ -1,0 +1,416 @@
+//! Raft's invariants (figure 3 of the paper, §5, §6, §8; thesis, chapters 3, 4 and 6). For tests
+//! only.
+//!
+//! The golden scripts, the model checker and the simulator run clusters in different ways, and each
+//! passes what it observes to these checks. Nothing here calls the code under test: quorums, for
+//! example, are counted again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use crate::raft::message::{Body, Message};
+use crate::raft::node::RaftNode;
+use crate::raft::ready::ReadState;
+use crate::raft::types::{
+    Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, RequestId, Term,
+};
+
+/// An invariant that does not hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// What should hold.
+    pub property: &'static str,
+    /// What was observed instead.
+    pub detail: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.property, self.detail)
+    }
+}
+
+/// What a check returns.
+pub type Checked<T = ()> = Result<T, Violation>;
+
+/// `property` holds, or else `detail` says what was observed.
+pub fn check(holds: bool, property: &'static str, detail: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(Violation { property, detail: detail() }) }
+}
+
+/// The result of a check that has to pass.
+///
+/// # Panics
+///
+/// If it did not.
+#[track_caller]
+pub fn assert_holds<T>(checked: Checked<T>) -> T {
+    checked.unwrap_or_else(|violation| panic!("{violation}"))
+}
+
+/// Whether a majority of the voters `agrees`; in a joint configuration, a majority of each half.
+pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {
+    let majority = |half: &BTreeSet<NodeId>| {
+        half.iter().filter(|voter| agrees(**voter)).count() > half.len() / 2
+    };
+    majority(&config.voters) && (config.outgoing.is_empty() || majority(&config.outgoing))
+}
+
+/// Terms rise, a vote is final for its term, and the commit index never decreases (§5.1).
+pub fn hard_state_advances(before: &HardState, after: &HardState) -> Checked {
+    let detail = || format!("{before:?} became {after:?}");
+    check(after.term >= before.term, "the term never decreases", detail)?;
+    let vote_stands =
+        after.term > before.term || before.vote.is_none() || after.vote == before.vote;
+    check(vote_stands, "a vote is final for its term", detail)?;
+    check(after.commit >= before.commit, "the commit index never decreases", detail)
+}
+
+/// The state of a running member that never goes back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Watermarks {
+    /// Term, vote and commit index.
+    pub hard_state: HardState,
+    /// The last index applied.
+    pub applied: Index,
+}
+
+impl Watermarks {
+    /// That of `node`.
+    pub fn of(node: &RaftNode) -> Self {
+        let (term, vote, commit) = (node.term(), node.vote, node.committed());
+        Self { hard_state: HardState { term, vote, commit }, applied: node.applied_index() }
+    }
+
+    /// `node` has taken a step: nothing went back, and each stage of its log is within the next.
+    pub fn advance(&mut self, node: &RaftNode) -> Checked {
+        let before = std::mem::replace(self, Self::of(node));
+        let after = *self;
+        hard_state_advances(&before.hard_state, &after.hard_state)?;
+        let detail = || format!("member {}: {before:?} became {after:?}", node.id());
+        check(after.applied >= before.applied, "the applied index never decreases", detail)?;
+        let commit = after.hard_state.commit;
+        let stages = [node.first_index().prev().max(after.applied), commit, node.last_index()];
+        check(stages.is_sorted(), "compacted and applied <= committed <= last", || {
+            format!("member {}: {stages:?}", node.id())
+        })
+    }
+}
+
+/// The leader of each term: there is one at most (Election Safety, §5.2).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leaders(BTreeMap<Term, NodeId>);
+
+impl Leaders {
+    /// `id` leads in `term`. True if that was not known.
+    pub fn elected(&mut self, id: NodeId, term: Term) -> Checked<bool> {
+        let known = self.0.insert(term, id);
+        check(known.is_none_or(|known| known == id), "a term has one leader at most", || {
+            format!("{id} leads term {term}, and so does {known:?}")
+        })?;
+        Ok(known.is_none())
+    }
+
+    /// The leader of `term`.
+    pub fn of(&self, term: Term) -> Option<NodeId> {
+        self.0.get(&term).copied()
+    }
+
+    /// The leaders of `term` and of later ones.
+    pub fn since(&self, term: Term) -> impl DoubleEndedIterator<Item = (Term, NodeId)> {
+        self.0.range(term..).map(|(term, id)| (*term, *id))
+    }
+}
+
+/// All entries that any member has committed (State Machine Safety, §5.4.3).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Committed(Vec<Entry>);
+
+impl Committed {
+    /// The entries, from index 1 on.
+    pub fn entries(&self) -> &[Entry] {
+        &self.0
+    }
+
+    /// The last one.
+    pub fn last(&self) -> EntryId {
+        self.0.last().map_or(EntryId::default(), |entry| entry.id)
+    }
+
+    /// The entry at `index`.
+    pub fn at(&self, index: Index) -> Option<&Entry> {
+        self.0.get(usize::try_from(index.0).ok()?.checked_sub(1)?)
+    }
+
+    /// `member` has committed `entry`. The first time, the disks of a quorum must hold it. True if
+    /// it was the first.
+    pub fn commit(
+        &mut self,
+        member: NodeId,
+        entry: &Entry,
+        is_durable: impl FnOnce() -> bool,
+    ) -> Checked<bool> {
+        if self.at(entry.id.index).is_some() {
+            self.agrees(member, entry)?;
+            return Ok(false);
+        }
+        let next = self.last().index.next();
+        check(entry.id.index == next, "entries are committed in order", || {
+            format!("{member} commits {} where {next} is next", entry.id)
+        })?;
+        check(is_durable(), "a committed entry is durable on a quorum", || {
+            format!("{member} commits {entry:?}")
+        })?;
+        self.0.push(entry.clone());
+        Ok(true)
+    }
+
+    /// `member` has committed `entry`, or applies it: it is what the others have at this index.
+    pub fn agrees(&self, member: NodeId, entry: &Entry) -> Checked {
+        let known = self.at(entry.id.index);
+        check(known == Some(entry), "members commit the same entries", || {
+            format!("{member} has {entry:?}, and {known:?} is committed")
+        })
+    }
+
+    /// `member` has a snapshot up to `last`.
+    pub fn contains(&self, member: NodeId, last: EntryId) -> Checked {
+        let known = self.at(last.index).map(|entry| entry.id);
+        check(
+            last.index == Index(0) || known == Some(last),
+            "a snapshot holds committed entries",
+            || format!("{member} has one up to {last}, and {known:?} is committed"),
+        )
+    }
+
+    /// Leader Completeness (§5.4.3): the log of `leader`, elected in `term`, contains all that is
+    /// committed. By Log Matching it is enough that it contains the last entry. A candidate whose
+    /// votes arrive late may lack what a leader of a later term has committed meanwhile.
+    pub fn in_log_of(
+        &self,
+        leader: NodeId,
+        term: Term,
+        contains: impl FnOnce(EntryId) -> bool,
+    ) -> Checked {
+        let last = self.last();
+        let complete = last.index == Index(0) || last.term > term || contains(last);
+        check(complete, "a leader's log contains all committed entries", || {
+            format!("{leader} leads term {term} without {last}")
+        })
+    }
+
+    /// The membership as of `index`, in a cluster that began with `initial`.
+    pub fn configuration_at<'a>(
+        &'a self,
+        index: Index,
+        initial: &'a Configuration,
+    ) -> &'a Configuration {
+        let mut latest_first = self.0.iter().take(index.0 as usize).rev();
+        latest_first.find_map(configuration_in).unwrap_or(initial)
+    }
+}
+
+/// The membership that `entry` begins.
+pub fn configuration_in(entry: &Entry) -> Option<&Configuration> {
+    match &entry.payload {
+        Payload::Config(config) => Some(config),
+        Payload::Noop | Payload::Command(_) => None,
+    }
+}
+
+/// The request that put the command of `entry` into the log.
+pub fn request_in(entry: &Entry) -> Option<RequestId> {
+    match &entry.payload {
+        Payload::Command(proposal) => Some(proposal.id),
+        Payload::Noop | Payload::Config(_) => None,
+    }
+}
+
+/// All entries that any log ever held: an id names one entry, after one other (Log Matching, §5.3).
+#[derive(Clone, Debug, Default)]
+pub struct Written(BTreeMap<EntryId, (Term, Entry)>);
+
+impl Written {
+    /// A log holds `entry` after one of term `before`.
+    pub fn add(&mut self, before: Term, entry: &Entry) -> Checked {
+        let known = self.0.entry(entry.id).or_insert_with(|| (before, entry.clone()));
+        check(
+            known.0 == before && known.1 == *entry,
+            "an id names one entry and one history",
+            || format!("{entry:?} after term {before}, and {:?} after term {}", known.1, known.0),
+        )
+    }
+
+    /// The entry of this id.
+    pub fn get(&self, id: EntryId) -> Option<&Entry> {
+        self.0.get(&id).map(|(_, entry)| entry)
+    }
+}
+
+/// Log Matching for two logs, without their history: up to the last id that both hold at an index,
+/// they are equal.
+pub fn logs_match(one: &[Entry], other: &[Entry]) -> Checked {
+    let first = |log: &[Entry]| log.first().map_or(Index(0), |entry| entry.id.index);
+    let from = first(one).max(first(other));
+    let mut differs = None;
+    let one = one.iter().skip_while(|entry| entry.id.index < from);
+    for (one, other) in one.zip(other.iter().skip_while(|entry| entry.id.index < from)) {
+        if one != other {
+            differs.get_or_insert(one.id);
+        }
+        check(one.id != other.id || differs.is_none(), "logs match up to a common id", || {
+            format!("both hold {}, but they differ at {differs:?}", one.id)
+        })?;
+    }
+    Ok(())
+}
+
+/// What callers were told of their requests: reads are linearizable (§8), and a refused proposal
+/// never takes effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Requests {
+    /// Proposals that were refused.
+    pub refused: BTreeSet<RequestId>,
+    /// Reads without a reply, and what was committed when each was requested.
+    pub reads: BTreeMap<RequestId, Index>,
+}
+
+impl Requests {
+    /// A read index is requested.
+    pub fn read(&mut self, id: RequestId, committed: &Committed) {
+        self.reads.insert(id, committed.last().index);
+    }
+
+    /// A read index is known.
+    pub fn read_answered(&mut self, state: ReadState) -> Checked {
+        let least = self.reads.remove(&state.id);
+        check(least.is_some(), "a read gets one reply", || format!("{state:?}"))?;
+        check(least <= Some(state.index), "no read is stale", || {
+            format!("{state:?}, but {least:?} was committed when it was requested")
+        })
+    }
+
+    /// A proposal or a read is refused.
+    pub fn refused(&mut self, id: RequestId, committed: &Committed) -> Checked {
+        if self.reads.remove(&id).is_some() {
+            return Ok(());
+        }
+        self.refused.insert(id);
+        let is_committed = committed.entries().iter().any(|entry| request_in(entry) == Some(id));
+        check(!is_committed, "a refused proposal has no effect", || format!("{id:?} is committed"))
+    }
+
+    /// `entry` is about to join `committed`.
+    pub fn committed(&self, entry: &Entry, committed: &Committed) -> Checked {
+        let Some(id) = request_in(entry) else { return Ok(()) };
+        let again = committed.entries().iter().any(|other| request_in(other) == Some(id));
+        check(!again, "a proposal is committed once", || format!("{id:?}"))?;
+        check(!self.refused.contains(&id), "a refused proposal has no effect", || {
+            format!("{id:?} is committed")
+        })
+    }
+
+    /// `member` crashed, and with it the reads that it had received.
+    pub fn crashed(&mut self, member: NodeId) {
+        self.reads.retain(|read, _| read.origin != member);
+    }
+}
+
+/// `next` may follow `before` in a log (§6): voters change by way of a joint configuration, so the
+/// quorums of successive configurations always meet. New voters were learners, and removed members
+/// never return.
+pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Checked {
+    let detail = || format!("{before:?} became {next:?}");
+    check(!next.voters.is_empty(), "a configuration has voters", detail)?;
+    if before.is_joint() {
+        let left = !next.is_joint() && next.voters == before.voters;
+        check(left, "a joint configuration is left for its incoming half", detail)?;
+    } else if next.is_joint() {
+        let outgoing = next.outgoing == before.voters;
+        check(outgoing, "a joint configuration begins with the voters there are", detail)?;
+    } else {
+        check(next.voters == before.voters, "voters change by joint consensus", detail)?;
+    }
+    let learned = next.voters.iter().all(|voter| before.is_member(*voter));
+    check(learned, "new voters were learners", detail)?;
+    let removed_stay = next.removed.is_superset(&before.removed)
+        && !next.voters.iter().chain(&next.learners).any(|id| next.removed.contains(id));
+    check(removed_stay, "removed members never return", detail)
+}
+
+/// What `message` reveals is durable at its sender, whose disk holds `hard_state` and a log up to
+/// `last` (§5.1; thesis §3.8). A sender that has come to a later term may have replaced the end of
+/// its log since.
+pub fn revealed_is_durable(hard_state: &HardState, last: EntryId, message: &Message) -> Checked {
+    let later = hard_state.term > message.term;
+    let entered = hard_state.term >= message.term;
+    let holds = match &message.body {
+        // It carries the term that the candidate would enter.
+        Body::Vote { granted: true, pre_vote: true } => true,
+        Body::RequestVote { pre_vote: true, .. } => hard_state.term.next() >= message.term,
+        Body::Vote { granted: true, pre_vote: false } => {
+            later || (entered && hard_state.vote == Some(message.to))
+        }
+        Body::RequestVote { pre_vote: false, last: named, .. } => {
+            later || (entered && hard_state.vote == Some(message.from) && last >= *named)
+        }
+        Body::Appended { last: acknowledged } => later || (entered && last.index >= *acknowledged),
+        _ => entered,
+    };
+    check(holds, "term, vote and entries are durable before a message reveals them", || {
+        format!("{message:?} with {hard_state:?} and a log up to {last} on disk")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::testing::id;
+
+    fn entry(term: u64, index: u64) -> Entry {
+        Entry { id: EntryId { term: Term(term), index: Index(index) }, payload: Payload::Noop }
+    }
+
+    #[test]
+    fn a_term_has_one_leader() {
+        let mut leaders = Leaders::default();
+        assert_eq!(leaders.elected(id(1), Term(2)), Ok(true));
+        assert_eq!(leaders.elected(id(1), Term(2)), Ok(false));
+        assert!(leaders.elected(id(2), Term(2)).is_err());
+    }
+
+    #[test]
+    fn committed_entries_are_durable_in_order_and_equal() {
+        let mut committed = Committed::default();
+        assert!(committed.commit(id(1), &entry(1, 1), || false).is_err());
+        assert!(committed.commit(id(1), &entry(1, 2), || true).is_err());
+        assert_eq!(committed.commit(id(1), &entry(1, 1), || true), Ok(true));
+        assert_eq!(committed.commit(id(2), &entry(1, 1), || false), Ok(false));
+        assert!(committed.commit(id(3), &entry(2, 1), || true).is_err());
+        assert!(committed.in_log_of(id(3), Term(1), |_| false).is_err());
+        assert_eq!(committed.in_log_of(id(3), Term(0), |_| false), Ok(()), "elected late");
+    }
+
+    #[test]
+    fn logs_may_differ_only_after_the_last_common_id() {
+        let log = |terms: &[u64]| -> Vec<Entry> {
+            (1..).zip(terms).map(|(index, term)| entry(*term, index)).collect()
+        };
+        assert_eq!(logs_match(&log(&[1, 1, 2]), &log(&[1, 1, 3, 3])), Ok(()));
+        assert_eq!(logs_match(&log(&[1, 1, 2])[2..], &log(&[1, 1, 2])), Ok(()));
+        assert!(logs_match(&log(&[1, 1, 3]), &log(&[1, 2, 3])).is_err());
+    }
+
+    #[test]
+    fn voters_change_by_joint_consensus() {
+        let voters = |ids: &[u64]| ids.iter().map(|raw| id(*raw)).collect::<BTreeSet<_>>();
+        let simple = |ids| Configuration { voters: voters(ids), ..Configuration::default() };
+        let before = Configuration { learners: voters(&[4]), ..simple(&[1, 2, 3]) };
+        let joint = Configuration { outgoing: voters(&[1, 2, 3]), ..simple(&[1, 2, 4]) };
+        assert_eq!(configuration_follows(&before, &joint), Ok(()));
+        assert_eq!(configuration_follows(&joint, &simple(&[1, 2, 4])), Ok(()));
+        assert!(configuration_follows(&before, &simple(&[1, 2, 4])).is_err());
+        assert!(configuration_follows(&simple(&[1, 2, 3]), &joint).is_err(), "4 never learned");
+        assert!(configuration_follows(&joint, &simple(&[1, 2, 3])).is_err());
+    }
+}

@@ -1,0 +1,60 @@
+//! Small text files with one number each, for decisions at the start. They hold no data, so a
+//! damaged one is no reason to rebuild a member: it reads as the cautious value.
+
+use crate::storage::disk::Disk;
+use crate::storage::error::Error;
+
+use super::small_file;
+
+const FILE_BYTES_MAX: usize = 256;
+
+/// A file with one number. A missing file reads as zero.
+#[derive(Clone, Copy, Debug)]
+pub struct NumberFile {
+    pub(crate) name: &'static str,
+    if_damaged: u64,
+}
+
+/// When the history in this directory began, in milliseconds since 1970. Zero is earlier than any
+/// recorded time.
+pub const ORIGIN: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
+
+/// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
+pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
+
+impl NumberFile {
+    /// The number.
+    pub fn read<D: Disk>(self, disk: &D) -> Result<u64, Error> {
+        let Some(bytes) = small_file::read(disk, self.name, FILE_BYTES_MAX)? else { return Ok(0) };
+        let text = String::from_utf8_lossy(&bytes);
+        let number = text.lines().next().and_then(|line| line.parse().ok());
+        Ok(number.filter(|number| text == render(*number)).unwrap_or(self.if_damaged))
+    }
+
+    /// Replaces the number, durably.
+    pub fn write<D: Disk>(self, disk: &D, number: u64) -> Result<(), Error> {
+        small_file::replace(disk, self.name, &render(number))
+    }
+}
+
+fn render(number: u64) -> String {
+    small_file::with_checksum(&format!("{number}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::testing::SimDisk;
+
+    #[test]
+    fn a_damaged_number_reads_as_the_cautious_value() {
+        let disk = SimDisk::new(1);
+        for (file, cautious) in [(ORIGIN, 0), (FORCE_REFUSALS, 1)] {
+            assert_eq!(file.read(&disk).expect("reads"), 0);
+            file.write(&disk, 42).expect("writes");
+            assert_eq!(file.read(&disk).expect("reads"), 42);
+            disk.flip_bit(file.name, 0);
+            assert_eq!(file.read(&disk).expect("reads"), cautious);
+        }
+    }
+}

@@ -1,0 +1,374 @@
+//! The ids of this member's data directory and of its peers' directories, in a small text file. A
+//! directory gets a random id when it is created, and that of each peer is stored at the first
+//! contact.
+//!
+//! A directory id shows two things:
+//!
+//! - *The caller.* Only members know each other's directory ids, so a caller with the stored id is
+//!   that member. If no id is stored yet, the caller needs other evidence (see [`Claim`]).
+//!   Otherwise any host could take the place of a member that this one has not met.
+//! - *A lost disk.* A member that returns under its old id with an empty directory has lost its
+//!   votes and entries. Its new directory has another id, so its peers refuse it until the
+//!   cluster's configuration contains the new one (see `raft::rejoin`).
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use crate::raft::peer_claim::{Claim, ClaimCheck};
+use crate::raft::types::{DirectoryId, NodeId, Term, is_current};
+use crate::storage::disk::Disk;
+use crate::storage::error::Error;
+use crate::testpoints::{Mutant, mutant};
+
+use super::small_file;
+
+/// All releases use this name for the file.
+pub(crate) const FILE: &str = "instances";
+/// Enough for thousands of members.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// The directory of each peer.
+pub type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
+
+/// How a member begins again that lost its data directory, as its cluster told it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rejoined {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// The term in which it begins again.
+    pub term: Term,
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectoriesFile {
+    /// The id of this directory.
+    pub own: DirectoryId,
+    /// How the member began again, if it lost an earlier directory.
+    pub rejoined: Option<Rejoined>,
+    /// The directory of each peer as of the first contact.
+    pub recorded: DirectoryIds,
+}
+
+/// The directory ids, in memory and on disk.
+#[derive(Debug)]
+pub struct PeerDirectories<D: Disk> {
+    disk: D,
+    content: DirectoriesFile,
+    /// Those that the configuration in force names.
+    named: DirectoryIds,
+    /// Later directories than the known ones, of members that have shown who they are since the
+    /// start. The log that names them has not arrived yet.
+    later: DirectoryIds,
+}
+
+impl<D: Disk> PeerDirectories<D> {
+    /// The recorded ids. A new directory gets the id `fresh`, which is random.
+    pub fn open(disk: &D, fresh: DirectoryId) -> Result<Self, Error> {
+        if let Some(content) = read(disk)? {
+            return Ok(Self::new(disk, content));
+        }
+        Self::create(disk, fresh, None)
+    }
+
+    /// Records that the member begins again in this directory. Durable when this returns.
+    pub(crate) fn begin_again(
+        disk: &D,
+        own: DirectoryId,
+        rejoined: Rejoined,
+    ) -> Result<Self, Error> {
+        Self::create(disk, own, Some(rejoined))
+    }
+
+    fn create(disk: &D, own: DirectoryId, rejoined: Option<Rejoined>) -> Result<Self, Error> {
+        assert!(own.0 != 0, "zero stands for no directory");
+        let content = DirectoriesFile { own, rejoined, recorded: DirectoryIds::new() };
+        let directories = Self::new(disk, content);
+        directories.write()?;
+        Ok(directories)
+    }
+
+    fn new(disk: &D, content: DirectoriesFile) -> Self {
+        let disk = disk.clone();
+        Self { disk, content, named: DirectoryIds::new(), later: DirectoryIds::new() }
+    }
+
+    /// The id of this directory.
+    pub fn own(&self) -> DirectoryId {
+        self.content.own
+    }
+
+    /// How the member began again, if it lost an earlier directory.
+    pub fn rejoined(&self) -> Option<Rejoined> {
+        self.content.rejoined
+    }
+
+    /// The first directory that was met of each peer.
+    pub fn met(&self) -> &DirectoryIds {
+        &self.content.recorded
+    }
+
+    /// The directory by which `peer` is known: the one that the configuration names, or else the
+    /// first one that was met.
+    pub fn known(&self, peer: NodeId) -> Option<DirectoryId> {
+        self.named.get(&peer).or(self.content.recorded.get(&peer)).copied()
+    }
+
+    /// Sets the directories that the configuration in force names. Returns the members that were
+    /// known by another one until now.
+    pub fn set_named(&mut self, named: &DirectoryIds) -> Vec<NodeId> {
+        let before = std::mem::replace(&mut self.named, named.clone());
+        let recorded = &self.content.recorded;
+        let known = |named: &DirectoryIds, id: &NodeId| named.get(id).or(recorded.get(id)).copied();
+        let ids = before.keys().chain(named.keys().filter(|id| !before.contains_key(id)));
+        let differs = |id: &&NodeId| {
+            let earlier = known(&before, id);
+            earlier.is_some() && earlier != known(named, id)
+        };
+        ids.filter(differs).copied().collect()
+    }
+
+    /// Decides whether the other side of a connection is the member that it says it is, and speaks
+    /// from its present data directory: the one that the configuration names, or else the first one
+    /// that was met.
+    ///
+    /// The first directory of a member is recorded, durably when this returns. That of any other
+    /// caller is not: a host that reaches the port could fill the disk with invented ids, or block
+    /// the id of a future member.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be recorded. Nothing has changed then: without room on the disk, this may be
+    /// tried again.
+    pub fn verify(&mut self, claim: &Claim) -> Result<ClaimCheck, Error> {
+        let Claim { id, directory, is_member, is_proven } = *claim;
+        let first = self.content.recorded.get(&id).copied();
+        let known = [self.named.get(&id).copied(), first, self.later.get(&id).copied()];
+        if mutant(Mutant::DirectoryUnchecked) && first.is_some() {
+            return Ok(ClaimCheck::Current);
+        }
+        let is_vacant = directory.is_some_and(DirectoryId::is_vacant);
+        if is_vacant || !is_current(&self.named, first, id, directory) {
+            return Ok(ClaimCheck::Other);
+        }
+        if directory.is_some() && known.contains(&directory) {
+            return Ok(ClaimCheck::Current);
+        }
+        let mut is_true = is_proven;
+        is_true |= mutant(Mutant::FirstClaimBelieved);
+        if !is_true {
+            return Ok(if is_member { ClaimCheck::Unproven } else { ClaimCheck::Unknown });
+        }
+        if let Some(directory) = directory {
+            self.record(id, directory, is_member)?;
+        }
+        Ok(ClaimCheck::Current)
+    }
+
+    /// Remembers a directory that was not known.
+    fn record(&mut self, id: NodeId, directory: DirectoryId, is_member: bool) -> Result<(), Error> {
+        if self.content.recorded.contains_key(&id) {
+            self.later.insert(id, directory);
+            return Ok(());
+        }
+        let mut is_recorded = is_member;
+        is_recorded |= mutant(Mutant::AnyCallerRecorded);
+        if !is_recorded {
+            return Ok(());
+        }
+        self.content.recorded.insert(id, directory);
+        self.write().inspect_err(|_| {
+            self.content.recorded.remove(&id);
+        })
+    }
+
+    fn write(&self) -> Result<(), Error> {
+        small_file::replace(&self.disk, FILE, &render(&self.content))
+    }
+}
+
+/// The data directories of the peers that this directory's member has met. None if that cannot be
+/// read.
+pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
+    read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
+}
+
+/// How the member began again in this directory, if it lost an earlier one.
+pub fn rejoined<D: Disk>(disk: &D) -> Result<Option<Rejoined>, Error> {
+    Ok(read(disk)?.and_then(|content| content.rejoined))
+}
+
+fn render(content: &DirectoriesFile) -> String {
+    let DirectoriesFile { own, rejoined, recorded } = content;
+    let mut body = format!("own {:016x}\n", own.0);
+    let mut line = |text: std::fmt::Arguments<'_>| {
+        body.write_fmt(text).expect("a string takes everything");
+    };
+    if let Some(Rejoined { cluster_id, term }) = rejoined {
+        line(format_args!("rejoined {cluster_id:016x} {term}\n"));
+    }
+    for (peer, directory) in recorded {
+        line(format_args!("node {peer} {:016x}\n", directory.0));
+    }
+    small_file::with_checksum(&body)
+}
+
+/// The content of the file; `None` before the first start.
+pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<DirectoriesFile>, Error> {
+    let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
+    let text = String::from_utf8_lossy(&bytes);
+    parse(&text).filter(|content| text == render(content)).map(Some).ok_or_else(|| {
+        small_file::unreadable(disk, FILE, &text, "the directory ids are not what was written")
+    })
+}
+
+fn parse(text: &str) -> Option<DirectoriesFile> {
+    let number = |raw: &str| u64::from_str_radix(raw, 16).ok();
+    let mut lines = text.lines().peekable();
+    let own = DirectoryId(number(lines.next()?.strip_prefix("own ")?)?);
+    let rejoined = match lines.peek().and_then(|line| line.strip_prefix("rejoined ")) {
+        Some(line) => {
+            let (cluster, term) = line.split_once(' ')?;
+            Some(Rejoined { cluster_id: number(cluster)?, term: Term(term.parse().ok()?) })
+        }
+        None => None,
+    };
+    let peers = lines.filter_map(|line| line.strip_prefix("node ")).map(|line| {
+        let (peer, directory) = line.split_once(' ')?;
+        Some((NodeId::new(peer.parse().ok()?)?, DirectoryId(number(directory)?)))
+    });
+    Some(DirectoriesFile { own, rejoined, recorded: peers.collect::<Option<_>>()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::RealDisk;
+
+    fn id(raw: u64) -> NodeId {
+        NodeId::new(raw).expect("positive")
+    }
+
+    /// A member that names this directory and has shown who it is.
+    fn proven(peer: u64, directory: u64) -> Claim {
+        let directory = Some(DirectoryId(directory));
+        Claim { id: id(peer), directory, is_member: true, is_proven: true }
+    }
+
+    /// A caller that only names this directory.
+    fn claimed(peer: u64, directory: u64) -> Claim {
+        Claim { is_proven: false, ..proven(peer, directory) }
+    }
+
+    fn check(directories: &mut PeerDirectories<RealDisk>, claim: &Claim) -> ClaimCheck {
+        directories.verify(claim).expect("a sound disk")
+    }
+
+    #[test]
+    fn the_first_that_is_met_is_the_only_one_across_restarts() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        for first in [proven(2, 20), proven(3, u64::MAX)] {
+            assert_eq!(check(&mut directories, &first), ClaimCheck::Current);
+        }
+        assert_eq!(check(&mut directories, &proven(2, 21)), ClaimCheck::Other);
+        let mut again = PeerDirectories::open(&disk, DirectoryId(8)).expect("opens");
+        assert_eq!(again.own(), DirectoryId(7), "a directory keeps its id");
+        for known in [claimed(2, 20), claimed(3, u64::MAX)] {
+            assert_eq!(check(&mut again, &known), ClaimCheck::Current, "the id is enough");
+        }
+        for other in [
+            proven(3, 1),
+            Claim { is_member: false, ..claimed(3, 1) },
+            Claim { directory: None, ..claimed(3, 1) },
+        ] {
+            assert_eq!(check(&mut again, &other), ClaimCheck::Other, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_claim_alone_takes_no_members_place() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        assert_eq!(check(&mut directories, &claimed(2, 99)), ClaimCheck::Unproven);
+        assert_eq!(check(&mut directories, &proven(2, 20)), ClaimCheck::Current);
+        assert_eq!(check(&mut directories, &claimed(2, 99)), ClaimCheck::Other);
+        let later = DirectoryId::new(1, 99).0;
+        assert_eq!(check(&mut directories, &claimed(2, later)), ClaimCheck::Unproven);
+        assert_eq!(check(&mut directories, &proven(2, later)), ClaimCheck::Current);
+        assert_eq!(check(&mut directories, &claimed(2, later)), ClaimCheck::Current, "known now");
+        assert_eq!(check(&mut directories, &claimed(2, later + 1)), ClaimCheck::Unproven);
+        let vacant = DirectoryId::new(2, 0);
+        directories.set_named(&[(id(2), vacant)].into());
+        assert_eq!(check(&mut directories, &claimed(2, vacant.0)), ClaimCheck::Other);
+    }
+
+    #[test]
+    fn the_configuration_names_the_directory_that_took_the_place_of_a_lost_one() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        let speaks = |directories: &mut PeerDirectories<_>, peer, directory| {
+            check(directories, &proven(peer, directory)) == ClaimCheck::Current
+        };
+        assert!(speaks(&mut directories, 2, 20) && speaks(&mut directories, 3, 30));
+        let named = [(id(2), DirectoryId(21))].into();
+        assert_eq!(directories.set_named(&named), [id(2)]);
+        assert_eq!(directories.set_named(&named), [], "nothing new");
+        let known = [2, 3, 4].map(|peer| directories.known(id(peer)));
+        assert_eq!(known, [Some(DirectoryId(21)), Some(DirectoryId(30)), None]);
+        assert!(speaks(&mut directories, 2, 21) && !speaks(&mut directories, 2, 20));
+        assert!(speaks(&mut directories, 3, 30) && !speaks(&mut directories, 3, 31));
+        assert_eq!(directories.set_named(&DirectoryIds::new()), [id(2)], "the entry was cut off");
+        assert!(speaks(&mut directories, 2, 20) && !speaks(&mut directories, 2, 21));
+    }
+
+    #[test]
+    fn a_directory_that_begins_again_knows_its_cluster_and_its_term() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        assert_eq!(rejoined(&disk).expect("reads"), None);
+        let known = Rejoined { cluster_id: 0xc1, term: Term(9) };
+        PeerDirectories::begin_again(&disk, DirectoryId(8), known).expect("writes");
+        let mut again = PeerDirectories::open(&disk, DirectoryId(9)).expect("opens");
+        assert_eq!((again.own(), again.rejoined()), (DirectoryId(8), Some(known)));
+        assert_eq!(check(&mut again, &proven(2, 20)), ClaimCheck::Current);
+        assert_eq!(rejoined(&disk).expect("reads"), Some(known), "it stays");
+    }
+
+    #[test]
+    fn who_is_no_member_is_not_remembered() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        let whole = std::fs::read(directory.path().join(FILE)).expect("reads");
+        for made_up in 2..100 {
+            let caller = Claim { is_member: false, ..claimed(made_up, made_up) };
+            assert_eq!(check(&mut directories, &caller), ClaimCheck::Unknown);
+            let certified = Claim { is_proven: true, ..caller };
+            assert_eq!(check(&mut directories, &certified), ClaimCheck::Current);
+        }
+        assert_eq!(std::fs::read(directory.path().join(FILE)).expect("reads"), whole);
+        let member = proven(4, 40);
+        assert_eq!(check(&mut directories, &member), ClaimCheck::Current, "no place is taken");
+    }
+
+    #[test]
+    fn damage_is_told_and_not_guessed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let disk = RealDisk::open(directory.path()).expect("a disk");
+        let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
+        check(&mut directories, &proven(2, 20));
+        let whole = std::fs::read(directory.path().join(FILE)).expect("reads");
+        for at in 0..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1;
+            std::fs::write(directory.path().join(FILE), damaged).expect("writes");
+            let error = PeerDirectories::open(&disk, DirectoryId(8)).expect_err("damaged");
+            assert!(matches!(error, Error::Corrupt { .. }), "byte {at}: {error}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Blank segments, made in advance on another thread than appends.
+//!
+//! With a zeroed file, `fdatasync` writes the data only: no block is allocated, no length changes.
+//! The zeros also have a meaning: a blank sector inside a group proves that a write was torn (see
+//! `frame`). So a recycled file is zeroed completely and synced before it is used again.
+//!
+//! Where each sync has much data, a change of the file's block map costs it less than a second
+//! write of every byte. Then the zeros are only allocated ([`Zeros`]).
+
+use crate::storage::disk::{Access, Disk, DiskFile};
+use crate::storage::error::{Context, Error, is_full};
+use crate::testpoints::{Mark, Mutant, mark, mutant};
+
+/// One write of zeros. Linux caches a file in pieces as large as the writes that made them, and
+/// every later write and sync walks through all blocks of its piece.
+const STEP_BYTES: u64 = 32 << 10;
+/// Zeros written between two syncs: a sync of the log may have to wait for them.
+const SYNC_BYTES: u64 = 512 << 10;
+static ZEROS: [u8; STEP_BYTES as usize] = [0; STEP_BYTES as usize];
+
+/// A file that is durably blank.
+pub struct SpareSegment<D: Disk> {
+    pub(crate) name: String,
+    pub(crate) file: D::File,
+    pub(crate) bytes: u64,
+}
+
+/// How a file becomes blank.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Zeros {
+    /// They are written, so that a sync of the log writes nothing but its data.
+    Written,
+    /// The file system marks the blocks as blank, if it can. Each sync of the log removes marks.
+    Allocated,
+}
+
+/// The work of making a blank segment, on any thread: takes as long as writing one.
+#[derive(Debug)]
+pub struct SpareJob<D: Disk> {
+    pub(crate) disk: D,
+    pub(crate) name: String,
+    /// Whether the file exists, to be written over.
+    pub(crate) reuse: bool,
+    pub(crate) bytes: u64,
+    pub(crate) zeros: Zeros,
+    /// Free space that must remain.
+    pub(crate) left_bytes: u64,
+    /// The last full segment. Only a start reads it, so the spare takes its place in the system's
+    /// cache, which would otherwise grow with the log.
+    pub(crate) sealed: Option<String>,
+}
+
+impl<D: Disk> SpareJob<D> {
+    /// For a new file of written zeros, which may take the last free space.
+    pub(crate) fn new(disk: &D, name: String, bytes: u64) -> Self {
+        let (disk, zeros) = (disk.clone(), Zeros::Written);
+        Self { disk, name, reuse: false, bytes, zeros, left_bytes: 0, sealed: None }
+    }
+
+    /// Makes the spare. A failure leaves the log as it was.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoRoom`] without an attempt if too little is free: an attempt would use, for a
+    /// while, the space that appends and snapshots need.
+    pub fn run(self) -> Result<SpareSegment<D>, Error> {
+        let path = self.disk.path(&self.name);
+        self.make().map_err(|error| match error {
+            Error::Io { source, .. } if is_full(&source) => Error::NoRoom { path, source },
+            other => other,
+        })
+    }
+
+    fn make(self) -> Result<SpareSegment<D>, Error> {
+        let Self { disk, name, reuse, bytes, zeros, left_bytes, sealed } = self;
+        if let Some(sealed) = sealed {
+            disk.forget_cached(&sealed);
+        }
+        let path = || disk.path(&name);
+        if !reuse {
+            let free_bytes = disk.free_bytes().context("ask for the room left for", path)?;
+            if free_bytes < bytes + left_bytes {
+                let source = std::io::ErrorKind::StorageFull.into();
+                return Err(Error::Io { path: path(), op: "make", source });
+            }
+        }
+        let access = if reuse { Access::Write } else { Access::Create };
+        let file = disk.open(&name, access).context("open", path)?;
+        if mutant(Mutant::SpareNotZeroed) && reuse {
+            return Ok(SpareSegment { name, file, bytes });
+        }
+        let zeroed = match zeros {
+            Zeros::Written => blank(&file, 0, bytes),
+            Zeros::Allocated => allocate(&file, bytes),
+        };
+        if let Err(error) = zeroed.context("zero", path) {
+            // Gives the space back; the error that matters is the first.
+            disk.remove(&name).ok();
+            return Err(error);
+        }
+        Ok(SpareSegment { name, file, bytes })
+    }
+}
+
+/// Makes the first `bytes` of `file` zero, durably. Writes them only if the file system must.
+fn allocate(file: &impl DiskFile, bytes: u64) -> std::io::Result<()> {
+    mark(Mark::SpareAllocated);
+    match file.allocate_zeros(bytes) {
+        Ok(()) => file.sync_data(),
+        Err(error) if error.kind() == std::io::ErrorKind::Unsupported => blank(file, 0, bytes),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes the bytes `from..to` of `file` zero, durably.
+pub(crate) fn blank(file: &impl DiskFile, from: u64, to: u64) -> std::io::Result<()> {
+    let mut at = from;
+    while at < to {
+        let step = (to - at).min(STEP_BYTES);
+        file.write_at(&ZEROS[..step as usize], at)?;
+        at += step;
+        if (at - from).is_multiple_of(SYNC_BYTES) {
+            file.sync_data()?;
+        }
+    }
+    file.sync_data()
+}

@@ -1,0 +1,209 @@
+//! Sends traces to the collector, in one call for all that end within a second.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{timeout, timeout_at};
+use tonic::transport::Channel;
+use tracing::warn;
+
+use crate::net::dial;
+use crate::node::EntryTime;
+use crate::proto::otlp::trace_service_client::TraceServiceClient;
+use crate::telemetry::log_limit::LogLimit;
+use crate::telemetry::metrics::TraceMetrics;
+
+use super::{Job, Traced, Tracer, spans};
+
+/// How long the first of a batch waits for others. Meanwhile the other members apply its entries.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Calls in a batch, at most: well below the 4 MiB that a collector takes at once.
+const BATCH_MAX: usize = 512;
+
+/// How long the collector may take. Meanwhile the queue fills.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often it is logged that traces are lost.
+const LOG_PERIOD: Duration = Duration::from_mins(10);
+
+/// Asks all members, this one included, what they did with the entries at these places of the log.
+pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
+
+/// What one member did with entries, as far as it says.
+#[derive(Clone, Debug)]
+pub struct MemberTimes {
+    /// Its name.
+    pub member: String,
+    /// The entries.
+    pub entries: Vec<EntryTime>,
+}
+
+/// What spans say of where they come from.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    /// The name of the cluster (`service.name`).
+    pub service: String,
+    /// The name of this member (`service.instance.id`).
+    pub member: String,
+}
+
+/// Sends traces to a collector.
+pub struct Exporter {
+    jobs: mpsc::Receiver<Job>,
+    origin: Origin,
+    ask: AskMembers,
+    metrics: TraceMetrics,
+    failures: LogLimit<()>,
+}
+
+impl Exporter {
+    /// An exporter, and the tracer whose calls it exports. Of a million calls whose callers say
+    /// nothing of a trace, so many are traced.
+    pub fn with_tracer(
+        samples_per_million: u32,
+        origin: Origin,
+        ask: AskMembers,
+        metrics: TraceMetrics,
+    ) -> (Self, Tracer) {
+        let (tracer, jobs) = Tracer::new(samples_per_million, metrics.clone());
+        let failures = LogLimit::new(1, LOG_PERIOD);
+        (Self { jobs, origin, ask, metrics, failures }, tracer)
+    }
+
+    /// Sends by way of `collector` until there is no tracer; to be spawned.
+    pub async fn run(mut self, collector: Channel) {
+        let mut collector = TraceServiceClient::new(collector);
+        while let Some((batch, flushed)) = self.next_batch().await {
+            if !batch.is_empty() {
+                self.export(&batch, &mut collector).await;
+            }
+            if let Some(flushed) = flushed {
+                // The caller may have given up.
+                let _ = flushed.send(());
+            }
+        }
+    }
+
+    /// What has ended within an interval, or until a flush, and who waits for that.
+    async fn next_batch(&mut self) -> Option<(Vec<Traced>, Option<oneshot::Sender<()>>)> {
+        let mut next = Some(self.jobs.recv().await?);
+        let due = tokio::time::Instant::now() + INTERVAL;
+        let mut batch = Vec::new();
+        while let Some(job) = next {
+            match job {
+                Job::Export(traced) => batch.push(traced),
+                Job::Flush(flushed) => return Some((batch, Some(flushed))),
+            }
+            if batch.len() == BATCH_MAX {
+                break;
+            }
+            next = timeout_at(due, self.jobs.recv()).await.ok().flatten();
+        }
+        Some((batch, None))
+    }
+
+    async fn export(&mut self, batch: &[Traced], collector: &mut TraceServiceClient<Channel>) {
+        let count = batch.len() as u64;
+        let stages = batch.iter().flat_map(|traced| &traced.stages);
+        let mut entries: Vec<u64> = stages.filter_map(|stage| stage.entry).collect();
+        entries.sort_unstable();
+        entries.dedup();
+        let members = if entries.is_empty() { Vec::new() } else { (self.ask)(entries).await };
+        let request = spans::export(&self.origin, batch, &members);
+        let (lost, error) = match timeout(EXPORT_TIMEOUT, collector.export(request)).await {
+            Ok(Ok(response)) => {
+                let partial = response.into_inner().partial_success.unwrap_or_default();
+                // The collector does not say which spans it rejected: each may be of another trace.
+                let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
+                (
+                    rejected.min(count),
+                    format!("{rejected} spans rejected: {}", partial.error_message),
+                )
+            }
+            Ok(Err(status)) => (count, dial::describe(&status)),
+            Err(_) => (count, "no answer".to_owned()),
+        };
+        self.metrics.sent.inc_by(count - lost);
+        if lost == 0 {
+            return;
+        }
+        self.metrics.lost.inc_by(lost);
+        if let Some(suppressed) = self.failures.admit((), Instant::now()) {
+            let suppressed = (suppressed > 0).then_some(suppressed);
+            warn!(error, suppressed, "traces are lost: the collector does not take them");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderMap;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::{Request, Response, Status};
+
+    use super::*;
+    use crate::net::dial::Dialer;
+    use crate::proto::otlp;
+    use crate::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
+    use crate::telemetry::trace::testing;
+
+    /// Rejects one span of each export.
+    struct Rejecting;
+
+    #[tonic::async_trait]
+    impl TraceService for Rejecting {
+        async fn export(
+            &self,
+            _: Request<otlp::ExportTraceServiceRequest>,
+        ) -> Result<Response<otlp::ExportTraceServiceResponse>, Status> {
+            let partial =
+                otlp::ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
+            Ok(Response::new(otlp::ExportTraceServiceResponse { partial_success: Some(partial) }))
+        }
+    }
+
+    /// Exports two traces to `addr`. Returns how many count as sent and as lost.
+    async fn export_two(addr: &str) -> (u64, u64) {
+        let dialer = Dialer::plain();
+        let endpoint = dialer.endpoint(&addr.parse().expect("an address"), Duration::from_secs(1));
+        let origin = Origin { service: "raft-node".to_owned(), member: "node1".to_owned() };
+        let ask: AskMembers = Box::new(|_| Box::pin(async { Vec::new() }));
+        let metrics = TraceMetrics::default();
+        let (exporter, tracer) = Exporter::with_tracer(1_000_000, origin, ask, metrics.clone());
+        tokio::spawn(exporter.run(dialer.connect_lazily(&endpoint)));
+        let now = Instant::now();
+        for _ in 0..2 {
+            let trace = tracer.begin(&HeaderMap::new(), now).expect("all are traced");
+            trace.end(testing::call(now, now));
+        }
+        tracer.flush().await;
+        let counted = async {
+            while metrics.sent.get() + metrics.lost.get() < 2 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(20), counted).await.expect("both traces are counted");
+        (metrics.sent.get(), metrics.lost.get())
+    }
+
+    #[tokio::test]
+    async fn rejected_spans_count_as_lost() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("bound").to_string();
+        let collector = Server::builder().add_service(TraceServiceServer::new(Rejecting));
+        tokio::spawn(collector.serve_with_incoming(TcpIncoming::from(listener)));
+        assert_eq!(export_two(&addr).await, (1, 1));
+    }
+
+    #[tokio::test]
+    async fn without_a_collector_traces_are_lost_and_nobody_waits_for_it() {
+        // Nothing listens there, since the listener is gone.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let addr = listener.local_addr().expect("bound").to_string();
+        drop(listener);
+        assert_eq!(export_two(&addr).await, (0, 2));
+    }
+}
