@@ -56,6 +56,7 @@ pub mod app;
 
 mod moved;
 mod platform;
+mod sync;
 
 // The paths of release 0.1.0.
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 //! other.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::{DirectoryId, Index, Message, NodeId, SnapshotMeta};
 use crate::server::Membership;
 use crate::storage::{Disk, PeerDirectories, RealDisk, SnapshotReader, SnapshotStore};
+use crate::sync::MutexExt;
 use crate::transport::{
     Delivery, Inbox, LeaseReply, SnapshotSink, SnapshotSource, Snapshots, Transport,
 };
@@ -65,7 +66,7 @@ impl DriverInbox {
     pub(super) fn membership(&self, handle: node::Handle) -> Membership {
         let (own, directories) = (handle.status().node_id, Arc::clone(&self.directories));
         Membership::new(handle).with_known_directory(Arc::new(move |id| {
-            let directories = directories.lock().unwrap_or_else(PoisonError::into_inner);
+            let directories = directories.locked();
             if id == own { Some(directories.own()) } else { directories.known(id) }
         }))
     }
@@ -115,7 +116,7 @@ impl Inbox for DriverInbox {
 
     /// Waits for the disk only when a member connects for the first time ever.
     fn verify_claim(&self, claim: &Claim) -> ClaimCheck {
-        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directories = self.directories.locked();
         match directories.verify(claim) {
             Ok(check) => check,
             Err(error) if error.is_full() => ClaimCheck::Unrecorded,
@@ -124,7 +125,7 @@ impl Inbox for DriverInbox {
     }
 
     fn known_directory(&self, peer: NodeId) -> Option<DirectoryId> {
-        self.directories.lock().unwrap_or_else(PoisonError::into_inner).known(peer)
+        self.directories.locked().known(peer)
     }
 }
 
@@ -156,7 +157,7 @@ impl PeerSender for TransportOutbox {
 
     fn set_peers(&self, table: PeerTable) {
         self.members.set(&table.configuration);
-        let mut directories = self.directories.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directories = self.directories.locked();
         let replaced = directories.set_named(&table.configuration.directories);
         drop(directories);
         self.transport.disconnect(&replaced);

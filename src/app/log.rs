@@ -16,6 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Config, LogFormat};
 use crate::platform::threads::{SystemError, start_thread};
+use crate::sync::MutexExt;
 use crate::telemetry::metrics::LOG_LINES_LOST;
 
 /// The size of the buffer. Lines that do not fit are dropped.
@@ -113,7 +114,7 @@ struct Lines {
 
 impl Buffer {
     fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lines.locked()
     }
 
     fn push(&self, line: &[u8]) {

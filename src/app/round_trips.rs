@@ -2,13 +2,14 @@
 //! that leadership may be unstable.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::raft::NodeId;
+use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
 
 /// A round trip is too long if it takes more than the shortest election time-out divided by this. A
@@ -42,7 +43,7 @@ impl RoundTrips {
     pub(super) fn observe(&self, peer: NodeId, took: Duration) {
         self.metrics.observe_round_trip(peer.get(), took);
         let limit = self.election_timeout_min / COMFORT_SHARE;
-        let mut all = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.seen.locked();
         let seen = all.entry(peer).or_insert(Seen { smoothed: took, slow: false });
         seen.smoothed = (seen.smoothed * 3 + took) / 4;
         let round_trip_ms = seen.smoothed.as_millis() as u64;

@@ -2,7 +2,6 @@
 //! the origin on the disk, and the fence.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
@@ -28,6 +27,7 @@ use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{DirectoryId, Index, NodeId};
 use crate::storage::{self, RealDisk};
+use crate::sync::MutexExt;
 use crate::transport;
 
 use super::bootstrap::Bootstrap;
@@ -105,7 +105,7 @@ impl Member {
         let reply = ViewReply(Box::new(|log| drop(tell.send(log))));
         self.events.send(Event::View { probe, reply }).await.ok()?;
         let log = log.await.ok()?;
-        let met = self.directories.lock().unwrap_or_else(PoisonError::into_inner).met().clone();
+        let met = self.directories.locked().met().clone();
         Some(Local { log, met, is_store_unused: self.handle.with_store(Store::is_unused) })
     }
 }

@@ -2,8 +2,9 @@
 //! outcomes.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use crate::sync::MutexExt;
 use crate::testpoints::{Mutant, mutant};
 
 use super::auth::{self, AuthResponse, AuthSwitch, Envelope};
@@ -225,7 +226,7 @@ impl Machine {
     /// taken already, or if the check began before a snapshot was loaded: then this member does not
     /// report.
     pub fn take_hash_check(&self) -> Option<HashCheckScan> {
-        self.hash_check.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.hash_check.locked().take()
     }
 
     /// The store, for reading.

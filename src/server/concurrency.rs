@@ -13,7 +13,7 @@
 //! it never has the key of an owner deleted.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -27,6 +27,7 @@ use crate::kv::{
     TxnRequest, TxnResponse,
 };
 use crate::node::RequestError;
+use crate::sync::MutexExt;
 
 use super::watch::{Kinds, WatchRequest, WatchResponse, WatchStream};
 use super::{Caller, Consistency, Error, Outcome, Server};
@@ -156,7 +157,7 @@ struct Abandonments {
 impl Abandoned {
     /// If there are too many, the place ends with its lease.
     fn add(&self, claim: Claim) {
-        let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = self.0.places.locked();
         if places.len() < ABANDONED_MAX {
             places.push_back(claim);
             self.0.added.notify_one();
@@ -164,7 +165,7 @@ impl Abandoned {
     }
 
     pub(super) fn take(&self) -> Option<Claim> {
-        self.0.places.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+        self.0.places.locked().pop_front()
     }
 }
 

@@ -1,11 +1,12 @@
 //! Administration of one member.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::kv::{HashScan, Store, StoreHash};
 use crate::node::RequestError;
 use crate::raft::{Index, NodeId, Term};
+use crate::sync::MutexExt;
 
 use super::read::STEP_KEYS;
 use super::{Error, Server};
@@ -45,7 +46,7 @@ pub(super) struct KeptHashes(Arc<Mutex<VecDeque<StoreHash>>>);
 impl KeptHashes {
     /// The answer for the revision of `computed`, which is kept for the next request.
     fn answer(&self, computed: StoreHash) -> StoreHash {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.locked();
         let at = kept.iter().position(|hash| hash.hash_revision == computed.hash_revision);
         let answer = match at.and_then(|at| kept.remove(at)) {
             Some(earlier)

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::node::{Handle, LoadHistory, Member, MemberReport};
 use crate::raft::NodeId;
+use crate::sync::MutexExt;
 
 /// The time between two views.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -136,7 +137,7 @@ impl Overview {
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
-        self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.heard.locked()
     }
 
     /// The other members without a call in progress.

@@ -6,11 +6,13 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
+
+use crate::sync::MutexExt;
 
 /// How many descriptors are held in reserve.
 const RESERVED_MAX: usize = 4;
@@ -40,7 +42,7 @@ impl DescriptorReserve {
         loop {
             match open() {
                 Err(error) if is_for_want_of_descriptors(&error) => {
-                    let spare = self.held.lock().unwrap_or_else(PoisonError::into_inner).pop();
+                    let spare = self.held.locked().pop();
                     if spare.is_some() {
                         continue;
                     }
@@ -60,7 +62,7 @@ impl DescriptorReserve {
 
     /// Refills the reserve, as far as descriptors are free.
     fn refill(&self) {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.locked();
         while held.len() < RESERVED_MAX {
             let Ok(spare) = self.of.try_clone() else { return };
             held.push(spare);

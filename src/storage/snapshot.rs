@@ -13,11 +13,12 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
 use crate::raft::types::{EntryId, Index, SnapshotMeta};
+use crate::sync::MutexExt;
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
 use super::disk::{Access, Disk, DiskFile};
@@ -269,11 +270,11 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<SnapshotInfo>> {
-        self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.current.locked()
     }
 
     fn received(&self) -> MutexGuard<'_, VecDeque<SnapshotReader<D>>> {
-        self.shared.received.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.received.locked()
     }
 }
 

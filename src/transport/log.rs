@@ -2,12 +2,13 @@
 //! does not fill the log.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use tracing::warn;
 
 use crate::raft::types::NodeId;
+use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 use super::decode::Error;
@@ -55,7 +56,7 @@ impl Log {
 
     /// Whether to log `line` about `peer` now.
     pub fn admits(&self, peer: NodeId, line: Line) -> bool {
-        let mut limit = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limit = self.connections.locked();
         limit.admit((peer, line), Instant::now()).is_some()
     }
 
@@ -63,7 +64,7 @@ impl Log {
     pub fn refused(&self, sender: Option<SocketAddr>, error: &Error) {
         let why = error.to_string();
         let key = (sender.map(|sender| sender.ip()), why.clone());
-        let mut limit = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limit = self.refusals.locked();
         let Some(suppressed) = limit.admit(key, Instant::now()) else {
             return;
         };

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Instant;
 
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
@@ -32,6 +32,7 @@ use super::route::{Dialled, Kind, Path, Stream};
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
 use crate::raft::types::{NodeId, Term};
+use crate::sync::{MutexExt, RwLockExt};
 
 /// Most vote requests and `TimeoutNow` messages that wait to be sent to a peer.
 const CALLS_MAX: usize = 16;
@@ -80,12 +81,12 @@ impl Peers {
 
     /// The peer `id`, if it is known.
     pub fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
-        self.by_id.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.by_id.read_locked().get(&id).cloned()
     }
 
     /// Calls `change` with the table of peers.
     pub fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Arc<Peer>>) -> R) -> R {
-        change(&mut self.by_id.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.by_id.write_locked())
     }
 
     /// Closes the connections to all peers, for good.
@@ -102,7 +103,7 @@ impl Peers {
     /// The counts of each peer that is dialled.
     pub fn peer_counts(&self) -> Vec<PeerCounts> {
         let now_us = self.now_us();
-        let peers = self.by_id.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.by_id.read_locked();
         let dialled = peers.values().filter(|peer| peer.addr().is_some());
         dialled.map(|peer| peer.counts(now_us)).collect()
     }
@@ -126,7 +127,7 @@ impl Peers {
             }
             other => other,
         })?;
-        if self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(&from) {
+        if self.removed.read_locked().contains(&from) {
             return Err(decode::Error::Removed { from });
         }
         let known = self.peer(from).or_else(|| self.change(|peers| inbound_only(peers, from)));
@@ -144,7 +145,7 @@ impl Peers {
                 stays
             });
         });
-        *self.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
+        *self.removed.write_locked() = removed;
     }
 
     /// Sends `message`. If that is not possible at once, drops and counts it.
@@ -345,7 +346,7 @@ impl Peer {
     /// Makes an inbound-only peer one that is dialled at `addr`, and gives what its lanes need. The
     /// streams that it has opened stay.
     pub fn begin_dialling(&self, addr: String) -> Inputs {
-        let inputs = self.inputs.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let inputs = self.inputs.locked().take();
         self.addr.set(addr).expect("a peer gets an address once");
         inputs.expect("an inbound-only peer has its inputs")
     }
@@ -360,14 +361,14 @@ impl Peer {
     /// is none.
     pub fn learn_token(&self, metadata: &MetadataMap) -> bool {
         let Some(hash) = TokenHash::read(metadata) else { return false };
-        *self.token_hash.lock().unwrap_or_else(PoisonError::into_inner) = Some(hash);
+        *self.token_hash.locked() = Some(hash);
         true
     }
 
     /// Whether a call with this metadata shows that it comes from the host at its address.
     pub fn has_token(&self, metadata: &MetadataMap) -> bool {
         let Some(token) = AddressToken::read(metadata) else { return false };
-        let expected = *self.token_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let expected = *self.token_hash.locked();
         expected == Some(token.hash())
     }
 
@@ -487,7 +488,7 @@ impl Peer {
     /// Registers a vote request of the peer; gives where its reply will arrive.
     pub fn expect_vote(&self, term: Term, pre_vote: bool) -> oneshot::Receiver<wire::VoteReply> {
         let (answer, receiver) = oneshot::channel();
-        let mut votes = self.votes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut votes = self.votes.locked();
         votes.retain(|call| !call.answer.is_closed());
         if votes.len() == VOTE_CALLS_MAX {
             votes.remove(0);
@@ -500,7 +501,7 @@ impl Peer {
     /// refusal has our own term; if no request has that, the refusal goes to the oldest one of its
     /// kind.
     fn answer_vote(&self, term: Term, reply: wire::VoteReply) -> Result<(), Dropped> {
-        let mut votes = self.votes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut votes = self.votes.locked();
         votes.retain(|call| !call.answer.is_closed());
         let same_kind = |call: &VoteCall| call.pre_vote == reply.pre_vote;
         let at = votes
@@ -577,14 +578,14 @@ impl Peer {
 
     /// Keeps the handles of the lanes, to end them with the peer.
     pub fn keep_tasks(&self, tasks: impl IntoIterator<Item = AbortHandle>) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
+        self.tasks.locked().extend(tasks);
     }
 
     /// Ends the lanes and streams of the peer, for good.
     pub fn close(&self) {
         self.removed.store(true, Ordering::Release);
         self.connected.store(false, Ordering::Release);
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.locked());
         tasks.iter().for_each(AbortHandle::abort);
         self.beats.close_any();
         self.appends.close_any();
@@ -592,7 +593,7 @@ impl Peer {
         self.beat_replies.close_any();
         self.append_replies.close_any();
         self.forward_replies.close_any();
-        self.votes.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.votes.locked().clear();
         self.pending_calls.close();
     }
 }

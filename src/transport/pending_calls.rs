@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::metadata::MetadataMap;
@@ -10,6 +10,7 @@ use tonic::transport::Channel;
 
 use super::metadata;
 use crate::proto::raft as wire;
+use crate::sync::MutexExt;
 
 /// Most requests of one peer that wait for their reply. It repeats the others.
 const WAITING_MAX: usize = 128;
@@ -58,7 +59,7 @@ impl PendingCalls {
         let (sender, reply) = oneshot::channel();
         // Random, since a reply to a request of this member's previous run may still arrive.
         let id = rand::random();
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.locked();
         waiting.retain(|_, sender| !sender.is_closed());
         waiting.insert(id, sender);
         (id, reply)
@@ -66,7 +67,7 @@ impl PendingCalls {
 
     /// Passes a reply of the peer to its caller. The reply to a repeated request may arrive twice.
     pub fn replied(&self, reply: wire::LeaseTimesAnswer) {
-        let sender = self.lock().remove(&reply.id);
+        let sender = self.waiting.locked().remove(&reply.id);
         if let Some(sender) = sender {
             // The caller may have given up.
             let _ = sender.send(reply.times);
@@ -85,11 +86,7 @@ impl PendingCalls {
 
     /// Ends all calls: nothing more arrives from the peer.
     pub fn close(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.locked().clear();
     }
 }
 

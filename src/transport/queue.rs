@@ -6,11 +6,13 @@
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
+
+use crate::sync::MutexExt;
 
 /// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +63,7 @@ impl<T> Slot<T> {
     pub fn open(&self, bounds: Bounds) -> (u64, Frames<T>) {
         let (sender, receiver) = mpsc::channel(bounds.frames_max);
         let waiting_bytes = Arc::new(AtomicUsize::new(0));
-        let mut open = self.lock();
+        let mut open = self.0.locked();
         open.generation += 1;
         open.queue = Some(Queue {
             frames: sender,
@@ -81,7 +83,7 @@ impl<T> Slot<T> {
 
     /// Closes the queue of this generation; false if a newer one has replaced it.
     pub fn close(&self, generation: u64) -> bool {
-        let mut open = self.lock();
+        let mut open = self.0.locked();
         let current = open.generation == generation;
         if current {
             open.queue = None;
@@ -91,17 +93,17 @@ impl<T> Slot<T> {
 
     /// Closes the queue, if there is one, and says how many frames were put into it.
     pub fn close_any(&self) -> u64 {
-        self.lock().queue.take().map_or(0, |queue| queue.given)
+        self.0.locked().queue.take().map_or(0, |queue| queue.given)
     }
 
     /// Whether a stream is open.
     pub fn is_open(&self) -> bool {
-        self.lock().queue.is_some()
+        self.0.locked().queue.is_some()
     }
 
     /// Puts a frame into the queue, or drops it.
     pub fn push(&self, frame: T, size_bytes: usize) -> Result<(), Dropped> {
-        let mut open = self.lock();
+        let mut open = self.0.locked();
         let Some(queue) = &mut open.queue else {
             return Err(Dropped::Closed);
         };
@@ -121,10 +123,6 @@ impl<T> Slot<T> {
         })?;
         queue.given += 1;
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Request, Response};
@@ -19,6 +19,7 @@ use tonic::service::Routes;
 use tracing::warn;
 
 use crate::net::tls::PeerConnection;
+use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 const HEADER: &str = "raft-secret";
@@ -112,7 +113,7 @@ fn refusal(
     let connection = request.extensions().get::<PeerConnection>();
     let sender = connection.and_then(|connection| connection.address);
     let key = sender.map(|sender| sender.ip());
-    let mut refusals = refusals.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut refusals = refusals.locked();
     if let Some(suppressed) = refusals.admit(key, Instant::now()) {
         let sender = sender.map(|sender| sender.to_string());
         let suppressed = (suppressed > 0).then_some(suppressed);

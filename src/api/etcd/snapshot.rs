@@ -3,7 +3,7 @@
 //! While a snapshot is being sent, the history of its revision cannot be compacted. So only a few
 //! are sent at the same time, and one whose client does not read is cancelled.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -16,6 +16,7 @@ use crate::api::STORAGE_VERSION;
 use crate::backup::Export;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::server::{Outgoing, STALL_TIMEOUT, STEP_KEYS, Server};
+use crate::sync::MutexExt;
 
 /// The size of the pieces that are sent, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -89,7 +90,7 @@ struct Shared(Mutex<State>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 

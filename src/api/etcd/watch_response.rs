@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -29,6 +29,7 @@ use crate::api::pipeline::unary::HEAD_BYTES;
 use crate::kv;
 use crate::proto::{etcdserverpb as pb, mvccpb};
 use crate::server::{Error, SharedEvent};
+use crate::sync::MutexExt;
 
 use super::convert;
 use super::encode::encode_key_value;
@@ -210,7 +211,7 @@ impl Handover {
 
     /// The body of the response.
     pub(crate) fn into_body(self) -> tonic::body::Body {
-        let frames = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let frames = self.0.locked().take();
         tonic::body::Body::new(Body { frames })
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes};
@@ -19,6 +19,7 @@ use crate::api::etcd::encode::{self, Part, Parts};
 use crate::api::etcd::error::to_status;
 use crate::api::etcd::messages::{Messages, NextMessage};
 use crate::server::{self, Error, Reservation, ResponseMemory, STALL_TIMEOUT};
+use crate::sync::MutexExt;
 
 use super::unary::HEAD_BYTES;
 
@@ -96,7 +97,7 @@ impl Handover {
 
     /// The body of the response.
     pub(crate) fn into_body(self) -> tonic::body::Body {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let messages = self.messages.locked().take();
         let Self { outgoing, .. } = self;
         tonic::body::Body::new(Body {
             outgoing,
@@ -110,7 +111,7 @@ impl Handover {
 
 impl Outgoing {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// The next chunk for the client, and whether the response is given up. Nothing is kept after

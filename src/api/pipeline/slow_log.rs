@@ -4,11 +4,12 @@
 //! The number of entries is limited, because every request is slow when a disk hangs.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tracing::warn;
 
+use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::stages::{Stage, Stages};
 use crate::telemetry::trace::Call;
@@ -42,7 +43,7 @@ impl SlowLog {
     /// Logs `call`, which took its time in `stages`.
     pub(crate) fn report(&self, call: &Call, client: Option<SocketAddr>, stages: Stages) {
         let Call { service, method, began, ended, code, request_bytes, response_bytes } = *call;
-        let mut limit = self.0.limit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limit = self.0.limit.locked();
         let Some(suppressed) = limit.admit((service, method), ended) else { return };
         drop(limit);
         let suppressed = (suppressed > 0).then_some(suppressed);

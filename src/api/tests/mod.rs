@@ -2,7 +2,7 @@
 //! that applies each proposal at once, or has no leader.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -33,6 +33,7 @@ use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
 use crate::raft::{Index, NodeId, Role, Term};
 use crate::server::{self, Caller, Consistency, Outcome, Server};
+use crate::sync::RwLockExt;
 use crate::telemetry::metrics::{Constants, Format, Metrics, RpcKind};
 
 use super::pipeline::methods::{LearnerPolicy, METHODS, Method};
@@ -158,7 +159,7 @@ async fn drive(
             Event::Propose { data, reply } => {
                 index += 1;
                 let command = kv::Envelope::decode(&data).expect("encoded by the handle");
-                let mut machine = machine.write().unwrap_or_else(PoisonError::into_inner);
+                let mut machine = machine.write_locked();
                 let answer = machine.apply_and_answer(kv::LogPosition { term: 5, index }, command);
                 drop(reply.send(Ok(Applied {
                     answer,
@@ -171,7 +172,7 @@ async fn drive(
                 let _ = reply.send(Ok(()));
             }
             Event::LeaseTimes { requests, reply } => {
-                let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
+                let machine = machine.read_locked();
                 let time = |request: &node::LeaseRequest| {
                     let ttl_s = machine.store().lease(request.lease)?.ttl_s;
                     Some(node::LeaseTime { granted_ttl_s: ttl_s, remaining_s: ttl_s })

@@ -4,7 +4,7 @@
 //! be void at the others. So tokens are dated by the clock that is furthest ahead. It is read from
 //! the `date` header of the other members' responses, and only while clients log in.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
@@ -15,6 +15,7 @@ use tracing::warn;
 
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
+use crate::sync::MutexExt;
 
 /// The longest that the first logins wait for a member that does not answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,7 +83,7 @@ impl Clocks {
     }
 
     fn last(&self) -> MutexGuard<'_, (Instant, Option<SystemTime>)> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.locked()
     }
 }
 

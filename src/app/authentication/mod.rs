@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::config::{AuditLog, Config, TokenKind};
 use crate::net::dial::Dialer;
 use crate::platform::threads::{SystemError, start_thread};
 use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
+use crate::sync::MutexExt;
 
 use super::error::StartError;
 use super::log;
@@ -152,7 +153,7 @@ fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
         // It ends with the services, which have the other end of the channel.
         start_thread("passwords", move || {
             loop {
-                let next = to_do.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                let next = to_do.locked().recv();
                 let Ok(work) = next else { break };
                 work();
             }

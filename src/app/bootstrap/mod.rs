@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use crate::config::{Config, Peer};
 use crate::net::address::HostPort;
+use crate::net::backoff::Backoff;
 use crate::node::startup::{Directory, Route, route};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
@@ -37,10 +38,9 @@ use restore::{Restore, etcd_directory};
 /// The time limit for the response of one member. It needs a leader and a quorum for that.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after no member has accepted the node. It doubles from the first to the second, and
-/// varies randomly by half.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The backoff after no member has accepted the node.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The cluster of a node, and what is known of its members before the log says more.
 #[derive(Clone, Debug)]
@@ -236,7 +236,7 @@ async fn ask_in_turn(
     addrs: &[HostPort],
     new_directory: Option<&NewDirectory>,
 ) -> Result<(HostPort, wire::JoinReply), StartError> {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut said = BTreeSet::new();
     loop {
         for addr in addrs {
@@ -255,8 +255,7 @@ async fn ask_in_turn(
                 }
             }
         }
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.5))).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff.wait()).await;
     }
 }
 

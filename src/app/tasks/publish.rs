@@ -8,14 +8,13 @@ use std::time::Duration;
 use tracing::{debug, info};
 
 use crate::config::Config;
+use crate::net::backoff::Backoff;
 use crate::node::{Handle, RequestError};
 use crate::raft::{Attributes, Change, ChangeError};
 
-/// The pause after a refusal. It doubles from the first to the second, and varies randomly by half:
-/// members that start together send their requests together, and only one change can be in
-/// progress.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The backoff after a refusal: only one change of the membership can be in progress.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The name and the address that this member publishes.
 pub(crate) fn attributes(config: &Config) -> Attributes {
@@ -27,7 +26,7 @@ pub(crate) fn attributes(config: &Config) -> Attributes {
 pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
     let mut status = handle.watch_status();
     let id = handle.status().node_id;
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let turned = status.wait_for(|status| {
             status.shutting_down
@@ -47,7 +46,6 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
             Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
             Err(why) => debug!(%why, "not published yet"),
         }
-        tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.5))).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff.wait()).await;
     }
 }

@@ -1,7 +1,9 @@
 //! Pins: history that readers still need. Physical compaction keeps it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::sync::MutexExt;
 
 /// The revisions that readers need, each with the number of those readers.
 #[derive(Clone, Debug, Default)]
@@ -10,14 +12,14 @@ pub(crate) struct Pins(Arc<Mutex<BTreeMap<i64, usize>>>);
 impl Pins {
     /// Keeps the history that a read at `floor` or above needs, until the pin is dropped.
     pub(crate) fn pin(&self, floor: i64) -> Pin {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.locked();
         *held.entry(floor).or_insert(0) += 1;
         Pin { pins: self.clone(), floor }
     }
 
     /// The lowest pinned revision.
     pub(crate) fn lowest(&self) -> Option<i64> {
-        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = self.0.locked();
         held.first_key_value().map(|(floor, _)| *floor)
     }
 }
@@ -45,7 +47,7 @@ impl Clone for Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut held = self.pins.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.pins.0.locked();
         if let Some(readers) = held.get_mut(&self.floor) {
             *readers -= 1;
             if *readers == 0 {

@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::sync::MutexExt;
 
 use super::error::describe;
 
@@ -160,7 +162,7 @@ impl Names {
 
     /// The last addresses of `host`, if any are known, and the lookup under way, or a new one.
     fn look_up(&self, host: &str) -> (Addresses, Lookup) {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.locked();
         let (mut known, mut under_way) = (Addresses::new(), None);
         if let Some(name) = table.remove(host) {
             known = name.known;

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,7 @@ use tracing::warn;
 use crate::api::ClientConnection;
 use crate::config::ClientLimits;
 use crate::net::tls::MemberStreams;
+use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::PortMetrics;
 
@@ -154,7 +155,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.locked()
     }
 
     fn now_ms(&self) -> u64 {
@@ -304,7 +305,7 @@ impl Connections {
 
     /// Logs, once in a while, what is done to the connections of `sender`.
     fn log_of(&self, sender: Option<IpAddr>, what: &'static str) {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.locked();
         let Some(suppressed) = logged.admit((what, sender), Instant::now()) else { return };
         drop(logged);
         let sender = sender.map(|sender| sender.to_string());
@@ -350,7 +351,7 @@ impl Table {
 impl ConnectionState {
     fn close(&self) {
         self.closing.store(true, Ordering::SeqCst);
-        let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let task = self.task.locked().take();
         if let Some(task) = task {
             task.wake();
         }
@@ -437,7 +438,7 @@ impl ConnectionSlot {
     /// The same, for a task that is about to wait. It is woken when the connection has to close.
     pub(super) fn check_and_wait(&self, cx: &Context<'_>) -> io::Result<()> {
         {
-            let mut task = self.state.task.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut task = self.state.task.locked();
             match task.as_mut() {
                 Some(task) => task.clone_from(cx.waker()),
                 None => *task = Some(cx.waker().clone()),

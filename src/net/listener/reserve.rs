@@ -5,8 +5,10 @@
 //! requests would be answered before their cancellation is read. Some client libraries close a
 //! connection after a thousand such responses, together with the calls of other users on it.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::sync::MutexExt;
 
 /// How fast the reserve fills, in the prices of `flood_control`. All paused connections together
 /// earn new credit as fast. Both pay for 120,000 pings or 8000 cancelled requests a second, which
@@ -36,7 +38,7 @@ impl Reserve {
 
     /// Spends `credit`, if there is enough. False if there is not.
     pub(super) fn spend(&self, credit: i64, now: Instant) -> bool {
-        let mut full_at = self.full_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut full_at = self.full_at.locked();
         let after = (*full_at).max(now) + earned_in(credit);
         let has_it = after <= now + FILL_TIME;
         if has_it {

@@ -13,11 +13,13 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::task::yield_now;
+
+use crate::sync::MutexExt;
 
 /// The work that a connection brings at any time, in nanoseconds: 9 requests. To accept a
 /// connection takes as long, so nothing is gained by many connections with little work each.
@@ -59,7 +61,7 @@ pub(super) struct Place(usize);
 
 impl Rounds {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Ready while the round has time for more work. Otherwise the connection gets a `place` among

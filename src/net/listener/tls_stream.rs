@@ -7,7 +7,7 @@
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 
 use crate::net::tls::{self, PresentedCertificate};
 use crate::platform::threads::{SystemError, start_thread};
+use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 /// The first byte of a TLS connection: the type of a record of its handshake.
@@ -64,7 +65,7 @@ impl TlsAcceptor {
 
     /// Logs that a connection from `sender` has failed.
     fn log_failure(&self, sender: Option<IpAddr>, why: &str) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.locked();
         let Some(suppressed) = failures.admit((sender, why.to_owned()), Instant::now()) else {
             return;
         };

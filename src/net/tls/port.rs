@@ -2,12 +2,14 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock, Weak};
+use std::sync::{Arc, RwLock, Weak};
 use std::task::{Context, Poll};
 
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+
+use crate::sync::RwLockExt;
 
 use super::certificate::Certificate;
 use super::client;
@@ -57,7 +59,7 @@ impl Loaded {
 
 impl Inner {
     fn current(&self) -> Arc<Loaded> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read_locked())
     }
 
     /// Loads new files and checks whether they should replace the current ones. A certificate that
@@ -186,7 +188,7 @@ impl Watcher {
         let loaded = found.and_then(|contents| Ok((inner.load_new(&contents, now_s)?, contents)));
         match loaded {
             Ok((loaded, contents)) => {
-                *inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
+                *inner.current.write_locked() = Arc::new(loaded);
                 self.served = contents;
                 (self.found, self.reported) = (None, None);
                 Some(Ok(()))

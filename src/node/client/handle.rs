@@ -1,7 +1,7 @@
 //! The interface of the node for the rest of the process, independent of protocols. It is cheap to
 //! clone.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -18,6 +18,7 @@ use crate::node::status::timeline::Timeline;
 use crate::node::status::{MemberReport, Status};
 use crate::node::workers::disk_space::DiskSpace;
 use crate::raft::{Change, Configuration, Index, NodeId};
+use crate::sync::RwLockExt;
 use crate::telemetry::stages::{self, Stage};
 
 use super::admission::Admission;
@@ -78,7 +79,7 @@ impl Handle {
         // Never changes.
         let revisions = watch::channel(0).1;
         let (auth, figures) = {
-            let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
+            let machine = machine.read_locked();
             (machine.auth_switch(), machine.figures())
         };
         Self {
@@ -234,13 +235,13 @@ impl Handle {
     pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
         // A panic aborts the process in release; in tests a poisoned store is still whole,
         // since readers do not change it.
-        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.read_locked();
         look(machine.store())
     }
 
     /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
     pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
-        self.machine.read().unwrap_or_else(PoisonError::into_inner).take_hash_check()
+        self.machine.read_locked().take_hash_check()
     }
 
     /// Whether requests need an identity, as of what this member has applied.
@@ -265,7 +266,7 @@ impl Handle {
 
     /// The last entry that the store is known to hold. No command that was answered comes after it.
     pub fn applied_index(&self) -> Index {
-        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.read_locked();
         self.status.borrow().applied.max(Index(machine.applied()))
     }
 

@@ -12,7 +12,7 @@
 //! linearizable reads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::node::workers::throttle::rest_after;
 use crate::raft::{Entry, Payload};
+use crate::sync::MutexExt;
 
 /// The size from which a command is large, and the size up to which it is small. Those in between
 /// neither give way nor make others do so: a client whose values vary a little is not slowed down.
@@ -111,7 +112,7 @@ impl LargeWrites {
 
 impl Turns {
     fn pause_ends(&self) -> MutexGuard<'_, Instant> {
-        self.pause_ends.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pause_ends.locked()
     }
 }
 

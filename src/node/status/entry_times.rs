@@ -3,11 +3,12 @@
 //! The driver records this once per batch, and only if traces are turned on.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use crate::node::clock::UnixClock;
 use crate::raft::{Entry, Index, Persist, PersistSeq};
+use crate::sync::MutexExt;
 
 /// Batches of each kind that are remembered: more than a member makes until it is asked for them, a
 /// second or two later.
@@ -94,7 +95,7 @@ impl EntryTimes {
 
     fn lock(&self) -> Option<MutexGuard<'_, Recent>> {
         let recent = self.0.as_ref()?;
-        Some(recent.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(recent.locked())
     }
 }
 

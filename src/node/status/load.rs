@@ -4,7 +4,9 @@
 //! them, too.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use crate::sync::MutexExt;
 
 /// The time between samples.
 pub const SAMPLE_INTERVAL_MS: u64 = 5000;
@@ -50,7 +52,7 @@ pub struct LoadHistory(Arc<Mutex<VecDeque<LoadSample>>>);
 impl LoadHistory {
     /// Adds later samples.
     pub fn add(&self, later: impl IntoIterator<Item = LoadSample>) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.locked();
         for sample in later {
             // The clock was set back, and these times come again.
             while samples.back().is_some_and(|last| last.at_ms >= sample.at_ms) {
@@ -66,14 +68,14 @@ impl LoadHistory {
     /// The samples after `at_ms`, the time of the latest one that the caller has. If the latest one
     /// here is older, the clock was set back since, and all samples are returned.
     pub fn after(&self, at_ms: u64) -> Vec<LoadSample> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.locked();
         let is_behind = samples.back().is_some_and(|last| last.at_ms < at_ms);
         samples.iter().filter(|sample| is_behind || sample.at_ms > at_ms).copied().collect()
     }
 
     /// The time of the latest sample in milliseconds since 1970; 0 if there is none.
     pub fn latest_ms(&self) -> u64 {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.locked();
         samples.back().map_or(0, |last| last.at_ms)
     }
 }

@@ -4,9 +4,10 @@
 //! until the log contains attributes of that member, which count from then on.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use crate::raft::{Attributes, Configuration, NodeId};
+use crate::sync::RwLockExt;
 
 /// A member of the cluster, as clients and operators know it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,17 +51,17 @@ impl Members {
 
     /// All of them, in order of id.
     pub fn list(&self) -> Vec<Member> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).members.clone()
+        self.0.read_locked().members.clone()
     }
 
     /// The configuration in force here.
     pub fn configuration(&self) -> Configuration {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).configuration.clone()
+        self.0.read_locked().configuration.clone()
     }
 
     /// Sets the configuration in force. Attributes of members are kept.
     pub fn set(&self, config: &Configuration) {
-        let mut registry = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.0.write_locked();
         let mut next = Vec::new();
         for id in config.members() {
             let known = registry.members.iter().find(|member| member.id == id).cloned();
@@ -91,7 +92,7 @@ impl Members {
 
     /// Sets the name and the client address that a member gave itself, unless the log has them.
     pub fn introduce(&self, id: NodeId, name: String, client_addr: String) {
-        let mut registry = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = self.0.write_locked();
         if registry.configuration.attributes.contains_key(&id) {
             return;
         }

@@ -2,10 +2,11 @@
 //! of elections, with details.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crate::node::clock;
 use crate::raft::Term;
+use crate::sync::MutexExt;
 
 use super::TimelineEvent;
 
@@ -19,7 +20,7 @@ pub struct Timeline(Arc<Mutex<VecDeque<TimelineEvent>>>);
 impl Timeline {
     /// Adds an event that happens now.
     pub fn add(&self, term: Term, text: String) {
-        let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.0.locked();
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
@@ -28,7 +29,7 @@ impl Timeline {
 
     /// All that are kept.
     pub fn events(&self) -> Vec<TimelineEvent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.0.locked().iter().cloned().collect()
     }
 }
 

@@ -2,11 +2,12 @@
 //! front (four bytes, little-endian). Storage and transport may split that content anywhere;
 //! [`Import`] joins it again.
 
-use std::sync::{PoisonError, RwLock};
+use std::sync::RwLock;
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::kv::{self, Machine, SnapshotCursor, SnapshotImport};
+use crate::sync::RwLockExt;
 
 /// About how much of the state is read while the store's lock is held once.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -24,7 +25,7 @@ pub fn next_chunk(
     machine: &RwLock<Machine>,
     cursor: &mut SnapshotCursor,
 ) -> Result<Option<Bytes>, kv::SnapshotError> {
-    let machine = machine.read().unwrap_or_else(PoisonError::into_inner);
+    let machine = machine.read_locked();
     cursor.next_chunk(machine.store(), CHUNK_BYTES)
 }
 

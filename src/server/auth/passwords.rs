@@ -4,10 +4,12 @@
 
 use std::net::IpAddr;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+
+use crate::sync::MutexExt;
 
 use super::super::Error;
 use super::turns::Turns;
@@ -117,7 +119,7 @@ pub(super) fn significant(mut password: String) -> String {
 }
 
 fn lock(work: &Mutex<Turns<PasswordWork>>) -> MutexGuard<'_, Turns<PasswordWork>> {
-    work.lock().unwrap_or_else(PoisonError::into_inner)
+    work.locked()
 }
 
 /// A hash of that `cost` that no known password matches.

@@ -8,7 +8,7 @@
 //!
 //! As in etcd, each use renews a token, but only on the member that served the request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine;
@@ -16,6 +16,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::BoxFuture;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
+
+use crate::sync::MutexExt;
 
 use super::claims::{Claims, TokenSubject, UnverifiedSignature};
 use super::renewals::Renewals;
@@ -58,9 +60,9 @@ impl SignedTokens {
         now: SystemTime,
     ) -> impl Fn() -> Option<Vec<u8>> + use<> {
         let latest_ms = since_epoch_ms(now).saturating_add(self.ttl_ms);
-        self.renewals.lock().unwrap_or_else(PoisonError::into_inner).load(saved, latest_ms);
+        self.renewals.locked().load(saved, latest_ms);
         let renewals = Arc::downgrade(&self.renewals);
-        move || Some(renewals.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).save())
+        move || Some(renewals.upgrade()?.locked().save())
     }
 
     pub(super) fn issue(&self, subject: &TokenSubject<'_>, now: SystemTime) -> String {
@@ -93,7 +95,7 @@ impl SignedTokens {
     }
 
     fn renew(&self, token: &UnverifiedSignature, now_ms: u64) -> bool {
-        let mut renewals = self.renewals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewals = self.renewals.locked();
         renewals.renew(token.signature, token.until_ms, now_ms, self.ttl_ms)
     }
 }

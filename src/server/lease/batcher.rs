@@ -9,7 +9,7 @@
 //! a hundred of them per second.
 
 use std::mem;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::node::{Handle, LeaseRequest, LeaseTime, RequestError};
 use crate::raft::NodeId;
+use crate::sync::MutexExt;
 
 use super::super::Error;
 
@@ -116,7 +117,7 @@ impl LeaseBatcher {
     pub async fn run(self) {
         let Self { queue, shared } = self;
         drop(queue);
-        let queued = shared.queued.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let queued = shared.queued.locked().take();
         let Some(queued) = queued else { return };
         gather(queued, |batch| send(Arc::clone(&shared), batch)).await;
     }

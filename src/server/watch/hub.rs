@@ -1,7 +1,7 @@
 //! The task that follows the store, and the streams of watches that are open.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
@@ -9,6 +9,7 @@ use tokio::time::{MissedTickBehavior, sleep};
 
 use crate::kv::RevisionReader;
 use crate::node::{Handle, RequestError};
+use crate::sync::MutexExt;
 
 use super::super::Error;
 use super::super::health::is_leaderless;
@@ -84,7 +85,7 @@ impl Hub {
 
     /// The current counts.
     pub fn counts(&self) -> WatchCounts {
-        let state = self.lock();
+        let state = self.shared.state.locked();
         let watches = self.shared.memory.watches();
         WatchCounts {
             streams: state.synced.streams.len(),
@@ -120,7 +121,7 @@ impl Hub {
         let mut led = Instant::now();
         loop {
             let (idle, unused) = {
-                let synced = &self.lock().synced;
+                let synced = &self.shared.state.locked().synced;
                 (synced.count == 0, synced.streams.is_empty())
             };
             let is_due = async {
@@ -145,7 +146,7 @@ impl Hub {
 
     /// Delivers the events of some new revisions. True if there may be more.
     pub fn step(&self) -> bool {
-        self.lock().synced.step(&self.shared.source)
+        self.shared.state.locked().synced.step(&self.shared.source)
     }
 
     async fn tell_new(&self) {
@@ -177,7 +178,7 @@ impl Hub {
                 (leaderless && stream.requires_leader).then_some(RequestError::NoLeader)
             }
         };
-        let mut state = self.lock();
+        let mut state = self.shared.state.locked();
         state.synced.end_denied(self.handle());
         state.stopped |= status.shutting_down;
         if !(status.shutting_down || status.halted_before.is_some() || leaderless) {
@@ -195,7 +196,7 @@ impl Hub {
 
     /// Registers a stream, and returns its number.
     pub(super) fn open(&self, queue: &Arc<Queue>, requires_leader: bool) -> Result<u64, Error> {
-        let mut state = self.lock();
+        let mut state = self.shared.state.locked();
         if state.stopped {
             return Err(Error::Request(RequestError::Stopped));
         }
@@ -214,7 +215,7 @@ impl Hub {
 
     /// Removes a stream and its watches.
     pub(super) fn close<'a>(&self, stream: u64, watches: impl Iterator<Item = &'a Arc<Watcher>>) {
-        self.lock().synced.streams.remove(&stream);
+        self.shared.state.locked().synced.streams.remove(&stream);
         // Others have their turn in between, since there may be very many.
         watches.for_each(|watcher| self.leave(watcher));
     }
@@ -222,7 +223,7 @@ impl Hub {
     /// Makes a watch synced that has read all history. False if the hub has delivered events that
     /// the watch has not read yet.
     pub(super) fn join(&self, watcher: &Arc<Watcher>) -> bool {
-        let has_joined = self.lock().synced.join(watcher, self.handle());
+        let has_joined = self.shared.state.locked().synced.join(watcher, self.handle());
         if has_joined {
             self.shared.joined.notify_one();
         }
@@ -231,20 +232,16 @@ impl Hub {
 
     /// Removes a watch, if it is synced.
     pub(super) fn leave(&self, watcher: &Arc<Watcher>) {
-        self.lock().synced.leave(watcher);
+        self.shared.state.locked().synced.leave(watcher);
     }
 
     /// See [`Synced::tell_progress`].
     pub(super) fn tell_progress(&self, stream: u64, watches: usize) {
-        self.lock().synced.tell_progress(stream, watches, &self.shared.source);
+        self.shared.state.locked().synced.tell_progress(stream, watches, &self.shared.source);
     }
 
     /// See [`Synced::tell_progress_of`].
     pub(super) fn tell_progress_of(&self, watcher: &Arc<Watcher>) {
-        self.lock().synced.tell_progress_of(watcher);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.state.locked().synced.tell_progress_of(watcher);
     }
 }

@@ -11,11 +11,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
 
 use crate::kv::KeySet;
+use crate::sync::MutexExt;
 
 use super::super::ConnectionId;
 
@@ -159,7 +160,7 @@ impl WatchMemory {
     }
 
     fn connections(&self) -> MutexGuard<'_, BTreeMap<ConnectionId, Weak<Share>>> {
-        self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.connections.locked()
     }
 }
 

@@ -1,9 +1,10 @@
 //! A revision with more events than a queue takes, on its way to one watch. It is read from history
 //! part by part, so that no more than one part is in memory.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use crate::kv::{Compacted, RevisionReader};
+use crate::sync::MutexExt;
 
 use super::hub::Hub;
 use super::readers::HeldReader;
@@ -42,12 +43,12 @@ impl Parts {
 
     /// The revision that is read.
     pub(super) fn revision(&self) -> i64 {
-        self.lock().revision()
+        self.reader.locked().revision()
     }
 
     /// A reader of all events of the revision.
     pub(super) fn restarted(&self) -> RevisionReader {
-        self.lock().restarted()
+        self.reader.locked().restarted()
     }
 
     /// Reads some events. Returns the next part, once it has `bytes_max` bytes or nothing is left.
@@ -61,7 +62,7 @@ impl Parts {
         bytes_max: usize,
     ) -> Result<Option<WatchResponse>, Compacted> {
         let changes_max = hub.limits().step_changes;
-        let mut reader = self.lock();
+        let mut reader = self.reader.locked();
         let found = hub.handle().with_store(|store| reader.step(store, changes_max, bytes_max))?;
         let (revision, has_ended) = (reader.revision(), reader.has_ended());
         drop(reader);
@@ -82,9 +83,5 @@ impl Parts {
         self.has_begun = true;
         let (term, more) = (hub.handle().status().term, !has_ended);
         Ok(Some(WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, RevisionReader> {
-        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

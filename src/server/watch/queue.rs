@@ -2,10 +2,12 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use tokio::time::Instant;
+
+use crate::sync::MutexExt;
 
 use super::super::Error;
 use super::memory::{SMALL_BYTES, Share};
@@ -73,11 +75,11 @@ struct State {
 impl Queue {
     /// Lets the responses count for a connection.
     pub(super) fn charge(&self, share: Arc<Share>) {
-        self.lock().share = Some(share);
+        self.state.locked().share = Some(share);
     }
 
     pub(super) fn push(&self, item: Item) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if let Item::Response(response) = &item {
             let size = size_beside(response, state.items.back());
             state.count(size);
@@ -102,7 +104,7 @@ impl Queue {
         if events > limits.queue_events || bytes > limits.queue_bytes {
             return Err(NoRoom::Large);
         }
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         let is_full = state.events >= limits.queue_events || state.bytes >= limits.queue_bytes;
         let is_shared = shares_events(&response, state.items.back());
         let (events, bytes) = size_beside(&response, state.items.back());
@@ -116,12 +118,12 @@ impl Queue {
 
     /// Takes the next item. Consecutive responses with events of the same watch become one.
     pub(super) fn pop(&self) -> Option<Item> {
-        self.lock().pop()
+        self.state.locked().pop()
     }
 
     /// The same if the next item is a response.
     pub(super) fn pop_response(&self) -> Option<WatchResponse> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         match state.items.front() {
             Some(Item::Response(_)) => match state.pop() {
                 Some(Item::Response(response)) => Some(response),
@@ -133,7 +135,7 @@ impl Queue {
 
     /// Counts events that the stream has taken from history.
     pub(super) fn count_taken(&self, bytes: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         state.settle();
         state.count((0, bytes));
         state.taken_bytes = bytes;
@@ -141,7 +143,7 @@ impl Queue {
 
     /// The number of items.
     pub(super) fn len(&self) -> usize {
-        self.lock().items.len()
+        self.state.locked().items.len()
     }
 
     /// Waits until there is an item. Only the stream may wait.
@@ -155,7 +157,7 @@ impl Queue {
     }
 
     fn poll_filled(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = self.lock();
+        let mut state = self.state.locked();
         if !state.items.is_empty() {
             return Poll::Ready(());
         }
@@ -164,10 +166,6 @@ impl Queue {
         // It may be the last reference to a task, which is freed with it.
         drop(before);
         Poll::Pending
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,10 +1,11 @@
 //! The readers of revisions that are too large for a queue. Each keeps its history from being
 //! compacted, but not for ever: its client may never read the events.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use crate::kv::RevisionReader;
+use crate::sync::MutexExt;
 
 /// A reader that loses its history after a while.
 pub(super) type HeldReader = Arc<Mutex<RevisionReader>>;
@@ -17,19 +18,19 @@ impl HeldReaders {
     /// Lets `reader` keep its history until [`Self::release`].
     pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
         let reader = Arc::new(Mutex::new(reader));
-        let mut readers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.0.locked();
         readers.push((Instant::now(), Arc::downgrade(&reader)));
         reader
     }
 
     /// Releases the history of the readers that began `held_max` ago or earlier.
     pub(super) fn release(&self, held_max: Duration) {
-        let mut readers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.0.locked();
         readers.retain(|(began, reader)| {
             let Some(reader) = reader.upgrade() else { return false };
             let is_over = began.elapsed() >= held_max;
             if is_over {
-                reader.lock().unwrap_or_else(PoisonError::into_inner).release();
+                reader.locked().release();
             }
             !is_over
         });

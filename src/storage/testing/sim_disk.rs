@@ -9,11 +9,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::inode::{Inode, Keep, Lie, SECTOR_BYTES};
 use super::rng::Rng;
 use crate::storage::disk::{Access, Disk, DiskFile};
+use crate::sync::MutexExt;
 
 /// What happens at an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,7 +243,7 @@ impl SimDisk {
 
     fn state(&self) -> MutexGuard<'_, State> {
         // A test that panicked while holding the lock has failed already.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

@@ -2,7 +2,7 @@
 //! has the metric. The transport counts it, and the values are copied at each scrape.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use prometheus_client::collector::Collector;
@@ -10,6 +10,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+
+use crate::sync::MutexExt;
 
 /// One other member.
 #[derive(Clone, Debug)]
@@ -44,13 +46,13 @@ impl Peers {
 
     /// This went to them so far.
     pub fn set(&self, traffic: Vec<PeerTraffic>) {
-        *self.traffic.lock().unwrap_or_else(PoisonError::into_inner) = traffic;
+        *self.traffic.locked() = traffic;
     }
 }
 
 impl Collector for Peers {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let traffic = self.traffic.locked();
         if traffic.is_empty() {
             return Ok(());
         }

@@ -14,7 +14,7 @@
 //! steps between them: no reader waits for long, and consensus does not wait.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockWriteGuard, TryLockError};
 use std::time::{Duration, Instant};
 use std::vec;
 
@@ -30,6 +30,7 @@ use crate::node::event::Event;
 use crate::node::recovery::{self, Error};
 use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::storage::{Disk, SnapshotStore};
+use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::metrics::Metrics;
 use crate::testpoints::{Mutant, mutant};
 
@@ -122,7 +123,7 @@ impl<D: Disk> Applier<D> {
     pub fn apply_slice<T>(&mut self, batch: &mut Batch<T>) -> Slice<T> {
         let halted_before = self.halted;
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
-        let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+        let mut machine = self.machine.write_locked();
         let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
         while bytes < SLICE_BYTES
             && let Some((entry, reply)) = entries.next()
@@ -194,7 +195,7 @@ impl<D: Disk> Applier<D> {
             return Ok(());
         }
         let Some(restored) = recovery::load(reader, goes_on)? else { return Ok(()) };
-        let mut machine = self.machine.write().unwrap_or_else(PoisonError::into_inner);
+        let mut machine = self.machine.write_locked();
         let replaced = machine.replace(restored);
         let revision = machine.store().revision();
         let leases = machine.store().leases().collect();
@@ -233,7 +234,7 @@ impl<D: Disk> Applier<D> {
 
     /// The size of the data. This waits for no reader: the driver asks too.
     pub fn data_bytes(&self) -> u64 {
-        let machine = self.machine.read().unwrap_or_else(PoisonError::into_inner);
+        let machine = self.machine.read_locked();
         machine.store().size_bytes()
     }
 
@@ -245,7 +246,7 @@ impl<D: Disk> Applier<D> {
 
     /// Whether compacted history still occupies memory.
     fn is_compacting(&self) -> bool {
-        self.machine.read().unwrap_or_else(PoisonError::into_inner).store().compaction_pending()
+        self.machine.read_locked().store().compaction_pending()
     }
 
     /// Whether the store is being read right now.
@@ -254,7 +255,7 @@ impl<D: Disk> Applier<D> {
     }
 
     fn lock(&self) -> RwLockWriteGuard<'_, Machine> {
-        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+        self.machine.write_locked()
     }
 }
 
@@ -461,7 +462,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
 }
 
 fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
-    applier.lock().unwrap_or_else(PoisonError::into_inner)
+    applier.locked()
 }
 
 /// Applies all of it, as far as it is understood, from `began` on. Where it halted, if it did so

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
@@ -23,6 +23,7 @@ use crate::node::client::reply::ReplyChannels;
 use crate::node::event::Event;
 use crate::raft::{Entry, EntryId, Persist, PersistSeq, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SpareJob, SpareSegment, Wal};
+use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
 use crate::testpoints::{Mark, Mutant, mark, mutant};
 
@@ -483,7 +484,7 @@ pub fn run<D: Disk>(
 }
 
 fn lock<D: Disk>(persister: &Mutex<Persister<D>>) -> MutexGuard<'_, Persister<D>> {
-    persister.lock().unwrap_or_else(PoisonError::into_inner)
+    persister.locked()
 }
 
 /// Makes blank segments, on a thread of its own, since zeroing one takes longer than an append may
