@@ -146,6 +146,14 @@ pub fn run(config: &Config) -> ExitCode {
             exit::fatal(error.exit_code(), last)
         }
     };
+    let config = &match signals.unless_signalled(bootstrap::node_id::resolve(config, &security)) {
+        Ok(resolved) => resolved,
+        Err(signal) => {
+            info!(signal, "stopped before a cluster had added this node");
+            signals.runtime.shutdown_background();
+            return ExitCode::from(exit::CLEAN);
+        }
+    };
     let mut bootstrap = None;
     loop {
         let lost = match run_with_directory(config, &security, &mut signals, bootstrap.take()) {

@@ -337,7 +337,7 @@ fn response_memory(config: &Config) -> Result<server::ResponseMemory, SystemErro
 }
 
 /// What requests to the peer port know of their connection.
-fn peer_connection(
+pub(super) fn peer_connection(
     stream: &TcpStream,
     slot: &ConnectionSlot,
     certificate: Option<PresentedCertificate>,

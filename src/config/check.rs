@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use crate::net::address::HostPort;
 
 use super::{
-    AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, memory, reachable,
-    recovery, security, traces, value,
+    AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, member_id, memory,
+    reachable, recovery, security, traces, value,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -47,6 +47,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     let data_dir = reader.raw("RAFT_DATA_DIR").map(PathBuf::from);
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
     let restore_bump_revision = bump_revision(reader);
+    let (etcd_data_dir, etcd_wal_dir) = etcd_directories(reader);
     let bootstrap = recovery::bootstrap(reader);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
@@ -59,11 +60,14 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     warn_of_unreachable_peer_port(reader, addresses.peer_listen, &members);
     Some(Config {
         node_id: identity.id,
+        node_id_is_auto: identity.is_auto,
         data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),
         node_name: identity.name,
         bootstrap: bootstrap?,
         restore,
         restore_bump_revision: restore_bump_revision?,
+        etcd_data_dir,
+        etcd_wal_dir,
         force_new_cluster,
         backups,
         peers: members.peers,
@@ -109,16 +113,35 @@ fn bump_revision(reader: &mut Reader) -> Option<u64> {
     })
 }
 
+fn etcd_directories(reader: &mut Reader) -> (Option<PathBuf>, Option<PathBuf>) {
+    let [data, wal] =
+        ["RAFT_ETCD_DATA_DIR", "RAFT_ETCD_WAL_DIR"].map(|name| reader.raw(name).map(PathBuf::from));
+    if wal.is_some() && data.is_none() {
+        reader.fault("RAFT_ETCD_WAL_DIR", "RAFT_ETCD_DATA_DIR beside it: nothing is imported");
+    }
+    (data, wal)
+}
+
 struct Identity {
     id: NonZeroU64,
+    is_auto: bool,
     name: String,
 }
 
 fn identity(reader: &mut Reader) -> Option<Identity> {
-    let id = reader.get("RAFT_NODE_ID", value::node_id);
+    let id = reader.get("RAFT_NODE_ID", |raw| match raw.to_ascii_lowercase().as_str() {
+        "auto" => Ok(None),
+        _ => value::node_id(raw).map(Some),
+    });
     let name = reader.get("RAFT_NODE_NAME", value::node_name);
-    let id = id?;
-    Some(Identity { id, name: name.unwrap_or_else(|| format!("node{id}")) })
+    if let Some(id) = id? {
+        let name = name.unwrap_or_else(|| format!("node{id}"));
+        return Some(Identity { id, is_auto: false, name });
+    }
+    if !reader.is_set("RAFT_NODE_NAME") {
+        reader.fault("RAFT_NODE_NAME", "a name, from which RAFT_NODE_ID=auto follows");
+    }
+    name.map(|name| Identity { id: member_id(&name), is_auto: true, name })
 }
 
 struct Addresses {

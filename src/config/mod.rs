@@ -70,6 +70,9 @@ pub struct Peer {
 pub struct Config {
     /// This member (`RAFT_NODE_ID`).
     pub node_id: NonZeroU64,
+    /// Whether the data directory or the cluster decides the id (`RAFT_NODE_ID=auto`). Until one
+    /// does, `node_id` follows from the name.
+    pub node_id_is_auto: bool,
     /// The name shown to people (`RAFT_NODE_NAME`).
     pub node_name: String,
     /// The first members, this node among them, ascending by id (`RAFT_PEERS`). None, if it joins.
@@ -105,6 +108,10 @@ pub struct Config {
     pub restore: Option<PathBuf>,
     /// Added to the revision of that file (`RAFT_RESTORE_BUMP_REVISION`).
     pub restore_bump_revision: u64,
+    /// etcd's data directory, which is imported once (`RAFT_ETCD_DATA_DIR`).
+    pub etcd_data_dir: Option<PathBuf>,
+    /// etcd's log, if that is not in its data directory (`RAFT_ETCD_WAL_DIR`).
+    pub etcd_wal_dir: Option<PathBuf>,
     /// Whether a member continues without the others (`RAFT_FORCE_NEW_CLUSTER`).
     pub force_new_cluster: Option<ForceNewCluster>,
     /// Where backups go, if they are made (`RAFT_BACKUP_*`).
@@ -235,6 +242,15 @@ impl Config {
         }
         found
     }
+}
+
+/// The id of a member that is known only by its name, as etcd's are. Data directories contain it,
+/// so it never changes. It has 48 bits, which a number in JSON holds exactly.
+pub(crate) fn member_id(name: &str) -> NonZeroU64 {
+    let mut hash = Fnv1a::new();
+    hash.write(b"raft-node member 1");
+    hash.write(name.as_bytes());
+    NonZeroU64::new(hash.finish() >> 16).unwrap_or(NonZeroU64::MIN)
 }
 
 /// Where this machine reaches a listener: at its address, or at loopback if that stands for every

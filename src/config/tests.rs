@@ -431,6 +431,15 @@ fn the_cluster_id_is_for_ever() {
     assert_eq!(config(&[]).cluster_id(), 0x7d38_a937_df40_ddea);
 }
 
+/// Data directories contain such ids, so the expected one must never change.
+#[test]
+fn automatic_id_follows_from_the_name() {
+    let auto = ("RAFT_NODE_ID", "auto");
+    let config = config(&[auto, ("RAFT_NODE_NAME", "default")]);
+    assert_eq!((config.node_id.get(), config.node_id_is_auto), (0x3e03_9001_4323, true));
+    fault(&[auto], "RAFT_NODE_NAME");
+}
+
 #[test]
 fn the_cluster_id_is_of_token_and_ids_alone() {
     let first = config(&[THREE]);

@@ -46,8 +46,12 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 70] = [
-    fixed("RAFT_NODE_ID", "1", "the id of this member: a positive integer, never reused"),
+pub static VARIABLES: [Variable; 72] = [
+    fixed(
+        "RAFT_NODE_ID",
+        "1",
+        "the id of this member: a positive integer, never reused; or `auto`",
+    ),
     derived("RAFT_NODE_NAME", "node<ID>", "the name that `member list` shows"),
     derived(
         "RAFT_PEERS",
@@ -112,6 +116,17 @@ pub static VARIABLES: [Variable; 70] = [
         "0",
         "with RAFT_RESTORE: added to the backup's revision; all earlier revisions count as \
          compacted",
+    ),
+    path(
+        "RAFT_ETCD_DATA_DIR",
+        "unset",
+        "etcd's data directory, which holds `member/`: imported once, if RAFT_DATA_DIR has no \
+         data",
+    ),
+    path(
+        "RAFT_ETCD_WAL_DIR",
+        "`member/wal` in RAFT_ETCD_DATA_DIR",
+        "the directory of etcd's log, if etcd ran with `--wal-dir`",
     ),
     derived(
         "RAFT_FORCE_NEW_CLUSTER",

@@ -11,6 +11,7 @@
 //! has data, it repeats the request. [`route`] decides which of these a start is.
 
 pub(crate) mod new_cluster;
+pub(crate) mod node_id;
 pub(crate) mod recover;
 pub(crate) mod restore;
 
@@ -63,6 +64,9 @@ impl Bootstrap {
         let restore = Restore::find(config, &disk(config)?)?;
         let plain = config.cluster_id();
         let cluster_id = restore.map_or(plain, |restore| restore.cluster_id(plain));
+        // etcd ignores its list of initial members once it has data, so operators change it.
+        let recorded = storage::identity(&disk(config)?)?.filter(|_| config.node_id_is_auto);
+        let cluster_id = recorded.map_or(cluster_id, |identity| identity.cluster_id);
         Ok(Self { cluster_id, first, peers, restore })
     }
 
