@@ -52,8 +52,8 @@ proof SEEDS="1200" STATES="650000":
 compare ROUNDS="5":
     cargo build --profile dist
     .ci/fetch-etcd target/etcd
-    ETCD=$PWD/target/etcd/usr/bin/etcd deploy/bench/compare.sh {{ROUNDS}} > target/compare.txt
-    deploy/bench/join.sh >> target/compare.txt
+    ETCD=$PWD/target/etcd/usr/bin/etcd benches/compare/compare.sh {{ROUNDS}} > target/compare.txt
+    benches/compare/join.sh >> target/compare.txt
     cat target/compare.txt
 
 # Start the three members in containers

@@ -17,8 +17,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use super::checkers::{Answer, Freshness, Request};
 use super::history::{self, Recorder};
-use super::linearizability::{Answer, Freshness, Request};
 
 /// Longer than any answer should take, a leader's loss included.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use raft_node::proto::etcdserverpb::response_op::Response as Op;
 use raft_node::proto::mvccpb;
 use tonic::Status;
 
-use super::linearizability::{
+use super::checkers::{
     Answer, ClientId, History, Operation, OperationId, Request, Time, register, revisions,
 };
 

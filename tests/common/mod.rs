@@ -15,13 +15,14 @@
 
 pub mod bulk;
 pub mod certificates;
+#[path = "../checkers/mod.rs"]
+pub mod checkers;
 pub mod client;
 pub mod cluster;
 pub mod etcd;
 pub mod history;
 pub mod http;
 pub mod latency;
-pub mod linearizability;
 pub mod link;
 pub mod load;
 pub mod member;

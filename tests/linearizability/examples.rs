@@ -7,7 +7,7 @@ use raft_node::kv::{
     RangeRequest, RangeResponse, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
 };
 
-use crate::linearizability::{
+use crate::checkers::{
     Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
 };
 

@@ -3,8 +3,8 @@
 
 use raft_node::testpoints;
 
+use crate::checkers::{Verdict, register, revisions};
 use crate::components::{self, store};
-use crate::linearizability::{Verdict, register, revisions};
 
 const SEEDS: u64 = 120;
 

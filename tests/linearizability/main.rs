@@ -3,11 +3,15 @@
 
 #![allow(clippy::print_stdout, reason = "for whoever reads the test's output")]
 
-#[path = "../common/components/mod.rs"]
+#[path = "../checkers/mod.rs"]
+mod checkers;
+#[path = "../components/mod.rs"]
 mod components;
-#[path = "../common/linearizability/mod.rs"]
-mod linearizability;
+#[allow(dead_code, reason = "only its checks are compared")]
+#[path = "../../src/bin/raft-drill/probe/ledger.rs"]
+mod ledger;
 
+mod drill;
 mod examples;
 mod generated;
 mod users;

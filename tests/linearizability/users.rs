@@ -8,7 +8,7 @@ use raft_node::kv::{
     Response, TxnRequest, TxnResponse,
 };
 
-use crate::linearizability::{
+use crate::checkers::{
     Accounts, Answer, ClientId, Freshness, History, Request, Sender, Time, Verdict, revisions,
 };
 

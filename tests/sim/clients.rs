@@ -10,10 +10,8 @@ use raft_node::kv::{
 use raft_node::node::{Applied, Event, RequestError};
 use raft_node::raft::DirectoryId;
 
+use crate::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
 use crate::leases::LeaseRequest;
-use crate::linearizability::{
-    Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time,
-};
 use crate::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
 

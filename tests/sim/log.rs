@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use raft_node::kv::{Command, Envelope, Error, KeySet, LogPosition, Machine};
 
-use crate::linearizability::{Accounts, Sender};
+use crate::checkers::{Accounts, Sender};
 
 /// What was committed.
 #[derive(Debug, Default)]

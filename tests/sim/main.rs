@@ -47,8 +47,8 @@ mod versions;
 mod watches;
 mod workers;
 
-#[path = "../common/linearizability/mod.rs"]
-mod linearizability;
+#[path = "../checkers/mod.rs"]
+mod checkers;
 
 /// Faster than the system's allocator, in which a search would spend much of its time.
 #[global_allocator]

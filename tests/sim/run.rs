@@ -8,8 +8,8 @@ use std::panic::{self, AssertUnwindSafe};
 use raft_node::raft::{Index, NodeId};
 use raft_node::testpoints::{self, Mark, Mutant};
 
+use crate::checkers::{Outcome, Request, Verdict, register, revisions};
 use crate::clients::What;
-use crate::linearizability::{Outcome, Request, Verdict, register, revisions};
 use crate::plan::{Cut, Length, Plan};
 use crate::process::{CallId, Process};
 use crate::simulator::Simulator;

@@ -16,8 +16,8 @@ use raft_node::server::{
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
+use crate::checkers::{Answer, Freshness, OperationId, Request, Sender, Time};
 use crate::clients::What;
-use crate::linearizability::{Answer, Freshness, OperationId, Request, Sender, Time};
 use crate::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
 

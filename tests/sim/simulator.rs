@@ -16,10 +16,10 @@ use raft_node::storage::testing::SimDisk;
 use tokio::runtime::Runtime;
 
 use crate::changes::Asked;
+use crate::checkers::History;
 use crate::checks::Checker;
 use crate::clients::{Client, Request};
 use crate::leases::{Keeper, Promises};
-use crate::linearizability::History;
 use crate::nemesis::Repair;
 use crate::network::{Network, Route};
 use crate::plan::{Plan, stream};

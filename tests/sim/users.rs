@@ -8,8 +8,8 @@
 use bytes::Bytes;
 use raft_node::kv::{AuthRequest, Command, Permission, PermissionKind};
 
+use crate::checkers::{Request, Sender};
 use crate::clients::Client;
-use crate::linearizability::{Request, Sender};
 use crate::plan::{Plan, stream};
 use crate::rng::Rng;
 use crate::simulator::Simulator;

@@ -22,7 +22,7 @@ use raft_node::server::{
     Error, Kinds, NO_WATCH, SharedEvent, WatchLimits, WatchRequest, WatchResponse, WatchStream,
 };
 
-use crate::linearizability::Sender;
+use crate::checkers::Sender;
 use crate::log::Log;
 use crate::plan::stream;
 use crate::process::Process;

@@ -9,11 +9,11 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a verdict is for reading")]
 
+#[path = "../checkers/mod.rs"]
+mod checkers;
 #[allow(dead_code, reason = "shared with the tests of the judges themselves")]
-#[path = "../common/components/mod.rs"]
+#[path = "../components/mod.rs"]
 mod components;
-#[path = "../common/linearizability/mod.rs"]
-mod linearizability;
 
 mod figures;
 mod report;

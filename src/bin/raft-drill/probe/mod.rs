@@ -6,8 +6,6 @@
 
 mod ledger;
 #[cfg(test)]
-mod reference;
-#[cfg(test)]
 mod tests;
 mod traffic;
 

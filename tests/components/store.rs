@@ -10,7 +10,7 @@ use raft_node::kv::{
 };
 
 use super::Rng;
-use crate::linearizability::{
+use crate::checkers::{
     Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
 };
 

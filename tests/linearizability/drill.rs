@@ -1,19 +1,16 @@
-//! Compares the checks of the probe with the linearizability checkers of the tests: on generated
+//! Compares the checks of `raft-drill probe` with the linearizability checkers: on generated
 //! traffic of the probe, both must find the same violations.
 
-use super::ledger::{Begun, Expected, Ledger, value};
-use linearizability::{
+use crate::checkers::{
     Answer, ClientId, Freshness, History, OperationId, Request, Time, Verdict, register, revisions,
 };
+use crate::ledger::{Begun, Expected, Ledger, value};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use raft_node::kv;
 use raft_node::proto::mvccpb;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
-
-#[path = "../../../../tests/common/linearizability/mod.rs"]
-mod linearizability;
 
 /// A request, in milliseconds. The store is one list of writes; where it is at fault, a request
 /// has its place in it before it was made.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # etcd and raft-node under the same load, in turns: A B A B …
 #
-#   deploy/bench/compare.sh [ROUNDS]        (default 5)
+#   benches/compare/compare.sh [ROUNDS]        (default 5)
 #
 # The machine does one thing at a time: in a round only one system runs, from an empty directory,
 # and it is stopped before the other starts. Machines wander; the ratios of alternating rounds do
@@ -20,7 +20,7 @@
 #   BENCH_DIR         data and downloads (default: a temporary directory; must be on a real disk)
 set -euo pipefail
 
-# shellcheck source=deploy/bench/lib.sh
+# shellcheck source=benches/compare/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 rounds=${1:-5}

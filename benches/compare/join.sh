@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A fourth member joins three that hold a gigabyte, while writes continue.
 #
-#   deploy/bench/join.sh [KEYS] [VALUE_BYTES]        (default 1000000 keys of 1024 bytes)
+#   benches/compare/join.sh [KEYS] [VALUE_BYTES]        (default 1000000 keys of 1024 bytes)
 #
 # Prints the latency of writes at the leader before and during, how long the new member took to be
 # a voter that has everything, and what memory the leader (which sends the snapshot) and the new
@@ -12,7 +12,7 @@
 #   BENCH_DIR         data (default: a temporary directory; must be on a real disk)
 set -euo pipefail
 
-# shellcheck source=deploy/bench/lib.sh
+# shellcheck source=benches/compare/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 keys=${1:-1000000}

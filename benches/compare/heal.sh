@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Of three members that hold a gigabyte, one after the other loses its disk while clients write.
 #
-#   deploy/bench/heal.sh [KEYS] [VALUE_BYTES]        (default 1000000 keys of 1024 bytes)
+#   benches/compare/heal.sh [KEYS] [VALUE_BYTES]        (default 1000000 keys of 1024 bytes)
 #
 # The data directory is emptied under the running process, which is then killed and started again.
 # Prints how long it took from there until the member was ready: rebuilt by the others, and a voter
@@ -13,7 +13,7 @@
 #   BENCH_DIR         data (default: a temporary directory; must be on a real disk)
 set -euo pipefail
 
-# shellcheck source=deploy/bench/lib.sh
+# shellcheck source=benches/compare/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 keys=${1:-1000000}
