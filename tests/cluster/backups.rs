@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use raft_node::proto::etcdserverpb as pb;
 
-use super::disks::Mount;
 use super::inspections::inspected;
 use crate::common::etcd::Etcd;
 use crate::common::http::gauge;
+use crate::common::mount::Mount;
 use crate::common::{Client, Cluster, Options, eventually, within};
 
 const KEEP: usize = 2;
@@ -157,6 +157,7 @@ async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
 
 /// A branch page holds 123 leaves, and each large value fills a leaf.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn etcd_restores_and_compacts_backups_of_borderline_sizes() {
     const BUMP: i64 = 100;
     let (cluster, dir) = prepared(Options::single(), "backups").await;
@@ -175,7 +176,7 @@ async fn etcd_restores_and_compacts_backups_of_borderline_sizes() {
             fs::copy(backed_up(&dir, 1, revision).await, &file).map_err(|error| error.to_string())
         })
         .await;
-        let Some(etcd) = Etcd::restored(&file, BUMP).await else { return };
+        let etcd = Etcd::restored(&file, BUMP).await;
         let restored = Client::new(1, &etcd.client_addr, &etcd.client_addr);
         assert_eq!(restored.put("a", "new").await.expect("a write"), revision + BUMP + 1);
         for key in ["b", "large 0", &format!("large {}", large - 1)] {
@@ -218,11 +219,10 @@ async fn a_directory_that_cannot_be_used_harms_no_member_and_is_tried_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn a_full_directory_harms_no_member_and_keeps_what_it_has() {
     let mut cluster = Cluster::prepare(Options::single()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "4m") else {
-        return;
-    };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "4m");
     let member = cluster.member(1);
     member.set("RAFT_BACKUP_DIR", &mount.path.display().to_string());
     member.set("RAFT_BACKUP_INTERVAL_MS", "1000");

@@ -1,22 +1,22 @@
-//! The configuration in `deploy/haproxy`, with a real haproxy in front of real members. Without
-//! haproxy the test is ignored; with `REQUIRE_HAPROXY=1` that is a failure.
+//! The configuration in `deploy/haproxy`, with a real haproxy in front of real members.
 
-use std::process::{Child, Command};
+use std::process::Command;
 
-use crate::common::{Client, Cluster, Options, eventually, free_port, ignored};
+use crate::common::launch::Process;
+use crate::common::{Client, Cluster, Options, eventually, free_port};
 
 const CONFIG: &str = include_str!("../../deploy/haproxy/haproxy.cfg");
 
 /// A running haproxy, and where it listens.
 struct Balancer {
-    process: Child,
+    _process: Process,
     leader_addr: String,
     any_addr: String,
 }
 
 impl Balancer {
     /// With the shipped configuration, for these three members.
-    fn start(cluster: &mut Cluster) -> Option<Self> {
+    fn start(cluster: &mut Cluster) -> Self {
         let port = || format!("127.0.0.1:{}", free_port());
         let (leader_addr, any_addr) = (port(), port());
         let mut addresses =
@@ -34,15 +34,8 @@ impl Balancer {
         }
         let path = cluster.root().join("haproxy.cfg");
         std::fs::write(&path, config).expect("a file");
-        match Command::new("haproxy").args(["-db", "-q", "-f"]).arg(path).spawn() {
-            Ok(process) => Some(Self { process, leader_addr, any_addr }),
-            Err(error) => {
-                let required = std::env::var("REQUIRE_HAPROXY").is_ok_and(|value| value == "1");
-                assert!(!required, "haproxy: {error}");
-                ignored(&format!("haproxy: {error}"));
-                None
-            }
-        }
+        let process = Process::spawn(Command::new("haproxy").args(["-db", "-q", "-f"]).arg(path));
+        Self { _process: process.expect("haproxy is installed"), leader_addr, any_addr }
     }
 
     /// Waits until the port for writes leads to `leader`.
@@ -58,18 +51,12 @@ impl Balancer {
     }
 }
 
-impl Drop for Balancer {
-    fn drop(&mut self) {
-        self.process.kill().ok();
-        self.process.wait().ok();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs haproxy"]
 async fn writes_follow_the_leader_through_haproxy() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;
-    let Some(balancer) = Balancer::start(&mut cluster) else { return };
+    let balancer = Balancer::start(&mut cluster);
     let client = balancer.leads_to(first.id).await;
     client.surely_put("k", "1").await;
 

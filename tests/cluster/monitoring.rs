@@ -1,17 +1,16 @@
 //! The rules and the dashboard in `deploy/`, with a real Prometheus that scrapes real members.
-//! Without `prometheus` and `promtool` the tests are ignored; with `REQUIRE_PROMETHEUS=1` that is a
-//! failure.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value;
 
 use crate::common::certificates::{Authority, write};
-use crate::common::{Cluster, Options, eventually, free_port, http, ignored};
+use crate::common::launch::Process;
+use crate::common::{Cluster, Options, eventually, free_port, http};
 
 const CONFIG: &str = include_str!("../../deploy/prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
@@ -21,16 +20,6 @@ const RUNBOOKS: &str = include_str!("../../docs/runbooks.md");
 
 /// How metrics of this process are called. A word that begins so in a query must exist.
 const PREFIXES: [&str; 5] = ["etcd_", "raft_node_", "grpc_server_", "process_", "os_fd_"];
-
-/// Whether a program of the Debian package `prometheus` is here.
-fn is_installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").stderr(Stdio::null()).output();
-    let Err(error) = found else { return true };
-    let required = std::env::var("REQUIRE_PROMETHEUS").is_ok_and(|value| value == "1");
-    assert!(!required, "{program}: {error}");
-    ignored(&format!("{program}: {error}"));
-    false
-}
 
 /// The names of all alerts.
 fn alerts() -> Vec<&'static str> {
@@ -54,10 +43,8 @@ fn each_alert_has_a_runbook_and_a_test_that_it_fires() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn alerts_fire_for_their_causes_alone() {
-    if !is_installed("promtool") {
-        return;
-    }
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let mut promtool = Command::new("promtool");
         promtool.args(arguments).current_dir("deploy/prometheus");
@@ -67,9 +54,27 @@ fn alerts_fire_for_their_causes_alone() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs promtool"]
+async fn promtool_accepts_the_metrics() {
+    let mut cluster = cluster().await;
+    let lead = cluster.settled().await;
+    cluster.client(lead.id).surely_put("k", "v").await;
+    // Some series exist only once a peer is lost.
+    cluster.kill(cluster.others(lead.id)[0]);
+    cluster.client(lead.id).surely_put("k", "v").await;
+    let path = cluster.root().join("metrics.txt");
+    let metrics = http::get(&cluster.member(lead.id).client_addr, "/metrics").await;
+    fs::write(&path, metrics.body).expect("a file");
+    let mut promtool = Command::new("promtool");
+    promtool.args(["check", "metrics"]).stdin(fs::File::open(path).expect("just written"));
+    let output = promtool.output().expect("promtool is installed");
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+}
+
 /// A server with the configuration of `deploy/prometheus`, but other targets and less patience.
 struct Prometheus {
-    process: Child,
+    _process: Process,
     addr: String,
 }
 
@@ -85,15 +90,13 @@ impl Prometheus {
         fs::write(folder.join("prometheus.yml"), config).expect("a file");
         fs::write(folder.join("alerts.yml"), ALERTS).expect("a file");
         let addr = format!("127.0.0.1:{}", free_port());
-        let log = fs::File::create(folder.join("prometheus.log")).expect("a file");
-        let process = Command::new("prometheus")
+        let mut command = Command::new("prometheus");
+        command
             .arg(format!("--config.file={}", folder.join("prometheus.yml").display()))
             .arg(format!("--storage.tsdb.path={}", folder.join("prometheus").display()))
-            .arg(format!("--web.listen-address={addr}"))
-            .stderr(log)
-            .spawn()
-            .expect("prometheus runs");
-        Self { process, addr }
+            .arg(format!("--web.listen-address={addr}"));
+        let process = Process::spawn_logged(&mut command, &folder.join("prometheus.log"));
+        Self { _process: process.expect("prometheus is installed"), addr }
     }
 
     async fn get(&self, path: &str) -> Result<Value, String> {
@@ -128,13 +131,6 @@ impl Prometheus {
             }
         }
         Ok(states)
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        self.process.kill().ok();
-        self.process.wait().ok();
     }
 }
 
@@ -179,10 +175,8 @@ fn alerting_metrics() -> BTreeSet<&'static str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs prometheus"]
 async fn every_panel_has_data_and_every_alert_its_metrics() {
-    if !is_installed("prometheus") {
-        return;
-    }
     let mut cluster = cluster().await;
     let ids = cluster.ids();
     let addresses: Vec<String> =

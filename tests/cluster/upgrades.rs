@@ -1,8 +1,8 @@
 //! Data directories of earlier formats (`tests/fixtures`), and clusters with members of this
 //! release and of an earlier one, during an upgrade and a downgrade.
 //!
-//! `EARLIER_NODE` names the earlier binary, which `.ci/earlier-release` builds. Without it the
-//! tests of such clusters are skipped, and with `REQUIRE_EARLIER=1` they fail.
+//! `EARLIER_NODE` names the earlier binary, which `.ci/earlier-release` builds. The tests that
+//! need it have `earlier_release` in their names, by which `.ci/run` skips them in a shallow clone.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use raft_node::proto::etcdserverpb as pb;
 use serde_json::json;
 
-use crate::common::{Cluster, Load, Options, eventually, ignored, load};
+use crate::common::{Cluster, Load, Options, eventually, load};
 use crate::inspections::inspected;
 use crate::leases::{grant, keep_alive};
 use crate::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
@@ -125,14 +125,9 @@ async fn directory_of_c4bd72d_opens_whole() {
     assert!(role.contains(r#""key":"a2V5""#), "{role}");
 }
 
-fn earlier_release() -> Option<PathBuf> {
-    let binary = std::env::var_os("EARLIER_NODE").map(PathBuf::from);
-    if binary.is_none() {
-        let required = std::env::var_os("REQUIRE_EARLIER").is_some();
-        assert!(!required, "REQUIRE_EARLIER is set, and EARLIER_NODE names no binary");
-        ignored("EARLIER_NODE names no binary of an earlier release");
-    }
-    binary
+fn earlier_release() -> PathBuf {
+    let binary = std::env::var_os("EARLIER_NODE");
+    binary.expect("EARLIER_NODE names a binary; .ci/earlier-release builds one").into()
 }
 
 /// A cluster whose members all run the earlier release; and the binary of this one. The members
@@ -151,8 +146,9 @@ async fn of_the_earlier_release(binary: &PathBuf, options: Options) -> (Cluster,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_upgraded_and_taken_back_member_by_member_under_load() {
-    let Some(earlier) = earlier_release() else { return };
+#[ignore = "needs the earlier release"]
+async fn rolling_upgrade_from_and_back_to_earlier_release() {
+    let earlier = earlier_release();
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(50).await;
@@ -194,8 +190,9 @@ async fn write_every_command(cluster: &mut Cluster, id: u64) {
 
 /// A member that did not understand a command would answer no more reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_release_applies_every_command_of_the_other() {
-    let Some(earlier) = earlier_release() else { return };
+#[ignore = "needs the earlier release"]
+async fn commands_are_compatible_with_earlier_release() {
+    let earlier = earlier_release();
     let options = Options::default().patient();
     let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
     let (newer, older) = (1, 2);
@@ -214,8 +211,9 @@ async fn each_release_applies_every_command_of_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_release_takes_snapshots_of_the_other() {
-    let Some(earlier) = earlier_release() else { return };
+#[ignore = "needs the earlier release"]
+async fn snapshots_are_compatible_with_earlier_release() {
+    let earlier = earlier_release();
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     let (leader, straggler) = (1, 2);
     for (leaders, stragglers) in [(&earlier, &current), (&current, &earlier)] {
@@ -237,8 +235,9 @@ async fn each_release_takes_snapshots_of_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_release_reads_full_segments_of_the_other() {
-    let Some(earlier) = earlier_release() else { return };
+#[ignore = "needs the earlier release"]
+async fn log_segments_are_compatible_with_earlier_release() {
+    let earlier = earlier_release();
     let mut cluster = Cluster::prepare(Options::single()).await;
     let current = cluster.member(1).program.clone();
     for (writer, reader) in [(&earlier, &current), (&current, &earlier)] {

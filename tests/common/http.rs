@@ -1,54 +1,83 @@
-//! A minimal HTTP/1.1 client: one request per connection.
+//! An HTTP/1.1 client on hyper. A test that sends malformed requests writes to a socket itself.
+//!
+//! Extra headers are given as text: `"Name: value\r\n"` for each.
 
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::io;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
 
-/// An answer.
+use super::PATIENCE;
+
+/// Shorter than [`PATIENCE`], so that a test that polls can try again.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Body = BoxBody<Bytes, Infallible>;
+
+/// A whole response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The status code.
     pub status: u16,
-    /// The head, in lower case.
+    /// The headers in lower case, each as `name: value\r\n`.
     pub head: String,
     /// The body.
     pub body: String,
 }
 
-/// `method path` of the server at `addr`.
-pub async fn request(addr: &str, method: &str, path: &str) -> std::io::Result<Answer> {
+impl Answer {
+    async fn read(response: Response<Incoming>) -> io::Result<Self> {
+        let (parts, body) = response.into_parts();
+        let mut head = String::new();
+        for (name, value) in &parts.headers {
+            let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
+            write!(head, "{name}: {value}\r\n").expect("a string grows");
+        }
+        let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
+        let body = String::from_utf8_lossy(&body).into_owned();
+        Ok(Self { status: parts.status.as_u16(), head, body })
+    }
+
+    /// The value of the header `name`, in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+}
+
+/// Sends `method path` to the server at `addr`, on a connection of its own.
+pub async fn request(addr: &str, method: &str, path: &str) -> io::Result<Answer> {
     request_with(addr, method, path, "").await
 }
 
-/// The same with more headers, each with its line end.
+/// [`request`] with extra `headers`.
 pub async fn request_with(
     addr: &str,
     method: &str,
     path: &str,
     headers: &str,
-) -> std::io::Result<Answer> {
-    let exchange = async {
-        let mut stream = TcpStream::connect(addr).await?;
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {addr}\r\n{headers}Connection: close\r\n\r\n"
-        );
-        stream.write_all(request.as_bytes()).await?;
-        let mut raw = Vec::new();
-        stream.read_to_end(&mut raw).await?;
-        Ok::<_, std::io::Error>(String::from_utf8_lossy(&raw).into_owned())
-    };
-    let raw = tokio::time::timeout(Duration::from_secs(10), exchange).await??;
-    let (head, body) = raw.split_once("\r\n\r\n").unwrap_or((&raw, ""));
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| std::io::Error::other(format!("no HTTP: {raw:?}")))?;
-    let head = head.to_ascii_lowercase();
-    let is_chunked = head.contains("transfer-encoding: chunked");
-    let body = if is_chunked { without_chunks(body) } else { body.to_owned() };
-    Ok(Answer { status, head, body })
+) -> io::Result<Answer> {
+    let headers = format!("{headers}Connection: close\r\n");
+    let exchange =
+        async { Connection::open(addr).await?.request(method, path, &headers, "").await };
+    timeout(REQUEST_TIMEOUT, exchange).await?
 }
 
-/// GET, which must be answered.
+/// A GET that must get a response.
 pub async fn get(addr: &str, path: &str) -> Answer {
     request(addr, "GET", path).await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
 }
@@ -61,95 +90,156 @@ pub async fn gauge(addr: &str, name: &str) -> u64 {
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
 }
 
-/// POST of `body`, which must be answered.
+/// A POST that must get a response.
 pub async fn post(addr: &str, path: &str, body: &str) -> Answer {
-    let mut stream = Exchange::begin(addr, path, "", Some(body)).await;
-    stream.whole().await
+    Exchange::begin(addr, path, "", Some(body)).await.whole().await
 }
 
-/// A POST whose response is read as it comes.
+/// A persistent connection, closed on drop.
+pub struct Connection {
+    addr: String,
+    sender: http1::SendRequest<Body>,
+    _driver: JoinSet<hyper::Result<()>>,
+}
+
+impl Connection {
+    /// Connects to `addr`.
+    pub async fn open(addr: &str) -> io::Result<Self> {
+        let stream = TcpStream::connect(addr).await?;
+        stream.set_nodelay(true)?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = handshake.map_err(io::Error::other)?;
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        Ok(Self { addr: addr.to_owned(), sender, _driver: driver })
+    }
+
+    /// Whether the server keeps the connection open for another request.
+    pub async fn is_reusable(&mut self) -> bool {
+        self.sender.ready().await.is_ok()
+    }
+
+    /// Sends a request, and reads the whole response.
+    pub async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &str,
+    ) -> io::Result<Answer> {
+        let body = Full::new(Bytes::from(body.to_owned())).boxed();
+        Answer::read(self.send(method, path, headers, body).await?).await
+    }
+
+    /// Queues the request at once; only the response is awaited.
+    fn send(&mut self, method: &str, path: &str, headers: &str, body: Body) -> PendingResponse {
+        let mut request = Request::builder().method(method).uri(path).header("host", &self.addr);
+        for line in headers.lines() {
+            let (name, value) = line.split_once(':').expect("a header has a colon");
+            request = request.header(name, value.trim());
+        }
+        let response = self.sender.send_request(request.body(body).expect("a valid request"));
+        Box::pin(async { response.await.map_err(io::Error::other) })
+    }
+}
+
+type PendingResponse = BoxFuture<'static, io::Result<Response<Incoming>>>;
+
+/// A POST whose request and response may both be streams.
 pub struct Exchange {
-    stream: TcpStream,
-    raw: Vec<u8>,
+    _connection: Connection,
+    chunks: Option<mpsc::Sender<Result<Frame<Bytes>, Infallible>>>,
+    pending: Option<PendingResponse>,
+    response: Option<Response<Incoming>>,
+    /// What has been read of the response's body.
+    received: Vec<u8>,
 }
 
 impl Exchange {
-    /// Sends the head, with more `headers` (each with its line end), and `body`; without one, the
-    /// body is sent in chunks.
+    /// Sends the head and `body`. Without a body, [`Self::send`] sends one in chunks.
     pub async fn begin(addr: &str, path: &str, headers: &str, body: Option<&str>) -> Self {
-        let mut stream = TcpStream::connect(addr).await.expect("connect");
-        let length = match body {
-            Some(body) => format!("Content-Length: {}", body.len()),
-            None => "Transfer-Encoding: chunked".to_owned(),
+        let mut connection = Connection::open(addr).await.expect("connect");
+        let length = body.map(|body| format!("Content-Length: {}\r\n", body.len()));
+        let headers = format!("{headers}Connection: close\r\n{}", length.unwrap_or_default());
+        let (chunks, stream) = mpsc::channel(1);
+        let stream = BodyExt::boxed(StreamBody::new(ReceiverStream::new(stream)));
+        let pending = connection.send("POST", path, &headers, stream);
+        let mut exchange = Self {
+            _connection: connection,
+            chunks: Some(chunks),
+            pending: Some(pending),
+            response: None,
+            received: Vec::new(),
         };
-        let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n{headers}{length}\r\n\r\n"
-        );
-        stream.write_all(head.as_bytes()).await.expect("send");
-        stream.write_all(body.unwrap_or_default().as_bytes()).await.expect("send");
-        Self { stream, raw: Vec::new() }
+        if let Some(body) = body {
+            exchange.send(body).await;
+            exchange.chunks = None;
+        }
+        exchange
     }
 
-    /// Sends a chunk of the body; an empty one ends it.
+    /// Sends a chunk of the body, and returns once hyper has taken it. An empty one ends the body.
     pub async fn send(&mut self, chunk: &str) {
-        let chunk = format!("{:x}\r\n{chunk}\r\n", chunk.len());
-        self.stream.write_all(chunk.as_bytes()).await.expect("send");
+        if chunk.is_empty() {
+            self.chunks = None;
+            return;
+        }
+        let chunks = self.chunks.as_ref().expect("the body has not ended");
+        // If the server has closed the connection, the response says why.
+        chunks.send(Ok(Frame::data(chunk.to_owned().into()))).await.ok();
+        chunks.reserve().await.ok();
     }
 
-    /// Reads until the response has `text` in it, which must come.
+    /// The status code of the response.
+    pub async fn status(&mut self) -> u16 {
+        self.response().await.status().as_u16()
+    }
+
+    /// Reads until the body of the response contains `text`.
     pub async fn until(&mut self, text: &str) {
-        while !String::from_utf8_lossy(&self.raw).contains(text) {
-            assert!(self.read().await, "{text} did not come: {}", self.raw.escape_ascii());
+        while !String::from_utf8_lossy(&self.received).contains(text) {
+            assert!(self.read().await, "{text} did not come: {}", self.received.escape_ascii());
         }
     }
 
-    /// The response, once its end has come.
+    /// Takes the next line from the body of the response. None at its end.
+    pub async fn line(&mut self) -> Option<String> {
+        loop {
+            if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
+                return Some(
+                    String::from_utf8(self.received.drain(..=end).collect()).expect("text"),
+                );
+            }
+            if !self.read().await {
+                return None;
+            }
+        }
+    }
+
+    /// Reads the response to its end.
     pub async fn whole(&mut self) -> Answer {
-        while !self.has_length() && self.read().await {}
-        let raw = String::from_utf8_lossy(&self.raw).into_owned();
-        self.raw.clear();
-        let (head, body) = raw.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no HTTP: {raw}"));
-        let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-        let head = head.to_ascii_lowercase();
-        let body = if head.contains("transfer-encoding: chunked") {
-            without_chunks(body)
-        } else {
-            body.to_owned()
-        };
-        Answer { status, head, body }
+        self.response().await;
+        let rest = timeout(PATIENCE, Answer::read(self.response.take().expect("it has come")));
+        let mut answer = rest.await.expect("the body in time").expect("the whole body");
+        answer.body.insert_str(0, &String::from_utf8_lossy(&self.received));
+        answer
     }
 
-    /// Whether the response is as long as its head says: not every server then closes.
-    fn has_length(&self) -> bool {
-        let Some(end) = self.raw.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-            return false;
-        };
-        let head = String::from_utf8_lossy(&self.raw[..end]).to_ascii_lowercase();
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length:"));
-        length.is_some_and(|length| length.trim().parse() == Ok(self.raw.len() - end - 4))
-    }
-
-    /// Reads some more. False at the end.
-    async fn read(&mut self) -> bool {
-        let mut buffer = [0; 4096];
-        let read = tokio::time::timeout(Duration::from_secs(10), self.stream.read(&mut buffer));
-        let Ok(read) = read.await else { panic!("no more came after {}", self.raw.escape_ascii()) };
-        let bytes = read.expect("a response");
-        self.raw.extend(&buffer[..bytes]);
-        bytes > 0
-    }
-}
-
-/// A chunked body, which must have its end.
-fn without_chunks(mut body: &str) -> String {
-    let mut whole = String::new();
-    loop {
-        let (length, rest) = body.split_once("\r\n").unwrap_or_else(|| panic!("cut off: {body}"));
-        let length = usize::from_str_radix(length, 16).expect("a length");
-        if length == 0 {
-            return whole;
+    async fn response(&mut self) -> &mut Response<Incoming> {
+        if let Some(pending) = self.pending.take() {
+            let response = timeout(PATIENCE, pending).await.expect("a response in time");
+            self.response = Some(response.expect("a response"));
         }
-        whole.push_str(&rest[..length]);
-        body = &rest[length + 2..];
+        self.response.as_mut().expect("the response is not read to its end twice")
+    }
+
+    /// Reads the next frame of the body. False at its end.
+    async fn read(&mut self) -> bool {
+        let Ok(frame) = timeout(PATIENCE, self.response().await.body_mut().frame()).await else {
+            panic!("no more came after {}", self.received.escape_ascii());
+        };
+        let Some(frame) = frame else { return false };
+        self.received.extend(frame.expect("a frame").into_data().unwrap_or_default());
+        true
     }
 }

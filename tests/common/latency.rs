@@ -92,17 +92,17 @@ impl LatencyProbe {
 }
 
 impl Seen {
-    /// The 99th percentile of the latency; none without an answer.
-    pub fn p99(&self) -> Option<Duration> {
+    /// A percentile of the latency; none without a response.
+    pub fn percentile(&self, percent: usize) -> Option<Duration> {
         let mut took: Vec<Duration> = self.answers.iter().map(|answer| answer.took).collect();
         took.sort_unstable();
-        took.get(took.len() * 99 / 100).copied()
+        took.get(took.len() * percent / 100).copied()
     }
 
     /// Whether the client was answered, and never failed. Prints its latency beside `trouble`.
     pub fn served(&self, trouble: &str) -> Result<(), String> {
         let Self { who, failures, .. } = self;
-        let p99 = self.p99().filter(|_| failures.is_empty());
+        let p99 = self.percentile(99).filter(|_| failures.is_empty());
         let p99 =
             p99.ok_or_else(|| format!("{who} is not served beside {trouble}: {failures:?}"))?;
         println!("p99 beside {trouble}: {p99:.1?} ({who})");

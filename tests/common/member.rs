@@ -2,10 +2,13 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
+
+use super::launch::{self, Process};
+use super::usage;
 
 /// As much of a member's log as a failed test prints.
 const LOG_LINES_SHOWN: usize = 120;
@@ -52,7 +55,7 @@ pub struct Member {
     log: PathBuf,
     namespace: Option<PathBuf>,
     env: Vec<(String, String)>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Member {
@@ -113,13 +116,10 @@ impl Member {
 
     /// Starts the process; its output goes to the end of its log.
     pub fn start(&mut self) {
-        let log = File::options().create(true).append(true).open(&self.log).expect("open the log");
-        let mut command = self.command();
-        command.stdout(log.try_clone().expect("share the log")).stderr(log);
-        self.start_as(command);
+        self.start_logged(self.command());
     }
 
-    /// Starts the process with so many file descriptors and no way to more.
+    /// Starts the process with a hard limit of `limit` file descriptors.
     pub fn start_with_descriptors(&mut self, limit: u32) {
         self.start_after(&format!("ulimit -n {limit}"));
     }
@@ -136,22 +136,20 @@ impl Member {
             .args(node.get_args())
             .env_clear();
         command.envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let log = File::options().create(true).append(true).open(&self.log).expect("open the log");
-        command.stdin(Stdio::null());
-        command.stdout(log.try_clone().expect("share the log")).stderr(log);
-        self.start_as(command);
+        self.start_logged(command);
     }
 
     /// Starts the process with a standard error that is not its log.
     pub fn start_logging_to(&mut self, stderr: impl Into<Stdio>) {
         let mut command = self.command();
         command.stdout(Stdio::null()).stderr(stderr);
-        self.start_as(command);
+        assert!(self.child.is_none(), "member {} runs already", self.id);
+        self.child = Some(Process::spawn(&mut command).expect("start raft-node"));
     }
 
-    fn start_as(&mut self, mut command: Command) {
+    fn start_logged(&mut self, mut command: Command) {
         assert!(self.child.is_none(), "member {} runs already", self.id);
-        self.child = Some(command.spawn().expect("start raft-node"));
+        self.child = Some(Process::spawn_logged(&mut command, &self.log).expect("start raft-node"));
     }
 
     /// Whether the process was started and has not been seen to end.
@@ -166,24 +164,23 @@ impl Member {
         assert!(ended.is_none(), "member {} ended by itself: {ended:?}", self.id);
     }
 
-    /// The number of the process.
+    /// The process id, as a number.
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the member runs").id()
+        self.process().as_raw_pid().cast_unsigned()
     }
 
-    fn process(&self) -> Pid {
-        Pid::from_raw(i32::try_from(self.pid()).expect("a pid")).expect("a pid")
+    /// The process id.
+    pub fn process(&self) -> Pid {
+        self.child.as_ref().expect("the member runs").pid()
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(self.process(), signal).expect("signal raft-node");
+        self.child.as_ref().expect("the member runs").signal(signal).expect("signal raft-node");
     }
 
     /// SIGKILL, as `docker kill`: at once, whatever it is doing.
     pub fn kill(&mut self) {
-        self.signal(Signal::KILL);
-        let mut child = self.child.take().expect("the member runs");
-        child.wait().expect("wait for raft-node");
+        drop(self.child.take().expect("the member runs"));
     }
 
     /// SIGTERM, as `docker stop`: asks it to end.
@@ -212,25 +209,17 @@ impl Member {
 
     /// The most memory that the process has had so far.
     pub fn memory_peak_bytes(&self) -> u64 {
-        self.memory("VmHWM:")
+        usage::memory_peak_bytes(self.process())
     }
 
     /// The memory that the process has now.
     pub fn memory_bytes(&self) -> u64 {
-        self.memory("VmRSS:")
+        usage::memory_bytes(self.process())
     }
 
     /// How many files and sockets the process has open.
     pub fn descriptors(&self) -> usize {
-        fs::read_dir(format!("/proc/{}/fd", self.pid())).expect("the member runs").count()
-    }
-
-    fn memory(&self, name: &str) -> u64 {
-        let path = format!("/proc/{}/status", self.pid());
-        let status = fs::read_to_string(path).expect("the member runs");
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-        kilobytes.expect("Linux tells it") * 1024
+        usage::descriptors(self.process())
     }
 
     /// The exit code of the process, once it ends by itself.
@@ -270,23 +259,15 @@ impl Member {
 
     /// Prints the end of its log.
     pub fn print_log(&self) {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        let hidden = lines.len().saturating_sub(LOG_LINES_SHOWN);
-        eprintln!("---- log of member {} ({hidden} earlier lines hidden)", self.id);
-        for line in &lines[hidden..] {
-            eprintln!("{line}");
-        }
+        let tail = launch::log_tail(&self.log, LOG_LINES_SHOWN);
+        eprintln!("---- the last {LOG_LINES_SHOWN} lines of member {}\n{tail}", self.id);
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Stopped processes die of SIGKILL too.
-            child.kill().ok();
-            child.wait().ok();
-        }
+        // First, so that the log is complete.
+        self.child = None;
         if std::thread::panicking() {
             self.print_log();
         }

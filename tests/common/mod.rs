@@ -2,9 +2,9 @@
 //! their history.
 //!
 //! Nothing here sleeps to let something happen: a test waits for a condition, with a limit that is
-//! generous enough for a busy machine, and its error names the condition. What is about time all
-//! the same is tried again ([`despite_stalls`]). When a test fails, the logs of all members are
-//! printed.
+//! generous enough for a busy machine, and its error names the condition. A check that depends on
+//! timing is repeated if the host stalled ([`despite_stalls`]). When a test fails, the logs of all
+//! members are printed.
 
 #![allow(dead_code, unused_imports, reason = "each test binary uses its part of the harness")]
 #![allow(
@@ -23,11 +23,17 @@ pub mod etcd;
 pub mod history;
 pub mod http;
 pub mod latency;
+#[path = "../../src/bin/raft-drill/launch.rs"]
+pub mod launch;
 pub mod link;
 pub mod load;
 pub mod member;
+pub mod mount;
 pub mod silent;
+mod stalls;
 pub mod tls;
+pub mod trials;
+pub mod usage;
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -39,15 +45,13 @@ pub use client::Client;
 pub use cluster::{Cluster, Options};
 pub use load::Load;
 pub use member::Member;
+pub use stalls::despite_stalls;
 
 /// How long a test waits for what should take a moment.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How often a condition is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-
-/// How often [`despite_stalls`] makes an attempt.
-const ATTEMPTS_MAX: usize = 3;
 
 /// Waits until `look` finds something, and returns it. `look` otherwise says what it saw instead,
 /// for the message of the failure.
@@ -81,22 +85,6 @@ pub async fn in_time<T>(
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-}
-
-/// Makes `attempt` until one succeeds, a few times at most.
-///
-/// On a shared machine the disk or a core may stand still for seconds. Then an answer is late, or
-/// there is an election that no fault caused, and the attempt says so in its error. What the
-/// cluster itself causes, it causes each time. Whatever else is wrong must panic: no stall explains
-/// a lost write.
-pub async fn despite_stalls(mut attempt: impl AsyncFnMut() -> Result<(), String>) {
-    for number in 1..=ATTEMPTS_MAX {
-        match attempt().await {
-            Ok(()) => return,
-            Err(why) => println!("    attempt {number} of {ATTEMPTS_MAX}: {why}"),
-        }
-    }
-    panic!("none of {ATTEMPTS_MAX} attempts succeeded: see above");
 }
 
 /// Says loudly that a test could not be made here.

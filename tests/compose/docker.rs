@@ -1,9 +1,10 @@
 //! Runs the command-line tools as a user does, with a time limit.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::process::Command;
 use std::time::{Duration, Instant};
+
+use crate::common::launch::{Process, compose_tool};
 
 /// The project of these tests: its volumes are nobody else's.
 pub const PROJECT: &str = "raft-node-test";
@@ -39,7 +40,7 @@ pub fn compose_in(variables: &[String], words: &[&str]) -> Result<String, String
     let ids = (1..=5).flat_map(|n| [format!("NODE{n}_ID={n}"), format!("NODE{n}_REPLACES=")]);
     let variables: Vec<String> = ids.chain(variables.iter().cloned()).collect();
     let shell: Vec<&str> = ["env"].into_iter().chain(variables.iter().map(|v| &v[..])).collect();
-    let tool = compose_tool().ok_or("no compose tool")?;
+    let tool = compose_tool()?;
     let files = ["-f", FILES[0], "-f", FILES[1], "-p", PROJECT];
     run(&[&shell, tool, &files, words].concat(), limit)
 }
@@ -51,7 +52,7 @@ pub fn typed(
     directory: &Path,
     variables: &[(&str, &str)],
 ) -> Result<String, String> {
-    let tool = compose_tool().ok_or("no compose tool")?.join(" ");
+    let tool = compose_tool()?.join(" ");
     let command = command.replace("docker compose", &tool);
     let shell = format!("cd '{}' && {command}", directory.display());
     let variables: Vec<String> = variables.iter().map(|(n, v)| format!("{n}={v}")).collect();
@@ -59,17 +60,6 @@ pub fn typed(
     words.extend(variables.iter().map(String::as_str));
     words.extend(["sh", "-c", &shell]);
     run(&words, LIMIT)
-}
-
-/// Compose v2 where it is, else its predecessor. Searched for once: the latter takes about as long
-/// to tell its version as to start a machine.
-fn compose_tool() -> Option<&'static [&'static str]> {
-    static TOOL: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
-        let answers = |tool: &[&str]| run(&[tool, &["version"]].concat(), LIMIT).is_ok();
-        let tools: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
-        tools.into_iter().find(|tool| answers(tool))
-    });
-    *TOOL
 }
 
 /// Whether the compose tool knows `up --wait`.
@@ -82,8 +72,8 @@ pub fn obstacle() -> Option<String> {
     if let Err(error) = docker(&["version", "--format", "{{.Server.Version}}"]) {
         return Some(format!("no docker engine answers ({error})"));
     }
-    if compose_tool().is_none() {
-        return Some("there is neither `docker compose` nor `docker-compose`".to_owned());
+    if let Err(missing) = compose_tool() {
+        return Some(missing);
     }
     for name in ["node1", "node2", "node3", "node4", "node5", "node6"] {
         let label = "{{index .Config.Labels \"com.docker.compose.project\"}}";
@@ -125,19 +115,15 @@ fn run(words: &[&str], limit: Duration) -> Result<String, String> {
     // Files, since nobody reads a pipe while the command is waited for.
     let (out, err) = (tempfile::NamedTempFile::new(), tempfile::NamedTempFile::new());
     let (out, err) = (out.map_err(broken)?, err.map_err(broken)?);
-    let mut child = Command::new(words[0])
-        .args(&words[1..])
-        .stdin(Stdio::null())
-        .stdout(out.reopen().map_err(broken)?)
-        .stderr(err.reopen().map_err(broken)?)
-        .spawn()
-        .map_err(broken)?;
+    let mut program = Command::new(words[0]);
+    program.args(&words[1..]);
+    program.stdout(out.reopen().map_err(broken)?).stderr(err.reopen().map_err(broken)?);
+    let mut child = Process::spawn(&mut program).map_err(broken)?;
     let start = Instant::now();
     let status = loop {
         match child.try_wait().map_err(broken)? {
             Some(status) => break status,
             None if start.elapsed() > limit => {
-                child.kill().and_then(|()| child.wait()).map_err(broken)?;
                 return Err(format!("`{command}` took longer than {limit:?}"));
             }
             None => std::thread::sleep(Duration::from_millis(2)),

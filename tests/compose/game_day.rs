@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::Containers;
 use crate::common::despite_stalls;
+use crate::common::trials::all_are_required;
 use crate::docker::{PROJECT, typed};
 
 const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
@@ -85,6 +86,5 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
 
 /// Two of the faults need root. Where everything is required, nothing is skipped.
 fn may_be(result: &str) -> bool {
-    let required = std::env::var("REQUIRE_DOCKER").is_ok_and(|value| value == "1");
-    ["passed", "void"].contains(&result) || (result == "skipped" && !required)
+    ["passed", "void"].contains(&result) || (result == "skipped" && !all_are_required())
 }

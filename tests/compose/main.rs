@@ -6,10 +6,8 @@
 //! project of their own, with volumes of their own, and never touch a cluster that they did not
 //! start.
 //!
-//! Without a docker engine, a compose tool or the base images, the tests are ignored, and a line
-//! says why. With `REQUIRE_DOCKER=1` that is a failure. `NODE_IMAGE=name` tests an existing image.
-//! Neither variable begins with `RAFT_`, because a node refuses to start with an unknown variable
-//! of that prefix.
+//! Without a docker engine, a compose tool or the base images, the tests are ignored with the
+//! reason; with `--include-ignored` they then fail. `NODE_IMAGE=name` tests an existing image.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test tells what it found")]
 
@@ -31,11 +29,12 @@ mod walk;
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::Failed;
 
 use cluster::Containers;
+use common::trials;
 
 /// A test: gets the one cluster, which it settles before it does anything to it.
 type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
@@ -74,47 +73,35 @@ const TESTS: [(&str, Test); 25] = [
 /// The cluster, from the first test that runs until the end.
 static CONTAINERS: Mutex<Option<Containers>> = Mutex::new(None);
 
+/// A test that failed has poisoned the lock. That does no harm: the next one settles the cluster.
+fn containers() -> MutexGuard<'static, Option<Containers>> {
+    CONTAINERS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 fn main() {
-    let mut arguments = Arguments::from_args();
-    // One cluster, one test at a time.
-    arguments.test_threads = Some(1);
+    let arguments = trials::serial_arguments();
     let obstacle = if arguments.list { None } else { docker::obstacle() };
-    if let Some(why) = &obstacle {
-        eprintln!("\n*** The container tests cannot run here: {why}.\n");
-        if std::env::var("REQUIRE_DOCKER").is_ok_and(|value| value == "1") {
-            eprintln!("*** REQUIRE_DOCKER=1 makes that a failure.");
-            std::process::exit(1);
-        }
-    }
-    let trials = TESTS.map(|(name, test)| {
-        Trial::test(name, move || run(test)).with_ignored_flag(obstacle.is_some())
-    });
+    let trials =
+        TESTS.map(|(name, test)| trials::unless(obstacle.clone(), name, move || run(test)));
     let conclusion = libtest_mimic::run(&arguments, trials.into());
     tear_down();
     conclusion.exit();
 }
 
 fn run(test: Test) -> Result<(), Failed> {
-    // A test that failed poisons the lock; the next one settles the cluster first.
-    let mut containers = CONTAINERS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut containers = containers();
     if containers.is_none() {
         *containers = Some(Containers::up()?);
     }
     let containers = containers.as_mut().expect("just started");
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .expect("a runtime");
     // A later test may begin with new containers, whose logs tell nothing of this one.
-    let told = catch_unwind(AssertUnwindSafe(|| runtime.block_on(test(containers))));
+    let told = catch_unwind(AssertUnwindSafe(|| trials::block_on(test(containers))));
     told.inspect_err(|_| containers.print_logs()).unwrap_or_else(|panic| resume_unwind(panic));
     Ok(())
 }
 
 fn tear_down() {
-    let mut containers = CONTAINERS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    if let Some(containers) = containers.take() {
+    if let Some(containers) = containers().take() {
         containers.down();
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::post::Answer;
+use crate::common::http::Answer;
 
 /// Two answers that should be alike.
 pub struct Difference {
@@ -31,11 +31,12 @@ pub fn differ(path: &str, theirs: &Answer, ours: &Answer) -> Option<Difference> 
     if theirs.status != ours.status {
         return whole("the status code");
     }
-    if theirs.content_type != ours.content_type {
+    let content_type = |answer: &Answer| answer.header("content-type").unwrap_or("").to_owned();
+    if content_type(theirs) != content_type(ours) {
         return Some(Difference {
             what: "the content type",
-            theirs: theirs.content_type.clone(),
-            ours: ours.content_type.clone(),
+            theirs: content_type(theirs),
+            ours: content_type(ours),
         });
     }
     let [of_theirs, of_ours] = [theirs, ours].map(|answer| comparable(path, &answer.body));

@@ -1,8 +1,7 @@
 //! Sends the same requests to real etcd and to a member, and compares every field of the responses.
 //!
 //! Requests are JSON on the gateways of both, so this also compares paths, JSON forms, status codes
-//! and messages. `ETCD` names etcd's binary (`.ci/fetch-etcd` gets one). Without it the tests are
-//! skipped, and with `REQUIRE_ETCD=1` they fail.
+//! and messages. `ETCD` names etcd's binary (`.ci/fetch-etcd` gets one).
 //!
 //! Deliberately absent: how responses of streams are batched and timed, which clients cannot rely
 //! on.
@@ -22,29 +21,29 @@ use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use common::etcd::Etcd;
+use common::http::Answer;
 use common::{Cluster, Options};
 use compare::Difference;
 use generate::Generator;
-use post::{Answer, Connection};
+use post::Gateway;
 
 /// Both servers, which have been sent the same requests so far.
 struct Pair {
     _etcd: Etcd,
     _cluster: Cluster,
-    theirs: Connection,
-    ours: Connection,
+    theirs: Gateway,
+    ours: Gateway,
     /// All that was sent, for the message of a failure.
     sent: Vec<(String, String)>,
 }
 
 impl Pair {
-    /// None if there is no etcd here.
-    async fn start() -> Option<Self> {
-        let etcd = Etcd::start().await?;
+    async fn start() -> Self {
+        let etcd = Etcd::start().await;
         let mut cluster = Cluster::start(Options::single()).await;
-        let theirs = Connection::new(&etcd.client_addr);
-        let ours = Connection::new(&cluster.member(1).client_addr);
-        Some(Self { _etcd: etcd, _cluster: cluster, theirs, ours, sent: Vec::new() })
+        let theirs = Gateway::connect(&etcd.client_addr).await;
+        let ours = Gateway::connect(&cluster.member(1).client_addr).await;
+        Self { _etcd: etcd, _cluster: cluster, theirs, ours, sent: Vec::new() }
     }
 
     /// Sends a request to both: etcd's answer, and how ours differs by more than is allowed.
@@ -76,7 +75,7 @@ impl Pair {
 }
 
 async fn random(seed: u64, requests: usize) {
-    let Some(mut pair) = Pair::start().await else { return };
+    let mut pair = Pair::start().await;
     let mut generator = Generator::new(StdRng::seed_from_u64(seed));
     for _ in 0..requests {
         let (path, body) = generator.request();
@@ -90,33 +89,32 @@ async fn random(seed: u64, requests: usize) {
 const REQUESTS: usize = 1500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn generated_requests_are_answered_alike() {
     random(1, REQUESTS).await;
 }
 
+/// `just differential 7 20000` sets another seed, and more requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_generated_requests_are_answered_alike() {
-    random(2, REQUESTS).await;
-}
-
-/// `DIFFERENTIAL_SEED=7 DIFFERENTIAL_REQUESTS=20000`: the long form.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_of_a_seed_from_the_environment_are_answered_alike() {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse().ok());
-    let Some(seed) = number("DIFFERENTIAL_SEED") else { return };
-    random(seed, number("DIFFERENTIAL_REQUESTS").map_or(REQUESTS, |count| count as usize)).await;
+#[ignore = "needs etcd"]
+async fn requests_of_a_chosen_seed_are_answered_alike() {
+    let number = |name| Some(std::env::var(name).ok()?.parse::<usize>().expect("a number"));
+    let seed = number("DIFFERENTIAL_SEED").unwrap_or(2);
+    random(seed as u64, number("DIFFERENTIAL_REQUESTS").unwrap_or(REQUESTS)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn users_and_their_requests_are_answered_alike() {
-    let Some(mut pair) = Pair::start().await else { return };
+    let mut pair = Pair::start().await;
     users::compare(&mut pair, StdRng::seed_from_u64(3), 700).await;
 }
 
 /// What no client library would send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn malformed_and_borderline_requests_are_answered_alike() {
-    let Some(mut pair) = Pair::start().await else { return };
+    let mut pair = Pair::start().await;
     let mut differences = Vec::new();
     for (path, body) in borderline::requests() {
         let (_, difference) = pair.ask(&path, &body).await;

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::Pair;
+use crate::common::http::Exchange;
 use crate::generate::Generator;
-use crate::post::Connection;
 
 /// Watches that are compared after each history.
 const WATCHES: usize = 40;
@@ -24,9 +24,12 @@ pub async fn compare_history(pair: &mut Pair, generator: &mut Generator) {
             }
         }
         let request = json!({"create_request": fields}).to_string();
-        let mut both = [pair.theirs.another(), pair.ours.another()];
-        for connection in &mut both {
-            assert_eq!(connection.open("watch", &request).await, 200);
+        let mut both = [
+            pair.theirs.stream("watch", &request).await,
+            pair.ours.stream("watch", &request).await,
+        ];
+        for watch in &mut both {
+            assert_eq!(watch.status().await, 200);
         }
         opened.push((request, both));
     }
@@ -45,10 +48,10 @@ pub async fn compare_history(pair: &mut Pair, generator: &mut Generator) {
 
 /// The first answer, and all events up to the first above `revision`, or up to the end of the
 /// watch.
-async fn seen(connection: &mut Connection, revision: i64) -> (Value, Vec<Value>) {
+async fn seen(watch: &mut Exchange, revision: i64) -> (Value, Vec<Value>) {
     let mut first = None;
     let mut events = Vec::new();
-    while let Some(line) = connection.line().await {
+    while let Some(line) = watch.line().await {
         let mut line: Value = serde_json::from_str(&line).expect("JSON");
         let result = &mut line["result"];
         if result["created"] == true && first.is_none() {

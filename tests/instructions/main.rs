@@ -7,14 +7,17 @@
 //! Each workload runs twice, with few operations and with many, and the difference counts. So it
 //! does not include what a process does once. The counts are valid for the compiler that
 //! `counts.txt` names, in a build that is not incremental, as that of CI: an incremental one
-//! inlines other functions. In any other build they are printed and not compared.
-//! Without valgrind the tests are ignored, and with `REQUIRE_VALGRIND=1` they fail.
+//! inlines other functions. In any other build, and without valgrind, the tests are ignored with
+//! the reason; with `--include-ignored` they then fail.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test says what it counted")]
+#![allow(clippy::print_stdout, reason = "a test says what it counted")]
 
 #[path = "../../benches/common/consensus.rs"]
 mod consensus;
 mod requests;
+#[allow(dead_code, reason = "these tests run side by side")]
+#[path = "../common/trials.rs"]
+mod trials;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -22,7 +25,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Arguments, Failed};
 
 use workloads::{WORKLOADS, Workload};
 
@@ -59,14 +62,9 @@ fn write() -> ExitCode {
 
 fn compare() -> ExitCode {
     let arguments = Arguments::from_args();
-    let found = Command::new("valgrind").arg("--version").output().is_ok();
-    let required = std::env::var_os("REQUIRE_VALGRIND").is_some_and(|value| value == "1");
-    if !found && !required {
-        println!("valgrind is not installed: instructions are not counted");
-    }
     let baseline = std::fs::read_to_string(baseline_path()).expect("counts.txt");
     let (of_compiler, counts) = baseline.split_once('\n').expect("a compiler, then counts");
-    let same_build = of_compiler == compiler() && !is_incremental();
+    let obstacle = obstacle(of_compiler);
     let counts: BTreeMap<String, u64> = counts
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -74,18 +72,26 @@ fn compare() -> ExitCode {
         .collect();
     let trial = |(name, _): &Workload| {
         let (name, before) = (*name, counts.get(*name).copied());
-        let test = move || judge(name, before.filter(|_| same_build));
-        Trial::test(name, test).with_ignored_flag(!found && !required)
+        trials::unless(obstacle.clone(), name, move || judge(name, before))
     };
     libtest_mimic::run(&arguments, WORKLOADS.iter().map(trial).collect()).exit_code()
 }
 
+/// Why this build cannot be compared with the counts of `of_compiler`.
+fn obstacle(of_compiler: &str) -> Option<String> {
+    if Command::new("valgrind").arg("--version").output().is_err() {
+        Some("needs valgrind".to_owned())
+    } else if of_compiler != compiler() {
+        Some(format!("needs {of_compiler}, or new counts"))
+    } else if is_incremental() {
+        Some("needs a build with CARGO_INCREMENTAL=0".to_owned())
+    } else {
+        None
+    }
+}
+
 fn judge(name: &str, before: Option<u64>) -> Result<(), Failed> {
-    let now = count(name)?;
-    let Some(before) = before else {
-        println!("{name}: {now} instructions each; no count of this build to compare with");
-        return Ok(());
-    };
+    let (before, now) = (before.ok_or("counts.txt has no such workload")?, count(name)?);
     println!("{name}: {now} instructions each, {before} before");
     if now * 100 > before * (100 + GROWTH_PERCENT_MAX) {
         let remedy = "make it cheaper, or write new counts (see tests/instructions/main.rs)";

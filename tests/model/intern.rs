@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, Once};
 
 use raft_node::raft::invariants::{Checked, Violation};
 use raft_node::raft::state_encoding::StateEncoder;
@@ -15,6 +15,7 @@ use raft_node::raft::{DirectoryId, Message};
 use crate::bounds::{RequestedChange, Rules};
 use crate::fingerprint::{self, Fingerprint, Table};
 use crate::server::{Event, Input, Reaction, Server, react};
+use crate::sync::MutexExt;
 
 const SHARDS: usize = 64;
 
@@ -31,7 +32,7 @@ impl<T: Default> Sharded<T> {
 
     pub fn with<R>(&self, key: Fingerprint, work: impl FnOnce(&mut T) -> R) -> R {
         let shard = &self.0[(key >> 96) as usize % SHARDS];
-        work(&mut shard.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut shard.locked())
     }
 }
 

@@ -17,6 +17,9 @@ mod server;
 mod setup;
 mod specs;
 mod steps;
+#[allow(dead_code, reason = "the search uses only mutexes")]
+#[path = "../../src/sync.rs"]
+mod sync;
 mod system_state;
 mod trials;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use raft_node::raft::invariants::Violation;
@@ -18,6 +18,7 @@ use crate::fingerprint::Set;
 use crate::intern::{Interner, Sharded};
 use crate::reachability::Goals;
 use crate::setup;
+use crate::sync::MutexExt;
 use crate::system_state::{Action, SystemState};
 
 /// States that a thread takes at a time.
@@ -145,7 +146,7 @@ impl<'a> Search<'a> {
         found.exhausted = edge.is_empty() && !self.stop.load(Ordering::Relaxed);
         found.states = self.states.load(Ordering::Relaxed);
         found.transitions = self.transitions.load(Ordering::Relaxed);
-        let mut violation = self.violation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut violation = self.violation.locked();
         found.violation = violation.take();
         found
     }
@@ -163,8 +164,7 @@ impl<'a> Search<'a> {
             testpoints::set_mutant(self.limits.mutant);
             testpoints::take_hits();
             let mut share = Share::default();
-            while let Some(chunk) = { chunks.lock().unwrap_or_else(PoisonError::into_inner).pop() }
-            {
+            while let Some(chunk) = { chunks.locked().pop() } {
                 for from in chunk {
                     if self.stop.load(Ordering::Relaxed) {
                         break;
@@ -218,7 +218,7 @@ impl<'a> Search<'a> {
             trail = step.before.as_deref();
         }
         actions.reverse();
-        let mut first = self.violation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.violation.locked();
         first.get_or_insert(Counterexample { violation, actions });
         self.stop.store(true, Ordering::Relaxed);
     }

@@ -4,10 +4,11 @@
 //! test ends.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::common::launch::Process;
 use crate::common::member::Site;
 use crate::common::{Cluster, Options};
 use crate::wire::{Port, Wire};
@@ -26,17 +27,7 @@ pub struct Namespaces {
     pub wire: Wire,
     sites: Vec<Site>,
     // Last: the processes that hold the namespaces.
-    _holders: Vec<Holder>,
-}
-
-/// A process that does nothing but keep a namespace.
-struct Holder(Child);
-
-impl Drop for Holder {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
+    _holders: Vec<Process>,
 }
 
 impl Namespaces {
@@ -48,7 +39,7 @@ impl Namespaces {
         let (mut holders, mut sites, mut ports) = (Vec::new(), Vec::new(), Vec::new());
         for id in 1..=members {
             let holder = hold();
-            let namespace = PathBuf::from(format!("/proc/{}/ns/net", holder.0.id()));
+            let namespace = PathBuf::from(format!("/proc/{}/ns/net", holder.pid()));
             let own = Addresses { number, id };
             own.link(&holder, &namespace);
             own.peers_network(&namespace, wire_port, members);
@@ -93,9 +84,9 @@ impl Addresses {
     }
 
     /// A plain link to the member's namespace.
-    fn link(&self, holder: &Holder, namespace: &PathBuf) {
+    fn link(&self, holder: &Process, namespace: &PathBuf) {
         let ours = format!("r{}m{}", self.number, self.id);
-        let pid = holder.0.id().to_string();
+        let pid = holder.pid().to_string();
         let peer = ["type", "veth", "peer", "name", "eth0", "mtu", LINK_MTU, "netns", &pid];
         ip(None, &[&["link", "add", &ours, "mtu", LINK_MTU], &peer[..]].concat());
         ip(None, &["addr", "add", &format!("{}/30", self.at("1")), "dev", &ours]);
@@ -131,12 +122,12 @@ fn mac(id: u8) -> String {
 }
 
 /// Starts a process in a namespace of its own, and waits until it is there.
-fn hold() -> Holder {
+fn hold() -> Process {
     let mut command = Command::new("unshare");
-    command.args(["--net", "sleep", "infinity"]).stdin(Stdio::null());
-    let holder = Holder(command.spawn().expect("unshare"));
+    command.args(["--net", "sleep", "infinity"]);
+    let holder = Process::spawn(&mut command).expect("unshare");
     let of = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net"));
-    let (own, pid) = (of("self").expect("a namespace"), holder.0.id().to_string());
+    let (own, pid) = (of("self").expect("a namespace"), holder.pid().to_string());
     let start = Instant::now();
     while of(&pid).is_ok_and(|namespace| namespace == own) {
         assert!(start.elapsed() < Duration::from_secs(10), "unshare makes no namespace");

@@ -18,7 +18,8 @@ pub async fn as_told() {
     let delay = Duration::from_millis(30);
     namespaces.wire.delay(delay);
     let slow = LatencyProbe::watch(client, Asks::Put, Duration::from_secs(1)).await;
-    println!("p99 {:?}, and {:?} where a packet takes {delay:?}", fast.p99(), slow.p99());
+    let [fast_p99, slow_p99] = [&fast, &slow].map(|seen| seen.percentile(99));
+    println!("p99 {fast_p99:?}, and {slow_p99:?} where a packet takes {delay:?}");
     assert!(slow.answers.iter().all(|answer| answer.took >= 2 * delay), "{slow:?}");
     assert!(slow.failures.is_empty(), "{:?}", slow.failures);
     namespaces.wire.heal();

@@ -369,29 +369,8 @@ fn status(headers: &http::HeaderMap) -> Result<(), CallError> {
     let message = headers.get("grpc-message").map_or(&[][..], http::HeaderValue::as_bytes);
     Err(CallError::Status {
         code: code.ok_or(CallError::Malformed("grpc-status is no number"))?,
-        message: percent_decoded(message),
+        message: percent_encoding::percent_decode(message).decode_utf8_lossy().into_owned(),
     })
-}
-
-/// gRPC escapes its messages as `%20`; a stray `%` stands for itself.
-fn percent_decoded(text: &[u8]) -> String {
-    let hex = |byte: u8| char::from(byte).to_digit(16);
-    let mut plain = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        let escaped = match text[at..] {
-            [b'%', high, low, ..] => hex(high).zip(hex(low)),
-            _ => None,
-        };
-        if let Some((high, low)) = escaped {
-            plain.push((high * 16 + low) as u8);
-            at += 3;
-        } else {
-            plain.push(text[at]);
-            at += 1;
-        }
-    }
-    String::from_utf8_lossy(&plain).into_owned()
 }
 
 #[cfg(test)]

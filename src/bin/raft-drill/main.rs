@@ -17,6 +17,7 @@ mod game_day;
 mod grpc;
 mod idle;
 mod lag;
+mod launch;
 mod leases;
 mod load;
 mod measured;

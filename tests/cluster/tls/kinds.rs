@@ -1,9 +1,9 @@
 //! Certificates, keys and revocation lists as openssl, cfssl and keytool make them
-//! (`tests/pki/make.sh`), put before a member, and before etcd where `ETCD` names one. The two
-//! agree, except where a case says that they differ.
+//! (`tests/pki/make.sh`), put before a member, and before etcd. The two agree,
+//! except where a case says that they differ.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use raft_node::dial::Dialer;
@@ -14,7 +14,8 @@ use raft_node::tls::{
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::common::{Client, Member, eventually, free_port, http, ignored};
+use crate::common::launch::{self, Process};
+use crate::common::{Client, Member, etcd, eventually, free_port, http};
 
 /// A file of `tests/pki/files`. Those of leaves hold the key and the chain.
 fn file(name: &str) -> PathBuf {
@@ -201,7 +202,7 @@ fn a_list_of_no_known_ca_is_a_fault() {
 
 /// A member or an etcd that is alone in its cluster, and ends when this is dropped.
 struct Server {
-    process: Child,
+    process: Process,
     addr: String,
     folder: TempDir,
 }
@@ -217,33 +218,21 @@ impl Server {
         Self::spawn(command, member.client_addr.clone(), folder)
     }
 
-    fn etcd(settings: &[(&str, &str, String)]) -> Option<Self> {
-        let Some(binary) = std::env::var_os("ETCD") else {
-            assert!(std::env::var_os("REQUIRE_ETCD").is_none(), "ETCD names no binary");
-            ignored("ETCD names no etcd to compare with");
-            return None;
-        };
+    fn etcd(settings: &[(&str, &str, String)]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let [addr, peer] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
         let has_tls = settings.iter().any(|(_, flag, _)| *flag == "cert-file");
         let url = format!("{}://{addr}", if has_tls { "https" } else { "http" });
-        let mut command = Command::new(binary);
-        command.current_dir(folder.path()).args([
-            &format!("--listen-client-urls={url}"),
-            &format!("--advertise-client-urls={url}"),
-            &format!("--listen-peer-urls=http://{peer}"),
-            "--bcrypt-cost=4",
-            "--heartbeat-interval=20",
-            "--election-timeout=200",
-        ]);
+        let (data_dir, peer_urls) = (folder.path().join("data"), [format!("http://{peer}")]);
+        let mut command = launch::etcd(&etcd::binary(), &data_dir, &url, &peer_urls, 0);
+        command.args(["--bcrypt-cost=4", "--heartbeat-interval=20", "--election-timeout=200"]);
         command.args(settings.iter().map(|(_, flag, value)| format!("--{flag}={value}")));
-        Some(Self::spawn(command, addr, folder))
+        Self::spawn(command, addr, folder)
     }
 
     fn spawn(mut command: Command, addr: String, folder: TempDir) -> Self {
-        let log = std::fs::File::create(folder.path().join("log")).expect("a file");
-        let process = command.stdout(Stdio::null()).stderr(log).spawn().expect("a program");
-        Self { process, addr, folder }
+        let process = Process::spawn_logged(&mut command, &folder.path().join("log"));
+        Self { process: process.expect("a program"), addr, folder }
     }
 
     async fn serves(&self, client: &str) -> bool {
@@ -299,13 +288,6 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
 fn tls(cert: &str, key: &str, list: Option<&str>) -> Vec<(&'static str, &'static str, String)> {
     let mut settings = vec![
         ("RAFT_TLS_CERT_FILE", "cert-file", text(cert)),
@@ -316,34 +298,45 @@ fn tls(cert: &str, key: &str, list: Option<&str>) -> Vec<(&'static str, &'static
     settings
 }
 
-#[tokio::test]
-async fn clients_are_accepted_as_by_etcd() {
+/// Starts a server with these settings.
+type Start = fn(&[(&str, &str, String)]) -> Server;
+
+async fn check_client_certificates(start: Start, is_accepted: fn(Verdict) -> bool) {
     let lists = LISTS.iter().map(|(list, cases)| (Some(*list), *cases));
     for (list, cases) in lists.chain([(None, CERTIFICATES)]) {
-        let settings = tls("any-usage", "any-usage", list);
-        let (mut member, mut etcd) = (Server::member(&settings), Server::etcd(&settings));
-        for server in etcd.iter_mut().chain([&mut member]) {
-            server.started().await.expect("sound files");
-        }
+        let mut server = start(&tls("any-usage", "any-usage", list));
+        server.started().await.expect("sound files");
         for (name, verdict) in cases {
-            assert_eq!(member.serves(name).await, matches!(verdict, Accepted), "{name} {list:?}");
-            if let Some(etcd) = &etcd {
-                assert_eq!(etcd.serves(name).await, verdict.by_etcd(), "etcd: {name} {list:?}");
-            }
+            assert_eq!(server.serves(name).await, is_accepted(*verdict), "{name} {list:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn keys_are_accepted_as_by_etcd() {
+async fn member_accepts_the_expected_client_certificates() {
+    check_client_certificates(Server::member, |verdict| matches!(verdict, Accepted)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_accepts_the_expected_client_certificates() {
+    check_client_certificates(Server::etcd, Verdict::by_etcd).await;
+}
+
+#[tokio::test]
+async fn member_accepts_the_expected_keys() {
     for (cert, key, verdict) in SERVERS {
-        let settings = tls(cert, key, None);
-        verdict.assert(key, Server::member(&settings).started().await);
-        // No client here could verify the signature of a weak key.
-        if let Some(mut etcd) = Server::etcd(&settings).filter(|_| !matches!(verdict, OnlyEtcd(_)))
-        {
-            assert_eq!(etcd.started().await.is_ok(), verdict.by_etcd(), "etcd: {key}");
-        }
+        verdict.assert(key, Server::member(&tls(cert, key, None)).started().await);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_accepts_the_expected_keys() {
+    // No client here could verify the signature of a weak key.
+    for (cert, key, verdict) in SERVERS.iter().filter(|case| !matches!(case.2, OnlyEtcd(_))) {
+        let started = Server::etcd(&tls(cert, key, None)).started().await;
+        assert_eq!(started.is_ok(), verdict.by_etcd(), "{key}");
     }
 }
 
@@ -351,63 +344,79 @@ fn jwt(method: &str, keys: &str) -> [(&'static str, &'static str, String); 1] {
     [("RAFT_AUTH_TOKEN", "auth-token", format!("jwt,sign-method={method},ttl=1.5h,{keys}"))]
 }
 
+/// Signing methods, each with a private key and perhaps a public one.
+const TOKEN_KEYS: [(&str, &str, Option<&str>); 7] = [
+    ("ES256", "plain-old.key", None),
+    ("ES384", "p384-bare.key", None),
+    ("ES512", "p521", Some("p521.pub")),
+    ("RS256", "rsa-old.key", Some("rsa.crt")),
+    ("PS512", "rsa", None),
+    ("RS384", "rsa", Some("rsa.pub")),
+    ("EdDSA", "ed25519", None),
+];
+
+fn key_options(private: &str, public: Option<&str>) -> String {
+    let public = public.map(|name| format!(",pub-key={}", text(name))).unwrap_or_default();
+    format!("priv-key={}{public}", text(private))
+}
+
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn json_web_tokens_pass_between_a_member_and_etcd() {
-    for (method, private, public) in [
-        ("ES256", "plain-old.key", None),
-        ("ES384", "p384-bare.key", None),
-        ("ES512", "p521", Some("p521.pub")),
-        ("RS256", "rsa-old.key", Some("rsa.crt")),
-        ("PS512", "rsa", None),
-        ("RS384", "rsa", Some("rsa.pub")),
-        ("EdDSA", "ed25519", None),
-    ] {
-        let public = public.map(|name| format!(",pub-key={}", text(name))).unwrap_or_default();
-        let settings = jwt(method, &format!("priv-key={}{public}", text(private)));
-        let member = Server::member(&settings);
-        let ours = member.login().await;
-        assert!(member.accepts(&ours).await, "{method}");
-        // etcd 3.5 knows neither EdDSA nor public keys in PKCS#1.
-        let is_comparable = !["EdDSA", "RS384"].contains(&method);
-        if is_comparable && let Some(etcd) = Server::etcd(&settings) {
-            let theirs = etcd.login().await;
-            assert!(member.accepts(&theirs).await && etcd.accepts(&ours).await, "{method}");
-        }
+    // etcd 3.5 knows neither EdDSA nor public keys in PKCS#1.
+    let known = TOKEN_KEYS.into_iter().filter(|(method, ..)| !["EdDSA", "RS384"].contains(method));
+    for (method, private, public) in known {
+        let settings = jwt(method, &key_options(private, public));
+        let (member, etcd) = (Server::member(&settings), Server::etcd(&settings));
+        let (ours, theirs) = (member.login().await, etcd.login().await);
+        assert!(member.accepts(&theirs).await && etcd.accepts(&ours).await, "{method}");
+    }
+}
+
+#[tokio::test]
+async fn json_web_tokens_work_with_each_signing_method() {
+    for (method, private, public) in TOKEN_KEYS {
+        let member = Server::member(&jwt(method, &key_options(private, public)));
+        assert!(member.accepts(&member.login().await).await, "{method}");
     }
     let mut member = Server::member(&jwt("ES256", &format!("priv-key={}", text("encrypted.key"))));
     Refused("encrypted.key holds an encrypted key").assert("a token's key", member.started().await);
 }
 
 #[tokio::test]
-async fn claims_are_judged_as_by_etcd() {
+async fn member_accepts_the_expected_claims() {
+    check_claims(Server::member).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_accepts_the_expected_claims() {
+    check_claims(Server::etcd).await;
+}
+
+async fn check_claims(start: Start) {
     use base64::Engine;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
     let settings = jwt("HS256", &format!("priv-key={}", text("ca")));
     let secret = std::fs::read(file("ca")).expect("any file is a secret");
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret);
-    for server in Server::etcd(&settings).into_iter().chain([Server::member(&settings)]) {
-        server.login().await;
-        for (claims, is_valid) in [
-            (r#""revision":4"#, true),
-            (r#""revision":4.0,"aud":"other","iss":7"#, true),
-            (r#""revision":4,"nbf":1,"iat":1.5,"exp":9999999999"#, true),
-            (r#""revision":4,"nbf":9999999999"#, false),
-            (r#""revision":4,"iat":9999999999"#, false),
-            (r#""revision":4,"exp":1"#, false),
-            (r#""revision":4,"exp":"never""#, false),
-            (r#""revision":4,"exp":null"#, false),
-            (r#""exp":9999999999"#, false),
-        ] {
-            let parts =
-                [r#"{"alg":"HS256"}"#.to_owned(), format!(r#"{{"username":"root",{claims}}}"#)];
-            let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-            let signature = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
-            assert_eq!(
-                server.accepts(&format!("{signed}.{signature}")).await,
-                is_valid,
-                "{claims}"
-            );
-        }
+    let server = start(&settings);
+    server.login().await;
+    for (claims, is_valid) in [
+        (r#""revision":4"#, true),
+        (r#""revision":4.0,"aud":"other","iss":7"#, true),
+        (r#""revision":4,"nbf":1,"iat":1.5,"exp":9999999999"#, true),
+        (r#""revision":4,"nbf":9999999999"#, false),
+        (r#""revision":4,"iat":9999999999"#, false),
+        (r#""revision":4,"exp":1"#, false),
+        (r#""revision":4,"exp":"never""#, false),
+        (r#""revision":4,"exp":null"#, false),
+        (r#""exp":9999999999"#, false),
+    ] {
+        let parts = [r#"{"alg":"HS256"}"#.to_owned(), format!(r#"{{"username":"root",{claims}}}"#)];
+        let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+        let signature = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        assert_eq!(server.accepts(&format!("{signed}.{signature}")).await, is_valid, "{claims}");
     }
 }

@@ -3,19 +3,20 @@
 
 use super::cluster::{Cluster, Fault};
 use crate::grpc::Endpoint;
+use crate::launch::{self, Process};
 use clap::ValueEnum;
-use rustix::process::{Pid, Signal, kill_process};
-use std::fs::File;
+use rustix::process::Signal;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 const MEMBERS: usize = 3;
 /// A member that was asked to end and has not after this long is stuck.
 const EXIT_PATIENCE: Duration = Duration::from_secs(15);
-/// So much of its log is shown when a drill fails.
+/// The lines of a member's log that a failed drill shows.
 const LOG_TAIL_LINES: usize = 5;
 
 /// Whose command line to use.
@@ -32,16 +33,18 @@ pub enum System {
 pub struct Processes {
     binary: PathBuf,
     system: System,
-    dir: PathBuf,
     client_ports: Vec<u16>,
     peer_ports: Vec<u16>,
-    children: Mutex<Vec<Option<Child>>>,
+    children: Mutex<Vec<Option<Process>>>,
+    // Last: the processes end before their files go.
+    dir: TempDir,
 }
 
 impl Processes {
     /// Starts three members that form a new cluster.
     pub fn start(binary: &Path, system: System) -> Result<Self, String> {
-        let dir = std::env::temp_dir().join(format!("raft-drill-{}", std::process::id()));
+        let dir = TempDir::with_prefix("raft-drill-")
+            .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
         let mut ports = free_ports(2 * MEMBERS)?;
         let peer_ports = ports.split_off(MEMBERS);
         let processes = Self {
@@ -52,40 +55,33 @@ impl Processes {
             peer_ports,
             children: Mutex::new((0..MEMBERS).map(|_| None).collect()),
         };
-        let at_dir = |error| format!("{}: {error}", processes.dir.display());
-        std::fs::create_dir_all(&processes.dir).map_err(at_dir)?;
         for member in 0..MEMBERS {
             processes.spawn(member)?;
         }
         Ok(processes)
     }
 
-    fn children(&self) -> MutexGuard<'_, Vec<Option<Child>>> {
+    fn children(&self) -> MutexGuard<'_, Vec<Option<Process>>> {
         self.children.lock().expect("nothing panics with the children in hand")
     }
 
     fn spawn(&self, member: usize) -> Result<(), String> {
-        let log = self.log_path(member);
-        let open = File::options().create(true).append(true).open(&log);
-        let log = open.map_err(|error| format!("{}: {error}", log.display()))?;
         let mut command = match self.system {
             System::RaftNode => self.raft_node(member),
             System::Etcd => self.etcd(member),
         };
-        let error_log = log.try_clone().map_err(|error| error.to_string())?;
-        command.stdin(Stdio::null()).stdout(log).stderr(error_log);
-        let child = command.spawn();
+        let child = Process::spawn_logged(&mut command, &self.log_path(member));
         let child = child.map_err(|error| format!("{}: {error}", self.binary.display()))?;
         self.children()[member] = Some(child);
         Ok(())
     }
 
     fn log_path(&self, member: usize) -> PathBuf {
-        self.dir.join(format!("member{}.log", member + 1))
+        self.dir.path().join(format!("member{}.log", member + 1))
     }
 
     fn data_dir(&self, member: usize) -> PathBuf {
-        self.dir.join(format!("member{}", member + 1))
+        self.dir.path().join(format!("member{}", member + 1))
     }
 
     fn raft_node(&self, member: usize) -> Command {
@@ -108,20 +104,10 @@ impl Processes {
     }
 
     fn etcd(&self, member: usize) -> Command {
-        let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let (client, peer) = (url(self.client_ports[member]), url(self.peer_ports[member]));
-        let members = self.peer_ports.iter().enumerate();
-        let members: Vec<String> =
-            members.map(|(index, port)| format!("n{index}={}", url(*port))).collect();
-        let mut command = Command::new(&self.binary);
-        command
-            .args(["--name", &format!("n{member}"), "--log-level", "warn"])
-            .arg("--data-dir")
-            .arg(self.data_dir(member))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &members.join(",")]);
-        command
+        let url = |port: &u16| format!("http://127.0.0.1:{port}");
+        let peer_urls: Vec<String> = self.peer_ports.iter().map(url).collect();
+        let client_url = url(&self.client_ports[member]);
+        launch::etcd(&self.binary, &self.data_dir(member), &client_url, &peer_urls, member)
     }
 
     fn signal(&self, member: usize, signal: Signal) -> Result<(), String> {
@@ -129,7 +115,7 @@ impl Processes {
         let Some(child) = &children[member] else {
             return Ok(());
         };
-        kill_process(Pid::from_child(child), signal).map_err(|error| error.to_string())
+        child.signal(signal).map_err(|error| error.to_string())
     }
 
     /// Waits until the process is gone, which may take a while after SIGTERM.
@@ -210,19 +196,7 @@ impl Cluster for Processes {
     }
 
     fn log_tail(&self, member: usize) -> String {
-        let log = std::fs::read_to_string(self.log_path(member)).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
-    }
-}
-
-impl Drop for Processes {
-    fn drop(&mut self) {
-        for child in self.children().iter_mut().flatten() {
-            let _gone_already_is_fine = child.kill();
-            let _gone_already_is_fine = child.wait();
-        }
-        let _a_leftover_in_tmp_does_no_harm = std::fs::remove_dir_all(&self.dir);
+        launch::log_tail(&self.log_path(member), LOG_TAIL_LINES)
     }
 }
 

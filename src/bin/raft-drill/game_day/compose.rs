@@ -6,11 +6,11 @@
 
 use crate::drill::docker::{docker, inspect};
 use crate::grpc::Endpoint;
+use crate::launch::compose_tool;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
 
 /// Machines of the compose file that are no members at first, with the variables of their ids.
 pub const SPARES: [Spare; 2] = [
@@ -149,20 +149,6 @@ impl Compose {
 /// The files' paths may be absolute, and the directory on another host.
 fn directory_or_here(directory: &Path) -> &Path {
     if directory.is_dir() { directory } else { Path::new(".") }
-}
-
-/// Compose v2 where it is, else its predecessor. Searched for once: the latter takes about as long
-/// to tell its version as to start a machine.
-fn compose_tool() -> Result<&'static [&'static str], String> {
-    static TOOL: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
-        let tools: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
-        let answers = |tool: &&[&str]| {
-            let output = Command::new(tool[0]).args(&tool[1..]).arg("version").output();
-            output.is_ok_and(|output| output.status.success())
-        };
-        tools.into_iter().find(answers)
-    });
-    TOOL.ok_or_else(|| "there is neither `docker compose` nor `docker-compose`".to_owned())
 }
 
 /// How much a volume holds, in docker's words; nothing if it is empty or does not exist.

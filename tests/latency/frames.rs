@@ -8,7 +8,11 @@ use std::time::Duration;
 use prost::Message;
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+use crate::common::latency::run_load;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -58,7 +62,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Settings that give the server so much room for each response.
+/// Settings with a flow-control window of `bytes` for each response.
 pub fn window(bytes: u32) -> Vec<u8> {
     let setting = [&[0, INITIAL_WINDOW_SIZE][..], &bytes.to_be_bytes()].concat();
     frame(SETTINGS, 0, 0, &setting)
@@ -98,27 +102,40 @@ pub fn stream(number: u32) -> u32 {
     2 * number + 1
 }
 
-/// What a hostile client does on each of its connections.
+/// A flood: the bytes that a hostile client writes on each of its connections.
 #[derive(Clone, Copy)]
 pub struct Attack {
     pub name: &'static str,
+    /// Otherwise it goes to the client port.
+    pub at_peer_port: bool,
     pub connections: usize,
-    /// What it says first.
+    /// The preface of the protocol.
     pub greeting: fn() -> Vec<u8>,
-    /// What it writes next.
+    /// Written once, after the greeting.
     pub opening: fn() -> Vec<u8>,
-    /// What it writes then, again and again, by the number of the round. Nothing: it is silent.
+    /// Written again and again, given the number of the round. An empty burst ends the writing.
     pub burst: fn(u32) -> Vec<u8>,
-    /// Whether it reads what the server writes.
+    /// Whether the client reads what the server writes.
     pub reads: bool,
-    /// The metric of the limit that it must reach, if any.
+    /// A counter of refusals that must grow, to show that the flood has reached a memory limit.
     pub reaches: Option<&'static str>,
 }
 
 impl Attack {
-    /// Attacks the port at `addr` on one connection after the other, without end; `begun` counts
-    /// those on which the opening is written.
-    pub async fn run(self, addr: String, begun: Arc<AtomicUsize>) {
+    /// Floods `addr` from a thread of its own until the sender of `ended` is dropped. `begun`
+    /// counts the connections on which the opening is written.
+    pub async fn flood(self, addr: String, begun: Arc<AtomicUsize>, ended: oneshot::Receiver<()>) {
+        run_load(move || async move {
+            let mut connections = JoinSet::new();
+            for _ in 0..self.connections {
+                connections.spawn(self.reconnect_forever(addr.clone(), Arc::clone(&begun)));
+            }
+            ended.await.ok();
+        })
+        .await;
+    }
+
+    async fn reconnect_forever(self, addr: String, begun: Arc<AtomicUsize>) {
         loop {
             // However it ends: the server may close it.
             let _ = self.connect(&addr, &begun).await;

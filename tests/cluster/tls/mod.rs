@@ -118,11 +118,10 @@ async fn a_member_does_not_speak_for_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_client_port_serves_tools_over_tls() {
+async fn tls_port_serves_health_command_and_refuses_plain_text() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::single()).await).await;
     let addr = cluster.member(1).client_addr.clone();
-    let path = |name: &str| files.path(name).display().to_string();
 
     let mut health = cluster.member(1).command();
     assert_eq!(run(health.arg("health")), (true, "SERVING\n".to_owned()));
@@ -130,6 +129,15 @@ async fn the_client_port_serves_tools_over_tls() {
     let answer = http::get(&addr, "/readyz").await;
     assert_eq!((answer.status, answer.body.contains("TLS")), (400, true), "{answer:?}");
     logs(&mut cluster, 1, "it speaks plain text").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs curl and etcdctl"]
+async fn the_client_port_serves_tools_over_tls() {
+    let files = Files::new();
+    let mut cluster = started(files.cluster(Options::single()).await).await;
+    let addr = cluster.member(1).client_addr.clone();
+    let path = |name: &str| files.path(name).display().to_string();
 
     let url = format!("https://{addr}/readyz");
     for version in ["--http1.1", "--http2"] {
@@ -143,10 +151,6 @@ async fn the_client_port_serves_tools_over_tls() {
     }
     logs(&mut cluster, 1, "it shows no certificate").await;
 
-    if Command::new("etcdctl").arg("version").output().is_err() {
-        println!("etcdctl is not installed: not tried");
-        return;
-    }
     let etcdctl = |args: &[&str]| {
         let mut etcdctl = Command::new("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").arg("--endpoints").arg(format!("https://{addr}"));

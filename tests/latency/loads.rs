@@ -1,5 +1,4 @@
-//! Heavy loads on a member, each beside an ordinary client. These tests use only loopback. They are
-//! here because they take the whole machine, and no other test runs at the same time.
+//! Heavy loads on a member, each beside an ordinary client.
 
 use std::slice;
 use std::time::{Duration, Instant};
@@ -135,7 +134,6 @@ pub async fn large_responses() {
 
 /// More connections than the leader has descriptors, at both of its ports.
 pub async fn silent_connections() {
-    silent::take_descriptors();
     let mut cluster = Cluster::prepare(Options::default().patient()).await;
     for id in cluster.ids() {
         cluster.member(id).start_with_descriptors(DESCRIPTORS);

@@ -1,0 +1,27 @@
+//! The memory and the file descriptors of a process, from Linux's `/proc`.
+
+use std::fs;
+
+use rustix::process::Pid;
+
+/// The resident set size.
+pub fn memory_bytes(pid: Pid) -> u64 {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// The largest resident set size so far.
+pub fn memory_peak_bytes(pid: Pid) -> u64 {
+    status_bytes(pid, "VmHWM:")
+}
+
+/// The number of open files and sockets.
+pub fn descriptors(pid: Pid) -> usize {
+    fs::read_dir(format!("/proc/{pid}/fd")).expect("the process runs").count()
+}
+
+fn status_bytes(pid: Pid, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
+    let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kilobytes.expect("the process runs") * 1024
+}

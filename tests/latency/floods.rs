@@ -1,0 +1,142 @@
+//! Floods at the leader, each beside ordinary clients, which must see no error. The leader keeps its
+//! leadership, its memory stays bounded, and afterwards it releases memory and descriptors.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT, WITH_TLS};
+use crate::common::http::gauge;
+use crate::common::latency::{self, LatencyProbe};
+use crate::common::tls::Files;
+use crate::common::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
+use crate::frames::Attack;
+use crate::loads::{cluster_that_ships, started_as_it_ships};
+
+/// How long a flood goes on once all of its connections are open, and it has reached its limit.
+const ATTACKED_FOR: Duration = Duration::from_secs(2);
+
+/// The most that a flood may add to a member. The unread responses alone ask for 5 GiB.
+const GROWTH_BYTES_MAX: u64 = 1 << 30;
+
+/// The most that a member may keep after a flood: buffers, and pages that the allocator holds.
+const MEMORY_LEFT_BYTES: u64 = 64 << 20;
+const DESCRIPTORS_LEFT: usize = 4;
+
+pub async fn at_the_client_port() {
+    // A member begins only some thousands of streams in a second, so it would take long to reach
+    // the default limit.
+    let options = Options::default().env("RAFT_REQUEST_MEMORY_BYTES", "64MiB");
+    flood(&AT_CLIENT_PORT, &mut cluster_that_ships(options).await).await;
+}
+
+pub async fn at_the_peer_port() {
+    flood(&AT_PEER_PORT, &mut cluster_that_ships(Options::default()).await).await;
+}
+
+pub async fn of_handshakes() {
+    let files = Files::new();
+    flood(&WITH_TLS, &mut started_as_it_ships(files.cluster(Options::default()).await).await).await;
+}
+
+/// Sends each flood to the leader; with `FLOOD_ONLY=pings`, those with that word in their names.
+async fn flood(attacks: &[Attack], cluster: &mut Cluster) {
+    let lead = cluster.settled().await;
+    attacks::prepare(cluster.client(lead.id)).await;
+    let only = std::env::var("FLOOD_ONLY").unwrap_or_default();
+    for attack in attacks.iter().filter(|attack| attack.name.contains(&only)) {
+        despite_stalls(async || withstands(*attack, cluster).await).await;
+    }
+}
+
+/// Whether the leader withstands the attack.
+async fn withstands(attack: Attack, cluster: &mut Cluster) -> Result<(), String> {
+    let name = attack.name;
+    let lead = cluster.settled().await;
+    let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
+    let before = Resources::of(cluster.member(lead.id));
+    let newcomer = cluster.new_client(lead.id);
+    let member = cluster.member(lead.id);
+    let during = run_attack(attack, &newcomer, member).await?;
+    given_back(name, before, member).await?;
+    let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
+    let more_bytes = during.memory_bytes.saturating_sub(before.memory_bytes);
+    println!("memory beside {name}: {} MiB more", more_bytes >> 20);
+    assert!(more_bytes <= GROWTH_BYTES_MAX, "beside {name}: {during:?} after {before:?}");
+    let after = cluster.settled().await;
+    if after != lead {
+        wrong.push(format!("beside {name}: {after:?} followed {lead:?}"));
+    }
+    if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
+}
+
+/// Sends the flood once, and returns the member's resources near its end.
+async fn run_attack(
+    attack: Attack,
+    newcomer: &Client,
+    member: &Member,
+) -> Result<Resources, String> {
+    let limit_count = async || match attack.reaches {
+        Some(metric) => Some(gauge(&member.client_addr, metric).await),
+        None => None,
+    };
+    let count_before = limit_count().await;
+    let begun = Arc::new(AtomicUsize::new(0));
+    let (end, ended) = oneshot::channel();
+    let addr = if attack.at_peer_port { &member.peer_addr } else { &member.client_addr };
+    let hostile = attack.flood(addr.clone(), Arc::clone(&begun), ended);
+    let meanwhile = async {
+        // Ends the attack when it is dropped.
+        let _end = end;
+        // What the attack has written may wait in the sockets for seconds.
+        in_time(PATIENCE, &format!("{} to reach its limit", attack.name), async || {
+            let count = limit_count().await;
+            if count.is_none() || count > count_before { Ok(()) } else { Err(format!("{count:?}")) }
+        })
+        .await?;
+        is_served(newcomer, attack, &begun).await?;
+        tokio::time::sleep(ATTACKED_FOR).await;
+        Ok(Resources::of(member))
+    };
+    tokio::join!(hostile, meanwhile).1
+}
+
+/// Whether a client that comes once all connections of the attack have begun can write and read.
+async fn is_served(newcomer: &Client, attack: Attack, begun: &AtomicUsize) -> Result<(), String> {
+    let Attack { name, connections, .. } = attack;
+    in_time(PATIENCE, &format!("{name} to begin"), async || {
+        let begun = begun.load(Ordering::Relaxed);
+        if begun >= connections { Ok(()) } else { Err(format!("{begun} connections")) }
+    })
+    .await?;
+    let refused = |status| format!("a new client beside {name}: {status}");
+    newcomer.put("newcomer", name).await.map_err(refused)?;
+    let value = newcomer.value("newcomer").await.map_err(refused)?;
+    assert_eq!(value.as_deref(), Some(name.as_bytes()), "it reads what it wrote");
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Resources {
+    memory_bytes: u64,
+    descriptors: usize,
+}
+
+impl Resources {
+    fn of(member: &Member) -> Self {
+        Self { memory_bytes: member.memory_bytes(), descriptors: member.descriptors() }
+    }
+}
+
+/// Waits until the member has released what the flood made it take.
+async fn given_back(name: &str, before: Resources, member: &Member) -> Result<(), String> {
+    in_time(PATIENCE, &format!("what {name} took to be given back"), async || {
+        let now = Resources::of(member);
+        let is_back = now.memory_bytes <= before.memory_bytes + MEMORY_LEFT_BYTES
+            && now.descriptors <= before.descriptors + DESCRIPTORS_LEFT;
+        if is_back { Ok(()) } else { Err(format!("{now:?} after {before:?}")) }
+    })
+    .await
+}
