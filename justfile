@@ -19,15 +19,31 @@ fmt-check:
 docs:
     RUSTDOCFLAGS='-D warnings' cargo doc --no-deps
 
-# Run the tests; the container tests too where docker answers
+# A verdict on the core: Raft, the store, the log and the event loop
+quick:
+    cargo test --lib -- raft:: kv:: storage:: node::
+    cargo test --test model --test tidy
+
+# Run the tests; those that need a tool are ignored
 test *ARGS:
     cargo test {{ARGS}}
+
+# Everything that must hold before a change lands (needs docker, and root on Debian)
+ci:
+    .ci/run
 
 # Compare every answer with real etcd's: `just differential 7 20000`
 differential SEED="1" REQUESTS="5000":
     .ci/fetch-etcd target/etcd
-    ETCD=$PWD/target/etcd/usr/bin/etcd REQUIRE_ETCD=1 DIFFERENTIAL_SEED={{SEED}} \
-        DIFFERENTIAL_REQUESTS={{REQUESTS}} cargo test --test differential
+    ETCD=$PWD/target/etcd/usr/bin/etcd DIFFERENTIAL_SEED={{SEED}} \
+        DIFFERENTIAL_REQUESTS={{REQUESTS}} cargo test --test differential -- --include-ignored
+
+# The latency of a client beside each flood, here and at etcd: `just latency --only pings`
+latency *ARGS:
+    cargo build --release --bin raft-node
+    .ci/fetch-etcd target/etcd
+    ETCD=$PWD/target/etcd/usr/bin/etcd cargo test --quiet --test latency -- \
+        table --node target/release/raft-node --etcd {{ARGS}}
 
 # Run the benchmarks
 bench *ARGS:
@@ -42,9 +58,10 @@ model *ARGS="check":
     cargo test --test model -- {{ARGS}}
 
 # Turn every deliberate bug on, and see what finds it
-mutants: proof
+mutants:
+    .ci/proof mutants
 
-# The long form of the proof; its report is target/proof/report.md
+# Mutants, a long simulation and a long search; the report is target/proof/report.md
 proof SEEDS="1200" STATES="650000":
     .ci/proof {{SEEDS}} {{STATES}}
 
@@ -55,6 +72,18 @@ compare ROUNDS="5":
     ETCD=$PWD/target/etcd/usr/bin/etcd benches/compare/compare.sh {{ROUNDS}} > target/compare.txt
     benches/compare/join.sh >> target/compare.txt
     cat target/compare.txt
+
+# Build the image twice, and compare the two
+reproducible:
+    .ci/reproducible
+
+# Build for 64-bit ARM, and run the result under emulation
+arm64:
+    .ci/arm64
+
+# Take the picture of the status page for the docs
+status-page:
+    .ci/status-page
 
 # Start the three members in containers
 compose-up:

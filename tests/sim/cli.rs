@@ -90,7 +90,7 @@ struct MutantsArgs {
     /// Reports of the model and the components: a bug that they found may survive fewer seeds
     #[arg(long)]
     found: Vec<PathBuf>,
-    /// How many seeds such a bug may survive
+    /// How many seeds such a bug may survive; with 0 it is left out
     #[arg(long, default_value_t = 100)]
     seeds_found: u64,
     /// On how many threads
@@ -230,6 +230,7 @@ fn mutants(args: &MutantsArgs) -> bool {
         let began = Instant::now();
         let (killer, seeds) = match own_trials::failure(*mutant) {
             Some(failure) => (Some(first_words(&failure)), 0),
+            None if found_before.contains(mutant) && args.seeds_found == 0 => continue,
             None if found_before.contains(mutant) => sweep_with(*mutant, args.seeds_found, args),
             None => sweep_with(*mutant, args.seeds, args),
         };

@@ -48,18 +48,23 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Reads the reports in `folder`, and checks the components without mutants.
-    pub fn read(folder: &Path) -> Result<Self, String> {
+    /// Reads the reports about mutants in `folder`, and checks the components without mutants.
+    pub fn of_mutants(folder: &Path) -> Result<Self, String> {
         let mut figures = Self::default();
-        for name in sweeps(folder)? {
-            figures.take_sweep(&json(folder, &name)?);
-        }
-        figures.take_model(&json(folder, "model.json")?);
         figures.check_components();
         figures.take_component_kills(&json(folder, "mutants-components.json")?);
         figures.take_model_kills(&json(folder, "mutants-model.json")?);
         figures.take_sim_kills(&json(folder, "mutants-sim.json")?);
         Ok(figures)
+    }
+
+    /// Adds the reports of the long simulation and the long search in `folder`.
+    pub fn add_long_runs(&mut self, folder: &Path) -> Result<(), String> {
+        for name in sweeps(folder)? {
+            self.take_sweep(&json(folder, &name)?);
+        }
+        self.take_model(&json(folder, "model.json")?);
+        Ok(())
     }
 
     fn take_sweep(&mut self, sweep: &Value) {
@@ -147,17 +152,23 @@ impl Figures {
         self.kills.entry(mutant).or_default().push(kill);
     }
 
-    /// Why it is not enough.
+    /// The violations, and the mutants that survive.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         if self.violations > 0 {
-            faults.push(format!("promises were broken: {}", self.violations));
-        }
-        if self.hours == 0.0 || self.states == 0 {
-            faults.push("nothing was simulated, or no state was searched".to_owned());
+            faults.push(format!("invariants were violated: {}", self.violations));
         }
         for mutant in Mutant::ALL.iter().filter(|mutant| !self.kills.contains_key(mutant)) {
             faults.push(format!("{} survives: {}", mutant.name(), mutant.what()));
+        }
+        faults
+    }
+
+    /// The marks that the long runs did not reach.
+    pub fn coverage_gaps(&self) -> Vec<String> {
+        let mut faults = Vec::new();
+        if self.hours == 0.0 || self.states == 0 {
+            faults.push("nothing was simulated, or no state was searched".to_owned());
         }
         for mark in Mark::ALL {
             if self.marks.get(mark.name()).is_none_or(|hits| *hits == 0) {
@@ -238,7 +249,7 @@ pub fn tells_a_survivor() -> Result<(), String> {
         figures.note(*mutant, Kill { by: "a test".into(), how: "it must".into() });
     }
     figures.marks = Mark::ALL[1..].iter().map(|mark| (mark.name().to_owned(), 1)).collect();
-    let faults = figures.faults();
+    let faults = [figures.faults(), figures.coverage_gaps()].concat();
     let told = |name: &str| faults.iter().filter(|fault| fault.starts_with(name)).count();
     if faults.len() == 2 && told(Mutant::ALL[0].name()) == 1 && told(Mark::ALL[0].name()) == 1 {
         Ok(())

@@ -34,6 +34,9 @@ enum Command {
         /// The folder with `sweep*.json`, `model.json` and `mutants-{model,components,sim}.json`
         #[arg(long)]
         from: PathBuf,
+        /// Read only the reports about mutants: check no marks, and write no report
+        #[arg(long)]
+        mutants_only: bool,
     },
     /// Turns on each mutant of a single component, and says which are found
     Components {
@@ -58,7 +61,7 @@ fn run(command: &Command) -> ExitCode {
     // An assertion that a mutant violates is a finding, not a failure of this tool.
     std::panic::set_hook(Box::new(|_| {}));
     let done = match command {
-        Command::Verdict { from } => verdict(from),
+        Command::Verdict { from, mutants_only } => verdict(from, *mutants_only),
         Command::Components { json } => components_alone(json),
     };
     done.unwrap_or_else(|error| {
@@ -74,13 +77,18 @@ fn components_alone(json: &Path) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn verdict(from: &Path) -> Result<ExitCode, String> {
-    let figures = Figures::read(from)?;
-    let faults = figures.faults();
+fn verdict(from: &Path, mutants_only: bool) -> Result<ExitCode, String> {
+    let mut figures = Figures::of_mutants(from)?;
     print!("{}", figures.table_of_mutants());
-    let path = from.join("report.md");
-    std::fs::write(&path, report::markdown(&figures))
-        .map_err(|error| format!("{}: {error}", path.display()))?;
+    let mut faults = Vec::new();
+    if !mutants_only {
+        figures.add_long_runs(from)?;
+        faults = figures.coverage_gaps();
+        let path = from.join("report.md");
+        std::fs::write(&path, report::markdown(&figures))
+            .map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    faults.extend(figures.faults());
     for fault in &faults {
         eprintln!("{fault}");
     }
