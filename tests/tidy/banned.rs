@@ -4,16 +4,12 @@
 //! `raft` and `kv` must give the same outputs, bit for bit, for the same inputs. So hash tables are
 //! banned, too, because their order differs between runs.
 
-use std::collections::BTreeSet;
-
-use crate::code::{self, Token};
-use crate::dependencies::module_of;
-use crate::paths;
-use crate::tree::{File, Finding, Tree};
+use crate::code::{self, Path};
+use crate::tree::{Finding, Tree};
 
 const PURE: [&str; 2] = ["raft", "kv"];
 
-/// Banned wherever they stand as a word.
+/// Banned anywhere in a path.
 const WORDS: [&str; 15] = [
     "tokio",
     "tonic",
@@ -33,54 +29,30 @@ const WORDS: [&str; 15] = [
 ];
 
 /// Banned as the beginning of a path.
-const PATHS: [&[&str]; 9] = [
-    &["std", "fs"],
-    &["std", "net"],
-    &["std", "thread"],
-    &["std", "env"],
-    &["std", "process"],
-    &["std", "io"],
-    &["rand", "rng"],
-    &["rand", "random"],
-    &["rand", "*"],
+const PATHS: [&str; 9] = [
+    "std::fs",
+    "std::net",
+    "std::thread",
+    "std::env",
+    "std::process",
+    "std::io",
+    "rand::rng",
+    "rand::random",
+    "rand::*",
 ];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let pure = |file: &&File| {
-        file.is_rust() && module_of(&file.path).is_some_and(|module| PURE.contains(&module))
+    let is_banned = |path: &&Path| {
+        path.segments.iter().any(|segment| WORDS.contains(&segment.as_str()))
+            || PATHS.iter().any(|banned| path.starts_with(banned))
     };
-    let files: Vec<&File> = tree.files().filter(pure).collect();
-    let tests: BTreeSet<String> = files.iter().flat_map(|file| test_files(file)).collect();
-    let is_test = |file: &File| tests.iter().any(|start| file.path.starts_with(start));
-    files.into_iter().filter(|file| !is_test(file)).flat_map(check_file).collect()
-}
-
-/// How the paths of the test modules begin that `file` declares: `src/raft/tests` for both
-/// `tests.rs` and what is in `tests/`.
-pub fn test_files(file: &File) -> Vec<String> {
-    let (folder, name) = file.path.rsplit_once('/').expect("a source file is below src/");
-    let base = match name {
-        "mod.rs" | "lib.rs" | "main.rs" => folder.to_owned(),
-        _ => file.path.trim_end_matches(".rs").to_owned(),
-    };
-    let modules = code::test_modules(&code::tokens(&file.text));
-    modules
-        .into_iter()
-        .flat_map(|module| [format!("{base}/{module}.rs"), format!("{base}/{module}/")])
-        .collect()
-}
-
-fn check_file(file: &File) -> Vec<Finding> {
-    let tokens = code::without_tests(&code::tokens(&file.text));
-    let is_banned = |token: &&Token| WORDS.contains(&token.text.as_str());
-    let words = tokens.iter().filter(is_banned).map(|token| (token.line, token.text.clone()));
-    let named = paths::named(&tokens);
-    let paths = named
-        .iter()
-        .filter(|path| PATHS.iter().any(|banned| path.is(banned)))
-        .map(|path| (path.line, path.text()));
-    let found: BTreeSet<(usize, String)> = words.chain(paths).collect();
-    found.into_iter().map(|(line, what)| file.finding(line, format!("`{what}`"))).collect()
+    let library = code::library(tree);
+    let mut findings = Vec::new();
+    for (file, code) in library.iter().filter(|(file, _)| PURE.contains(&file.top_module())) {
+        let banned = code.paths.iter().filter(is_banned);
+        findings.extend(banned.map(|path| file.finding(path.line, format!("`{}`", path.text()))));
+    }
+    findings
 }
 
 #[cfg(test)]

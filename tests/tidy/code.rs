@@ -1,223 +1,233 @@
-//! A minimal lexer for Rust, which distinguishes names in code from names in comments, strings and
-//! tests.
-//!
-//! There is no parser, so the rules do not depend on the compiler or on any crate.
+//! The names that the library's production code uses, as `syn` parses them.
 
-/// A piece of code and the line it stands on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Token {
-    pub text: String,
+use proc_macro2::{TokenStream, TokenTree};
+use syn::visit::{self, Visit};
+use syn::{Attribute, Ident, ImplItem, Item, UseTree, Visibility};
+
+use crate::tree::{File, Tree};
+
+/// One source file, without its items that are marked `#[cfg(test)]`.
+#[derive(Default)]
+pub struct Code {
+    /// Every path, with `use` trees expanded. A method call is the path `["", name]`.
+    pub paths: Vec<Path>,
+    /// The names of its items that are not private.
+    pub exported: Vec<String>,
+    /// The modules that it declares as `#[cfg(test)] mod name;`.
+    test_modules: Vec<String>,
+    /// The inline modules around the item that is being visited.
+    inside: Vec<String>,
+}
+
+/// One path as written.
+pub struct Path {
+    pub segments: Vec<String>,
+    /// The name under which a `use` imports it.
+    pub imported_as: Option<String>,
     pub line: usize,
+    inside: Vec<String>,
 }
 
-impl Token {
-    pub fn is_name(&self) -> bool {
-        self.text.starts_with(|c: char| c.is_alphabetic() || c == '_')
-    }
-}
-
-/// The tokens of `source`: names and numbers whole, `::` as one, any other character alone.
-pub fn tokens(source: &str) -> Vec<Token> {
-    let blanked: Vec<char> = blank(source).chars().collect();
-    let mut tokens = Vec::new();
-    let (mut at, mut line) = (0, 1);
-    while at < blanked.len() {
-        let first = blanked[at];
-        let start = at;
-        at += 1;
-        if first == '\n' {
-            line += 1;
-        }
-        if first.is_whitespace() {
-            continue;
-        }
-        if is_word(first) {
-            while at < blanked.len() && is_word(blanked[at]) {
-                at += 1;
-            }
-        } else if first == ':' && blanked.get(at) == Some(&':') {
-            at += 1;
-        }
-        tokens.push(Token { text: blanked[start..at].iter().collect(), line });
-    }
-    tokens
-}
-
-fn is_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
-}
-
-/// `source` with comments, strings and character literals replaced by spaces; lines stay lines.
-fn blank(source: &str) -> String {
-    let chars: Vec<char> = source.chars().collect();
-    let mut out = String::with_capacity(source.len());
-    let mut at = 0;
-    while at < chars.len() {
-        let end = literal_end(&chars, at);
-        if end == at {
-            out.push(chars[at]);
-            at += 1;
-            continue;
-        }
-        out.extend(chars[at..end].iter().map(|&c| if c == '\n' { '\n' } else { ' ' }));
-        at = end;
-    }
-    out
-}
-
-/// Where the comment or literal that begins at `at` ends; `at` itself if none begins there.
-fn literal_end(chars: &[char], at: usize) -> usize {
-    let next = chars.get(at + 1).copied();
-    let after_word = at > 0 && is_word(chars[at - 1]);
-    match (chars[at], next) {
-        ('/', Some('/')) => line_comment_end(chars, at),
-        ('/', Some('*')) => block_comment_end(chars, at),
-        ('"', _) => string_end(chars, at),
-        ('\'', _) => character_end(chars, at),
-        ('r', Some('"' | '#')) if !after_word => raw_string_end(chars, at, at + 1),
-        ('b' | 'c', Some('r')) if !after_word => raw_string_end(chars, at, at + 2),
-        _ => at,
-    }
-}
-
-fn line_comment_end(chars: &[char], at: usize) -> usize {
-    (at..chars.len()).find(|&i| chars[i] == '\n').unwrap_or(chars.len())
-}
-
-fn block_comment_end(chars: &[char], at: usize) -> usize {
-    let (mut depth, mut i) = (0_usize, at);
-    while i < chars.len() {
-        match (chars[i], chars.get(i + 1)) {
-            ('/', Some('*')) => (depth, i) = (depth + 1, i + 2),
-            ('*', Some('/')) => (depth, i) = (depth - 1, i + 2),
-            _ => i += 1,
-        }
-        if depth == 0 {
-            return i;
-        }
-    }
-    i
-}
-
-fn string_end(chars: &[char], at: usize) -> usize {
-    let mut i = at + 1;
-    while i < chars.len() {
-        match chars[i] {
-            '\\' => i += 2,
-            '"' => return i + 1,
-            _ => i += 1,
-        }
-    }
-    chars.len()
-}
-
-/// `'a'` and `'\n'` are literals, `'a` is a lifetime.
-fn character_end(chars: &[char], at: usize) -> usize {
-    if chars.get(at + 1) == Some(&'\\') {
-        return (at + 3..chars.len()).find(|&i| chars[i] == '\'').map_or(chars.len(), |i| i + 1);
-    }
-    if chars.get(at + 2) == Some(&'\'') { at + 3 } else { at }
-}
-
-/// A raw string whose hashes begin at `hashes_at`; a raw name such as `r#type` is none.
-fn raw_string_end(chars: &[char], at: usize, hashes_at: usize) -> usize {
-    let hashes = chars[hashes_at..].iter().take_while(|&&c| c == '#').count();
-    if chars.get(hashes_at + hashes) != Some(&'"') {
-        return at;
-    }
-    let closes = |i: usize| {
-        chars[i] == '"'
-            && chars[i + 1..].iter().take(hashes).filter(|&&c| c == '#').count() == hashes
-    };
-    (hashes_at + hashes + 1..chars.len())
-        .find(|&i| closes(i))
-        .map_or(chars.len(), |i| i + 1 + hashes)
-}
-
-/// The tokens without the modules, functions and other items marked `#[cfg(test)]`.
-pub fn without_tests(tokens: &[Token]) -> Vec<Token> {
-    let mut kept = Vec::new();
-    let mut at = 0;
-    while at < tokens.len() {
-        if is_test_mark(&tokens[at..]) {
-            at = item_end(tokens, at + TEST_MARK.len());
-        } else {
-            kept.push(tokens[at].clone());
-            at += 1;
-        }
-    }
-    kept
-}
-
-/// The names of the modules declared `#[cfg(test)] mod name;`, which live in files of their own.
-pub fn test_modules(tokens: &[Token]) -> Vec<String> {
-    (0..tokens.len())
-        .filter(|&at| is_test_mark(&tokens[at..]))
-        .filter_map(|at| {
-            let item = &tokens[at + TEST_MARK.len()..item_end(tokens, at + TEST_MARK.len())];
-            let name = item.iter().position(|token| token.text == "mod")? + 1;
-            (item.last()?.text == ";").then(|| item[name].text.clone())
+/// The files of the library that are no tests, each with its code.
+pub fn library(tree: &Tree) -> Vec<(&File, Code)> {
+    let files = tree.files().filter(|file| file.is_library());
+    let mut parsed: Vec<(&File, Code)> = files.map(|file| (file, Code::of(file))).collect();
+    let test_modules: Vec<Vec<String>> = parsed
+        .iter()
+        .flat_map(|(file, code)| {
+            code.test_modules.iter().map(|name| [file.module(), vec![name.clone()]].concat())
         })
-        .collect()
+        .collect();
+    parsed.retain(|(file, _)| {
+        let module = file.module();
+        !test_modules.iter().any(|tests| module.starts_with(tests))
+    });
+    parsed
 }
 
-const TEST_MARK: [&str; 7] = ["#", "[", "cfg", "(", "test", ")", "]"];
+impl Code {
+    fn of(file: &File) -> Self {
+        let syntax = syn::parse_file(&file.text);
+        let mut code = Self::default();
+        code.visit_file(&syntax.unwrap_or_else(|error| panic!("{}: {error}", file.path)));
+        code
+    }
 
-fn is_test_mark(tokens: &[Token]) -> bool {
-    tokens.len() >= TEST_MARK.len()
-        && tokens.iter().zip(TEST_MARK).all(|(token, wanted)| token.text == wanted)
-}
+    fn add(&mut self, segments: Vec<String>, imported_as: Option<String>, at: &Ident) {
+        let (line, inside) = (at.span().start().line, self.inside.clone());
+        self.paths.push(Path { segments, imported_as, line, inside });
+    }
 
-/// The token after the item that begins at `start`: after its `;`, or after its outermost `}`.
-fn item_end(tokens: &[Token], start: usize) -> usize {
-    let mut depth = 0_usize;
-    for (at, token) in tokens.iter().enumerate().skip(start) {
-        match token.text.as_str() {
-            "{" | "(" | "[" => depth += 1,
-            "}" | ")" | "]" => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth == 0 && [";", "}"].contains(&token.text.as_str()) {
-            return at + 1;
+    fn add_use(&mut self, tree: &UseTree, prefix: &[&Ident]) {
+        let (last, alias) = match tree {
+            UseTree::Path(path) => {
+                return self.add_use(&path.tree, &[prefix, &[&path.ident]].concat());
+            }
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|item| self.add_use(item, prefix));
+            }
+            UseTree::Glob(_) => (None, None),
+            UseTree::Name(name) => (Some(&name.ident), None),
+            UseTree::Rename(rename) => (Some(&rename.ident), Some(rename.rename.to_string())),
+        };
+        let mut segments: Vec<String> = prefix.iter().map(ToString::to_string).collect();
+        segments.push(last.map_or("*".to_owned(), ToString::to_string));
+        segments.pop_if(|segment| segment == "self");
+        let imported_as = alias.or_else(|| segments.last().cloned());
+        self.add(segments, imported_as, last.or(prefix.last().copied()).expect("not `use *`"));
+    }
+
+    /// The arguments of a macro have no grammar, so this only joins names around `::`.
+    fn add_tokens(&mut self, tokens: TokenStream) {
+        let mut before = String::new();
+        for token in tokens {
+            match &token {
+                TokenTree::Group(group) => self.add_tokens(group.stream()),
+                TokenTree::Ident(name) => match (before.as_str(), self.paths.last_mut()) {
+                    ("name::", Some(path)) => path.segments.push(name.to_string()),
+                    ("." | "name.", _) => {
+                        self.add(vec![String::new(), name.to_string()], None, name)
+                    }
+                    _ => self.add(vec![name.to_string()], None, name),
+                },
+                TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+            }
+            match token {
+                TokenTree::Ident(_) => "name".clone_into(&mut before),
+                TokenTree::Punct(punct) => before.push(punct.as_char()),
+                TokenTree::Group(_) | TokenTree::Literal(_) => before.clear(),
+            }
         }
     }
-    tokens.len()
+}
+
+impl<'ast> Visit<'ast> for Code {
+    fn visit_item(&mut self, item: &'ast Item) {
+        let (attributes, named) = match item {
+            Item::Const(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Enum(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Fn(it) => (&it.attrs, Some((&it.vis, &it.sig.ident))),
+            Item::Mod(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Static(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Struct(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Trait(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Type(it) => (&it.attrs, Some((&it.vis, &it.ident))),
+            Item::Impl(it) => (&it.attrs, None),
+            Item::Use(it) => (&it.attrs, None),
+            _ => return visit::visit_item(self, item),
+        };
+        if is_test(attributes) {
+            if let Item::Mod(module) = item {
+                self.test_modules.push(module.ident.to_string());
+            }
+            return;
+        }
+        if let Some((Visibility::Public(_) | Visibility::Restricted(_), name)) = named {
+            self.exported.push(name.to_string());
+        }
+        visit::visit_item(self, item);
+    }
+
+    fn visit_impl_item(&mut self, item: &'ast ImplItem) {
+        if !matches!(item, ImplItem::Fn(method) if is_test(&method.attrs)) {
+            visit::visit_impl_item(self, item);
+        }
+    }
+
+    fn visit_item_mod(&mut self, module: &'ast syn::ItemMod) {
+        self.inside.push(module.ident.to_string());
+        visit::visit_item_mod(self, module);
+        self.inside.pop();
+    }
+
+    fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
+        self.add_use(&item.tree, &[]);
+    }
+
+    fn visit_path(&mut self, path: &'ast syn::Path) {
+        if let Some(first) = path.segments.first() {
+            let segments = path.segments.iter().map(|segment| segment.ident.to_string());
+            self.add(segments.collect(), None, &first.ident);
+        }
+        visit::visit_path(self, path);
+    }
+
+    fn visit_expr_method_call(&mut self, call: &'ast syn::ExprMethodCall) {
+        self.add(vec![String::new(), call.method.to_string()], None, &call.method);
+        visit::visit_expr_method_call(self, call);
+    }
+
+    fn visit_macro(&mut self, call: &'ast syn::Macro) {
+        self.visit_path(&call.path);
+        self.add_tokens(call.tokens.clone());
+    }
+
+    // `pub(in crate::a)` uses nothing of `a`.
+    fn visit_visibility(&mut self, _: &'ast Visibility) {}
+}
+
+fn is_test(attributes: &[Attribute]) -> bool {
+    attributes.iter().any(|attribute| {
+        attribute.path().is_ident("cfg")
+            && attribute.parse_args::<Ident>().is_ok_and(|condition| condition == "test")
+    })
+}
+
+impl Path {
+    /// The path from the crate's root, if it begins with `crate`, `self` or `super`.
+    pub fn absolute(&self, file: &File) -> Option<Vec<String>> {
+        let mut absolute = match self.segments[0].as_str() {
+            "crate" => Vec::new(),
+            "self" | "super" => [file.module(), self.inside.clone()].concat(),
+            _ => return None,
+        };
+        for segment in &self.segments {
+            match segment.as_str() {
+                "crate" | "self" => {}
+                "super" => drop(absolute.pop()),
+                _ => absolute.push(segment.clone()),
+            }
+        }
+        Some(absolute)
+    }
+
+    /// Whether it is `prefix`, or leads into it.
+    pub fn starts_with(&self, prefix: &str) -> bool {
+        format!("{}::", self.text()).starts_with(&format!("{prefix}::"))
+    }
+
+    pub fn text(&self) -> String {
+        self.segments.join("::")
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn texts(source: &str) -> Vec<String> {
-        tokens(source).into_iter().map(|token| token.text).collect()
+    fn paths(source: &str) -> Vec<String> {
+        Code::of(&File::new("src/a.rs", source)).paths.iter().map(Path::text).collect()
     }
 
     #[test]
-    fn comments_and_literals_are_no_code() {
-        let source =
-            "a /* b /* c */ d */ e // f\n g \"h \\\" i\" r#\"j \" k\"# 'l' '\\'' &'m n br\"o\"";
-        assert_eq!(texts(source), ["a", "e", "g", "&", "'", "m", "n"]);
+    fn use_trees_are_expanded() {
+        let source = "use crate::{a, b::{self, c as d, e::*}}; use ::tokio; pub use x;";
+        let expected = ["crate::a", "crate::b", "crate::b::c", "crate::b::e::*", "tokio", "x"];
+        assert_eq!(paths(source), expected);
     }
 
     #[test]
-    fn raw_names_stay_code() {
-        assert_eq!(texts("r#type for_r r"), ["r", "#", "type", "for_r", "r"]);
+    fn paths_in_types_expressions_and_macros_are_found() {
+        let source = "fn f(_: a::B<c::D>) { e.g(); m!(\"h::i\", j::k(l::M), n.o()); }";
+        assert_eq!(paths(source), ["a::B", "c::D", "::g", "e", "m", "j::k", "l::M", "n", "::o"]);
     }
 
     #[test]
-    fn tokens_know_their_lines() {
-        let source = "a::b\n\"x\ny\"\nc";
-        let lines: Vec<usize> = tokens(source).iter().map(|token| token.line).collect();
-        assert_eq!(lines, [1, 1, 1, 4]);
-    }
-
-    #[test]
-    fn test_items_are_left_out() {
-        let source = "a; #[cfg(test)] mod tests { b { c } } d #[cfg(test)] mod e; f
-                      #[cfg(test)] #[allow(x)] fn g() -> [u8; 2] { h; } i";
-        let kept = without_tests(&tokens(source));
-        let kept: Vec<&str> = kept.iter().map(|token| token.text.as_str()).collect();
-        assert_eq!(kept, ["a", ";", "d", "f", "i"]);
-        assert_eq!(test_modules(&tokens(source)), ["e"]);
+    fn super_counts_inline_modules() {
+        let source = "use super::x; mod inner { use super::y; use super::super::super::kv::z; }";
+        let file = File::new("src/raft/log.rs", source);
+        let absolute = |path: &Path| Some(path.absolute(&file)?.join("::"));
+        let found: Vec<String> = Code::of(&file).paths.iter().filter_map(absolute).collect();
+        assert_eq!(found, ["raft::x", "raft::log::y", "kv::z"]);
     }
 }

@@ -1,9 +1,13 @@
-//! The lengths of lines and files, the module heads, and some rules for `Cargo.toml` and scripts.
+//! The sizes of lines, files and folders, the module heads, and some rules for tests, `Cargo.toml`
+//! and scripts.
 
-use crate::tree::{File, Finding};
+use std::collections::BTreeMap;
+
+use crate::tree::{File, Finding, Tree};
 
 const COLUMNS_MAX: usize = 100;
 const LINES_MAX: usize = 600;
+const FILES_IN_A_FOLDER_MAX: usize = 22;
 
 pub fn columns(file: &File) -> Vec<Finding> {
     // A table's rows and an address cannot be broken.
@@ -22,6 +26,31 @@ pub fn lines(file: &File) -> Vec<Finding> {
     let lines = file.text.lines().count();
     let too_many = lines > LINES_MAX;
     too_many.then(|| file.finding(0, format!("{lines} lines"))).into_iter().collect()
+}
+
+/// A folder of `src` has few source files, and its root is its `mod.rs`.
+pub fn folders(tree: &Tree) -> Vec<Finding> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for file in tree.files().filter(|file| file.is_rust() && file.path.starts_with("src/")) {
+        *counts.entry(file.path.rsplit_once('/').expect("it is in src").0).or_default() += 1;
+    }
+    let mut findings = Vec::new();
+    for (folder, count) in counts {
+        if count > FILES_IN_A_FOLDER_MAX {
+            findings.push(File::new(folder, "").finding(0, format!("{count} source files")));
+        }
+        let beside = tree.get(&format!("{folder}.rs"));
+        findings.extend(beside.map(|file| file.finding(0, format!("move it to {folder}/mod.rs"))));
+    }
+    findings
+}
+
+/// CI runs the ignored tests too, so only a missing tool is a reason to ignore one.
+pub fn ignored_tests(file: &File) -> Vec<Finding> {
+    let lacks_reason =
+        |line: &str| line.starts_with("#[ignore") && !line.starts_with("#[ignore = \"needs ");
+    let lines = file.text.lines().enumerate().filter(|(_, line)| lacks_reason(line.trim_start()));
+    lines.map(|(at, _)| file.finding(at + 1, "the reason does not begin with `needs`")).collect()
 }
 
 pub fn head(file: &File) -> Vec<Finding> {
@@ -80,6 +109,24 @@ mod tests {
     fn long_files_are_found() {
         assert_eq!(count(lines, &"x\n".repeat(600)), 0);
         assert_eq!(count(lines, &"x\n".repeat(601)), 1);
+    }
+
+    #[test]
+    fn full_folders_and_roots_beside_their_folder_are_found() {
+        let count = |paths: &[String]| {
+            let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "")).collect();
+            folders(&Tree::of(&files)).len()
+        };
+        let paths: Vec<String> = (0..23).map(|number| format!("src/a/{number}.rs")).collect();
+        assert_eq!((count(&paths[1..]), count(&paths)), (0, 1));
+        assert_eq!(count(&["src/a.rs", "src/a/b.rs"].map(String::from)), 1);
+        assert_eq!(count(&["src/a/mod.rs", "src/a/b.rs"].map(String::from)), 0);
+    }
+
+    #[test]
+    fn ignored_tests_without_a_tool_are_found() {
+        assert_eq!(count(ignored_tests, "  #[ignore = \"needs etcd\"]"), 0);
+        assert_eq!(count(ignored_tests, "#[ignore]\n  #[ignore = \"slow\"]"), 2);
     }
 
     #[test]

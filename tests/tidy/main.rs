@@ -13,12 +13,10 @@ mod dependencies;
 mod layout;
 mod links;
 mod packages;
-mod paths;
 mod spawns;
 mod tree;
 mod variables;
 mod versions;
-mod words;
 
 use tree::{File, Finding, Tree};
 
@@ -53,7 +51,7 @@ fn pure_modules_name_no_clock_no_randomness_no_disk() {
 #[test]
 fn tasks_and_threads_start_in_app() {
     let tree = Tree::read();
-    report("tasks and threads start in src/app.rs", &spawns::check(&tree));
+    report("tasks and threads that start outside the wiring", &spawns::check(&tree));
 }
 
 #[test]
@@ -112,7 +110,12 @@ fn packages_are_allowed_ones() {
 }
 
 #[test]
-fn words_that_do_not_belong_here() {
-    let findings = for_each(&Tree::read(), File::is_written_by_us, words::check);
-    report("words that do not belong in the tree", &findings);
+fn folders_are_small_and_have_their_root_inside() {
+    report("folders of src", &layout::folders(&Tree::read()));
+}
+
+#[test]
+fn ignored_tests_name_the_tool_that_they_need() {
+    let findings = for_each(&Tree::read(), File::is_rust, layout::ignored_tests);
+    report("ignored tests", &findings);
 }

@@ -1,46 +1,40 @@
-//! Tasks and threads may only be started in `app`, so that the tables there are complete.
+//! Tasks and threads start only in the wiring, so that the tables in `app` are complete.
 
-use std::collections::BTreeSet;
+use crate::code::{self, Code, Path};
+use crate::tree::{Finding, Tree};
 
-use crate::banned::test_files;
-use crate::code;
-use crate::paths;
-use crate::tree::{File, Finding, Tree};
-
-/// Where else something may be started, and why.
-const ELSEWHERE: [(&str, &str); 0] = [];
+/// The wiring, and the code that starts a task for each connection or a thread for the wiring.
+const ALLOWED: [&str; 5] = [
+    "src/app/",
+    "src/embed/",
+    "src/net/listener/",
+    "src/api/pipeline/http_server.rs",
+    "src/platform/threads.rs",
+];
 
 const STARTS: [&str; 5] = ["spawn", "spawn_blocking", "spawn_local", "spawn_scoped", "JoinSet"];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let is_library = |file: &&File| {
-        file.is_rust() && file.path.starts_with("src/") && !file.path.starts_with("src/bin/")
-    };
-    let files: Vec<&File> = tree.files().filter(is_library).collect();
-    let tests: BTreeSet<String> = files.iter().flat_map(|file| test_files(file)).collect();
-    let is_test = |file: &File| tests.iter().any(|start| file.path.starts_with(start));
-    let may = |file: &File| {
-        let is_app = file.path == "src/app.rs" || file.path.starts_with("src/app/");
-        is_app || ELSEWHERE.iter().any(|(path, _)| *path == file.path)
-    };
-    files.into_iter().filter(|file| !may(file) && !is_test(file)).flat_map(check_file).collect()
+    let mut findings = Vec::new();
+    for (file, code) in code::library(tree) {
+        if !ALLOWED.iter().any(|start| file.path.starts_with(start)) {
+            let spawns = code.paths.iter().filter(|path| is_spawn(path, &code));
+            findings
+                .extend(spawns.map(|path| file.finding(path.line, format!("`{}`", path.text()))));
+        }
+    }
+    findings
 }
 
-fn check_file(file: &File) -> Vec<Finding> {
-    let tokens = code::without_tests(&code::tokens(&file.text));
-    let imported = paths::named(&tokens).into_iter().filter_map(|path| path.bound);
-    let imported: BTreeSet<String> = imported.collect();
-    let text = |at: usize| tokens.get(at).map_or("", |token| token.text.as_str());
-    // A bare name may be an argument by which `app` lets a module start its tasks.
-    let is_path = |at: usize| at > 0 && [".", "::"].contains(&text(at - 1));
-    let is_call = |at: usize| {
-        STARTS.contains(&text(at))
-            && ["(", "::"].contains(&text(at + 1))
-            && (is_path(at) || imported.contains(text(at)))
-    };
-    let calls = (0..tokens.len()).filter(|&at| is_call(at)).map(|at| &tokens[at]);
-    let what = |name: &str| format!("`{name}` outside src/app.rs");
-    calls.map(|token| file.finding(token.line, what(&token.text))).collect()
+fn is_spawn(path: &Path, code: &Code) -> bool {
+    let is_start = |name: &String| STARTS.contains(&name.as_str());
+    let is_imported = |name| code.paths.iter().any(|path| path.imported_as.as_ref() == Some(name));
+    match &path.segments[..] {
+        _ if path.imported_as.is_some() => false,
+        // A bare name may be an argument by which `app` lets a module start its tasks.
+        [name] => is_start(name) && is_imported(name),
+        segments => segments.iter().any(is_start),
+    }
 }
 
 #[cfg(test)]
@@ -62,7 +56,7 @@ mod tests {
             "use tokio::spawn; fn f() { spawn(g()); }",
         ] {
             assert_eq!(count("src/node/driver.rs", text), 1, "{text}");
-            assert_eq!(count("src/app.rs", text), 0, "{text}");
+            assert_eq!(count("src/app/mod.rs", text), 0, "{text}");
             assert_eq!(count("src/app/tasks.rs", text), 0, "{text}");
         }
     }

@@ -37,9 +37,20 @@ impl File {
         (scripts || sources) && !self.path.starts_with("proto/etcd/")
     }
 
-    /// Everything but what a tool writes.
-    pub fn is_written_by_us(&self) -> bool {
-        self.path.rsplit('/').next() != Some("Cargo.lock")
+    /// The binaries beside the node are crates of their own.
+    pub fn is_library(&self) -> bool {
+        self.is_rust() && self.path.starts_with("src/") && !self.path.starts_with("src/bin/")
+    }
+
+    /// For a file of the library: the path of its module from the crate's root.
+    pub fn module(&self) -> Vec<String> {
+        let names = self.path.trim_start_matches("src/").trim_end_matches(".rs").split('/');
+        names.filter(|name| !["mod", "lib", "main"].contains(name)).map(str::to_owned).collect()
+    }
+
+    /// For a file of the library: the file or folder in `src` that it belongs to.
+    pub fn top_module(&self) -> &str {
+        self.path.split(['/', '.']).nth(1).unwrap_or_default()
     }
 
     pub fn finding(&self, line: usize, what: impl Into<String>) -> Finding {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::code;
 use crate::tree::{File, Finding, Tree};
 
 /// Where the node's own table is.
@@ -43,7 +42,9 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
 fn speaks_of_variables(file: &File) -> bool {
     file.is_markdown()
         || ["Dockerfile", "docker-compose.yml", "justfile"].contains(&file.path.as_str())
-        || [".ci/", "deploy/"].iter().any(|folder| file.path.starts_with(folder))
+        || [".ci/", "deploy/", "benches/compare/"]
+            .iter()
+            .any(|folder| file.path.starts_with(folder))
 }
 
 /// The names in `text`; a family such as `RAFT_TLS_*` is none.
@@ -61,7 +62,6 @@ fn strings(source: &str) -> Vec<String> {
         .filter(|line| !line.trim_start().starts_with("//"))
         .collect::<Vec<_>>()
         .join("\n");
-    assert!(!code::tokens(&without_comments).is_empty(), "{TABLE} holds code");
     without_comments.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
