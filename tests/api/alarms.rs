@@ -27,7 +27,7 @@ async fn listed(client: &Client) -> Vec<(u64, AlarmType)> {
 
 /// Data past the quota is refused by all members, and what frees room is not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_quota_raises_an_alarm_that_is_over_when_there_is_room_again() {
+async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
     let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "4MiB");
     let mut cluster = Cluster::start(options).await;
     cluster.settled().await;
@@ -78,7 +78,7 @@ async fn a_full_quota_raises_an_alarm_that_is_over_when_there_is_room_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_alarm_that_a_client_raised_stays_until_a_client_lifts_it() {
+async fn client_raised_alarm_stays_until_disarmed() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     let raised = (5, AlarmType::Nospace);
@@ -106,7 +106,7 @@ async fn an_alarm_that_a_client_raised_stays_until_a_client_lifts_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_the_alarm_of_corruption_data_is_read_and_not_changed() {
+async fn corrupt_alarm_allows_reads_and_refuses_writes() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     client.put("k", "v").await.expect("written");
@@ -122,7 +122,7 @@ async fn under_the_alarm_of_corruption_data_is_read_and_not_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_lags_takes_writes_once_the_alarm_is_cleared() {
+async fn lagging_follower_accepts_writes_after_disarm() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let lagging = cluster.others(lead.id)[0];

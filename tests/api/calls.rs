@@ -110,7 +110,7 @@ fn grpc_status(headers: &HeaderMap) -> Code {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_are_given_up_leave_the_connection_to_others() {
+async fn cancelled_calls_keep_the_connection_usable() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
     let connection = Connection::open(&addr).await;
@@ -128,7 +128,7 @@ async fn calls_that_are_given_up_leave_the_connection_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_peer_port_bears_calls_that_are_given_up() {
+async fn peer_port_tolerates_cancelled_calls() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).peer_addr.clone()).await;
     connection.put("before").await.expect("an answer");
@@ -139,7 +139,7 @@ async fn the_peer_port_bears_calls_that_are_given_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_ends_with_the_time_that_its_client_gives() {
+async fn call_ends_at_client_deadline() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).client_addr.clone()).await;
     let head = || Connection::head("/v3lockpb.Lock/Lock");
@@ -182,7 +182,7 @@ fn with_metadata(bytes: usize) -> tonic::Request<pb::RangeRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metadata_is_taken_or_refused_by_its_name() {
+async fn metadata_is_accepted_or_refused_by_name() {
     let cluster = Cluster::start(Options::single()).await;
     let client: &Client = cluster.client(1);
     let mut kv = client.kv();

@@ -40,7 +40,7 @@ async fn without_body(addr: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_stops_coming_is_given_up_and_what_is_idle_is_not() {
+async fn stalled_request_times_out_but_idle_stream_stays() {
     let mut cluster = Cluster::start(Options::single()).await;
     let (clients, peers) =
         (cluster.member(1).client_addr.clone(), cluster.member(1).peer_addr.clone());
@@ -72,7 +72,7 @@ async fn what_stops_coming_is_given_up_and_what_is_idle_is_not() {
 
 /// The settings of a socket, as the kernel tells them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_may_come_back_at_once() {
+async fn thousands_of_clients_reconnect_at_once() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
     // As many as the kernel lets any listener hold: beyond a thousand at least.

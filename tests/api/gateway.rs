@@ -65,7 +65,7 @@ async fn keys_are_written_and_read_in_json() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_have_the_code_of_grpc_and_its_status() {
+async fn errors_carry_grpc_code_and_matching_http_status() {
     let (_cluster, addr) = single().await;
     let large =
         |bytes: usize| json!({"key": "Zm9v", "value": "QUJD".repeat(bytes / 3)}).to_string();
@@ -104,7 +104,7 @@ async fn refusals_have_the_code_of_grpc_and_its_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_after_the_end_of_its_request() {
+async fn watch_continues_after_request_body_ends() {
     let (cluster, addr) = single().await;
     let body = r#"{"create_request":{"key":"aw=="}}"#;
     let mut watch = Exchange::begin(&addr, "/v3/watch", "", Some(body)).await;
@@ -125,7 +125,7 @@ async fn a_watch_goes_on_after_the_end_of_its_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_takes_requests_while_it_answers() {
+async fn watch_stream_is_full_duplex() {
     let (_cluster, addr) = single().await;
     let mut watch = Exchange::begin(&addr, "/v3/watch", "", None).await;
     watch.send(r#"{"create_request":{"key":"aw==","#).await;
@@ -139,7 +139,7 @@ async fn a_watch_takes_requests_while_it_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_response_is_whole() {
+async fn large_response_is_complete() {
     let (cluster, addr) = single().await;
     let client = cluster.client(1);
     let text = "v".repeat(300_000);
@@ -154,7 +154,7 @@ async fn a_large_response_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_in_json_are_counted_as_calls() {
+async fn gateway_calls_count_in_grpc_metrics() {
     let (_cluster, addr) = single().await;
     let answer = post(&addr, "/v3/cluster/member/promote", r#"{"ID":"77"}"#).await;
     assert_eq!(answer.status, 404, "{answer:?}");
@@ -166,7 +166,7 @@ async fn calls_in_json_are_counted_as_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_may_ask_for_a_leader() {
+async fn hasleader_header_fails_without_leader() {
     let (_cluster, addr) = without_leader().await;
     let wants = "Grpc-Metadata-hasleader: true\r\n";
     let answer = Exchange::begin(&addr, "/v3/watch", wants, Some("{}")).await.whole().await;
@@ -205,7 +205,7 @@ async fn each_message_of_a_stream_is_one_chunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_hash_of_an_empty_store_is_not_left_out() {
+async fn hash_of_empty_store_is_present() {
     let mut cluster = Cluster::start(Options::single()).await;
     for path in ["/v3/maintenance/hash", "/v3/maintenance/hashkv"] {
         let answer = called(&cluster.member(1).client_addr, path, &json!({})).await;

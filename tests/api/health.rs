@@ -44,7 +44,7 @@ async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_tells_every_change() {
+async fn health_watch_reports_every_change() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
@@ -87,7 +87,7 @@ async fn reflected(channel: Channel, request: MessageRequest) -> ServerReflectio
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reflection_lists_what_is_served() {
+async fn reflection_lists_served_services() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     let ports = [

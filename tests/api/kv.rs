@@ -104,7 +104,7 @@ async fn four_keys() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ranges_are_cut_and_counted() {
+async fn ranges_honour_limit_and_count() {
     let cluster = four_keys().await;
     let client = cluster.client(1);
     let all = client.range(range("\0", "\0")).await.expect("a read");
@@ -149,7 +149,7 @@ async fn ranges_are_sorted_and_filtered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_give_back_and_keep_what_was_there() {
+async fn puts_return_or_keep_the_previous_value() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let asks = pb::PutRequest { prev_kv: true, ..put("k", "1") };
@@ -164,7 +164,7 @@ async fn puts_give_back_and_keep_what_was_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_that_contradict_themselves_are_refused() {
+async fn puts_with_conflicting_options_are_refused() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let both = pb::PutRequest { ignore_value: true, ..put("k", "x") };
@@ -190,7 +190,7 @@ async fn keys_are_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_are_etcds_own() {
+async fn errors_match_etcd() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let text = "etcdserver: key is not provided";
@@ -222,7 +222,7 @@ fn if_value(key: &str, result: CompareResult, value: &str) -> pb::Compare {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_compare_then_do_one_thing_or_the_other() {
+async fn transactions_run_success_or_failure_branch() {
     let cluster = lone().await;
     let client = cluster.client(1);
     client.put("k", "1").await.expect("a write");
@@ -265,7 +265,7 @@ async fn transactions_compare_then_do_one_thing_or_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compaction_drops_history_for_good() {
+async fn compaction_drops_history_permanently() {
     let mut cluster = lone().await;
     let client = cluster.client(1).clone();
     for value in ["1", "2", "3"] {
@@ -294,7 +294,7 @@ async fn compaction_drops_history_for_good() {
 
 /// A large answer must neither be cut nor refused on its way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_may_be_larger_than_any_request() {
+async fn response_may_exceed_the_request_limit() {
     let cluster = lone().await;
     let client = cluster.client(1);
     for count in 0..12 {
@@ -306,7 +306,7 @@ async fn an_answer_may_be_larger_than_any_request() {
 }
 
 #[tokio::test]
-async fn the_hash_at_a_revision_is_the_same_after_a_compaction_to_it() {
+async fn hash_at_revision_survives_compaction_to_it() {
     let cluster = lone().await;
     let client = cluster.client(1);
     for value in 2..=9 {

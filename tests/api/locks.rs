@@ -45,7 +45,7 @@ async fn waits(client: &Client, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_passes_from_one_to_the_next_in_the_order_of_arrival() {
+async fn lock_is_granted_in_arrival_order() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.settled().await;
     let [one, two, three] = [1, 2, 3].map(|id| cluster.client(id).clone());
@@ -68,7 +68,7 @@ async fn a_lock_passes_from_one_to_the_next_in_the_order_of_arrival() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_whose_lease_ends_hears_that_at_once() {
+async fn lock_waiter_fails_when_its_lease_ends() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     for id in 1..=2 {
@@ -87,7 +87,7 @@ async fn a_waiter_whose_lease_ends_hears_that_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_that_goes_away_gives_its_place_up() {
+async fn cancelled_lock_waiter_leaves_the_queue() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     for id in 1..=3 {
@@ -110,7 +110,7 @@ async fn a_waiter_that_goes_away_gives_its_place_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_waiter_at_a_member_that_stops_is_told_to_try_another() {
+async fn lock_waiter_gets_retryable_error_when_member_stops() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     for id in 1..=2 {
@@ -137,7 +137,7 @@ fn campaign(client: &Client, lease: i64) -> JoinHandle<Result<CampaignResult, St
 type CampaignResult = raft_node::proto::v3electionpb::CampaignResponse;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_observer_sees_each_leader_and_what_it_proclaims_through_a_failover() {
+async fn observer_sees_every_leader_and_proclamation_across_failover() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
@@ -181,7 +181,7 @@ async fn an_observer_sees_each_leader_and_what_it_proclaims_through_a_failover()
 /// A lock is advisory: who lost it may not know yet. A write that compares the lock's key has no
 /// effect then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_holder_that_has_lost_its_lock_is_fenced_by_the_revision_of_its_key() {
+async fn former_lock_holder_is_fenced_by_key_revision() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
     lease(client, 7).await;

@@ -7,7 +7,7 @@ use tonic::Code;
 use crate::common::{Client, Cluster, Options, PATIENCE, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_tells_what_etcdctl_shows() {
+async fn status_has_the_fields_that_etcdctl_shows() {
     let cluster = Cluster::start(Options::single().env("RAFT_QUOTA_BYTES", "64MiB")).await;
     let client = cluster.client(1);
     let before = client.status().await.expect("the status");
@@ -96,7 +96,7 @@ async fn members_are_listed_with_their_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_moves_when_it_is_asked_to() {
+async fn move_leader_transfers_leadership() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let target = cluster.others(lead.id)[0];
@@ -114,7 +114,7 @@ async fn leadership_moves_when_it_is_asked_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_service_gives_true_answers() {
+async fn node_registration_reports_cluster_state() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();
@@ -137,7 +137,7 @@ async fn the_first_service_gives_true_answers() {
 
 /// A node may register twice, on any member. Under an id in use, another address is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_service_adds_nodes_and_moves_none() {
+async fn node_registration_adds_nodes_but_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     for (id, addr) in [(1, "node7:5001"), (2, "node7:5001")] {
         let client = cluster.client(id).clone();
@@ -177,7 +177,7 @@ fn url(address: &str) -> Vec<String> {
 
 /// In etcd's words, by which its clients know what went wrong.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go_as_in_etcd() {
+async fn members_are_added_and_removed_as_in_etcd() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let client = cluster.client(cluster.others(lead.id)[0]).clone();
@@ -280,7 +280,7 @@ async fn the_last_voter_cannot_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_service_gives_no_vote_without_need() {
+async fn node_registration_refuses_votes_while_there_is_a_leader() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
@@ -296,7 +296,7 @@ async fn the_first_service_gives_no_vote_without_need() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_service_knows_when_touch_is_lost() {
+async fn node_registration_heartbeat_reports_lost_leader() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];

@@ -22,7 +22,7 @@ fn greedy() -> pb::TxnRequest {
 /// However much is asked for by a write, it is collected by the member that was asked, and by no
 /// other, nor by any when the log is read back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_reads_all_again_and_again_fills_no_others_memory() {
+async fn txn_with_many_full_ranges_spares_memory_of_other_members() {
     const KEYS: usize = 10_000;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let client = cluster.client(1).with_deadline(Duration::from_mins(1));
@@ -60,7 +60,7 @@ async fn a_write_that_reads_all_again_and_again_fills_no_others_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_whose_response_is_too_large_is_refused_without_an_effect() {
+async fn write_with_oversized_response_is_refused_without_effect() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).with_deadline(Duration::from_mins(1));
     fill(&client, 50_000).await;
@@ -78,7 +78,7 @@ async fn a_write_whose_response_is_too_large_is_refused_without_an_effect() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_do_not_read_take_a_bounded_part_of_the_memory() {
+async fn unread_responses_use_bounded_memory() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     let addr = cluster.member(1).client_addr.clone();

@@ -26,7 +26,7 @@ async fn saved(client: &Client) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_a_file_in_blobs_and_its_hash() {
+async fn snapshot_streams_file_in_blobs_then_its_hash() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     for key in 0..20 {
@@ -50,7 +50,7 @@ async fn a_snapshot_is_a_file_in_blobs_and_its_hash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_begins_with_a_saved_file() {
+async fn new_cluster_restores_saved_snapshot() {
     let old = Cluster::start(Options::single()).await;
     for value in ["one", "two"] {
         old.client(1).put("kept", value).await.expect("a write");
@@ -80,7 +80,7 @@ async fn a_new_cluster_begins_with_a_saved_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_begins_with_another_file_is_a_stranger() {
+async fn member_restored_from_other_snapshot_is_rejected() {
     let old = Cluster::start(Options::single()).await;
     let file = |name: &str| old.root().join(name);
     for name in ["first.db", "second.db"] {
@@ -104,7 +104,7 @@ async fn a_member_that_begins_with_another_file_is_a_stranger() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_cannot_be_used_ends_the_member_with_the_reason() {
+async fn unusable_snapshot_fails_start_with_reason() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let file = cluster.root().join("saved.db");
     let of_etcd = include_bytes!("../../src/backup/testdata/etcd-3.5.1.db").to_vec();

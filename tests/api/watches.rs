@@ -42,7 +42,7 @@ fn revisions(response: &pb::WatchResponse) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_streams_than_a_thousand_share_a_connection_and_leave_nothing_behind() {
+async fn over_a_thousand_streams_share_a_connection_without_leaks() {
     const STREAMS: usize = 1_500;
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
@@ -71,7 +71,7 @@ async fn more_streams_than_a_thousand_share_a_connection_and_leave_nothing_behin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_do_not_hold_up_events_on_the_same_connection() {
+async fn large_responses_do_not_delay_events_on_same_connection() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).with_deadline(2 * PATIENCE);
     for number in 0..48 {
@@ -117,7 +117,7 @@ async fn overwrite(client: &Client, writes: usize, compacts: bool) -> (i64, i64)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_that_do_not_read_take_bounded_memory_and_then_miss_nothing_unsaid() {
+async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
     const WATCHERS: usize = 100;
     const WRITES: usize = 1_200;
     let mut cluster = Cluster::start(Options::single()).await;
@@ -167,7 +167,7 @@ async fn watchers_that_do_not_read_take_bounded_memory_and_then_miss_nothing_uns
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_that_do_not_read_of_a_large_deletion_take_little_memory() {
+async fn slow_watchers_of_large_deletion_use_little_memory() {
     const WATCHERS: usize = 16;
     const KEYS: usize = 64;
     let mut cluster = Cluster::start(Options::single()).await;

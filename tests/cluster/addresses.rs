@@ -27,7 +27,7 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
 
 /// One wrong address costs no quorum, two would: the second is refused, and the first is mended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_wrong_address_is_refused_while_the_first_member_is_not_reached() {
+async fn second_address_change_is_refused_while_first_is_unreachable() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let (one, two) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
@@ -104,7 +104,7 @@ async fn an_operator_overrides_addresses_from_the_environment() {
 /// Neither a machine with an empty directory nor a caller of the original service takes the place
 /// of a healthy member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_under_an_id_in_use_is_refused_and_moves_no_member() {
+async fn join_with_used_id_is_refused_and_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let taken = cluster.others(lead.id)[0];
@@ -129,7 +129,7 @@ async fn a_newcomer_under_an_id_in_use_is_refused_and_moves_no_member() {
 
 /// A machine that cannot listen is not listed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_without_a_port_leaves_no_trace() {
+async fn joiner_that_cannot_bind_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
     let occupied = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = occupied.local_addr().expect("an address").to_string();
@@ -141,7 +141,7 @@ async fn a_newcomer_without_a_port_leaves_no_trace() {
 
 /// Nor is one with files that it cannot use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_with_wrong_files_leaves_no_trace() {
+async fn joiner_with_bad_files_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
     let tokens = "jwt,sign-method=RS256,pub-key=/nowhere/key.pem";
     let wrong = [("RAFT_AUTH_TOKEN", tokens), ("RAFT_AUDIT_LOG", "/nowhere/audit.json")];

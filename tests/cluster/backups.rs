@@ -55,7 +55,7 @@ async fn backed_up(dir: &Path, id: u64, revision: i64) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_keeps_its_latest_backups_and_a_cluster_begins_with_one() {
+async fn members_keep_latest_backups_and_a_cluster_restores_one() {
     let (mut cluster, dir) = prepared(Options::default().patient(), "backups").await;
     let mut revision = 0;
     for key in 0..50 {
@@ -198,7 +198,7 @@ async fn assert_all_there(cluster: &Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_that_cannot_be_used_harms_no_member_and_is_tried_again() {
+async fn unusable_backup_directory_is_retried_without_harm() {
     let (mut cluster, dir) = prepared(Options::single(), "a-file/backups").await;
     let addr = cluster.member(1).client_addr.clone();
     // Its parent is a file.
@@ -220,7 +220,7 @@ async fn a_directory_that_cannot_be_used_harms_no_member_and_is_tried_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn a_full_directory_harms_no_member_and_keeps_what_it_has() {
+async fn full_backup_directory_keeps_old_backups_and_harms_no_member() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "4m");
     let member = cluster.member(1);

@@ -41,7 +41,7 @@ async fn all_show(addresses: &[String], peer: u64, reached: bool) -> Result<(), 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_and_a_dead_member_show_at_every_other_within_a_second() {
+async fn peers_report_frozen_or_dead_member_within_a_second() {
     let mut cluster = Cluster::start(Options::default()).await;
     despite_stalls(async || {
         let lead = cluster.settled().await;
@@ -71,7 +71,7 @@ async fn a_frozen_and_a_dead_member_show_at_every_other_within_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_hear_each_other_while_the_cluster_is_idle() {
+async fn followers_stay_in_contact_while_idle() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let [one, other] = cluster.others(lead.id)[..] else { panic!("three members") };
@@ -99,7 +99,7 @@ async fn followers_hear_each_other_while_the_cluster_is_idle() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_shows_how_far_a_follower_is_that_has_died() {
+async fn leader_reports_match_index_of_dead_follower() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let [dead, alive] = cluster.others(lead.id)[..] else { panic!("three members") };

@@ -11,7 +11,7 @@ const DISK: i32 = 74;
 
 /// The others go on without it, and show why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_differs_from_the_majority_ends_and_the_others_go_on() {
+async fn diverged_member_exits_and_majority_continues() {
     let options = Options::default().patient().env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
     let (mut cluster, cluster_id) = killed(options).await;
     let data_dir = cluster.member(2).data_dir.clone();
@@ -61,7 +61,7 @@ async fn a_member_that_differs_from_the_majority_ends_and_the_others_go_on() {
 
 /// With it, the two that agree would be no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_is_down_hides_no_difference() {
+async fn divergence_is_detected_while_a_learner_is_down() {
     let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
     let data_dir = cluster.member(2).data_dir.clone();
     let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };

@@ -22,7 +22,7 @@ async fn a_crashed_leader_is_replaced_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashed_follower_costs_nothing_and_returns() {
+async fn crashed_follower_loses_no_write_and_rejoins() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..3 {
@@ -39,7 +39,7 @@ async fn a_crashed_follower_costs_nothing_and_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_killed_whole_comes_back_whole() {
+async fn cluster_recovers_after_all_members_are_killed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..3 {
@@ -59,7 +59,7 @@ async fn a_cluster_killed_whole_comes_back_whole() {
 /// Two of three are down at times, each with another part of the log: only what a majority had is
 /// promised, and all of that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_crash_in_turn_forget_nothing() {
+async fn rolling_crashes_lose_no_write() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for round in 0..4 {
@@ -79,7 +79,7 @@ async fn members_that_crash_in_turn_forget_nothing() {
 
 /// The frozen leader wakes up believing that it leads: its clients must not read from its memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_leader_returns_and_serves_nothing_stale() {
+async fn thawed_leader_serves_no_stale_read() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..3 {

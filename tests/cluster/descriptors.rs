@@ -10,7 +10,7 @@ use crate::common::silent::{connections, take_descriptors};
 use crate::common::{Client, Cluster, Options, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_connections_shut_nobody_out_and_end_nothing() {
+async fn idle_connections_neither_block_clients_nor_crash_member() {
     take_descriptors();
     let mut cluster = Cluster::prepare(Options::default().patient()).await;
     for id in cluster.ids() {
@@ -48,7 +48,7 @@ async fn idle_connections_shut_nobody_out_and_end_nothing() {
 
 /// Shells and service managers set a low soft limit, for programs that cannot bear more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_takes_all_the_descriptors_that_it_may_have() {
+async fn member_raises_descriptor_limit_to_hard_limit() {
     const SOFT_LIMIT: u64 = 64;
     let mut cluster = Cluster::prepare(Options::single()).await;
     cluster.member(1).start_after(&format!("ulimit -S -n {SOFT_LIMIT}"));
@@ -58,7 +58,7 @@ async fn a_member_takes_all_the_descriptors_that_it_may_have() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_has_no_more_connections_than_the_operator_allows() {
+async fn port_enforces_configured_connection_limit() {
     let options = Options::single().env("RAFT_CLIENT_CONNECTIONS_MAX", "20");
     let mut cluster = Cluster::start(options).await;
     let addr = cluster.member(1).client_addr.clone();

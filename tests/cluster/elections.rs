@@ -8,7 +8,7 @@ use crate::common::{Client, Cluster, Load, Options, PATIENCE, despite_stalls, ev
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_elect_one_leader_and_stay_with_it() {
+async fn three_members_elect_one_stable_leader() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
@@ -22,7 +22,7 @@ async fn three_members_elect_one_leader_and_stay_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_forms_in_whatever_order_its_members_come() {
+async fn cluster_forms_in_any_start_order() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(2).start();
     let alone = cluster.client(2).clone();
@@ -43,7 +43,7 @@ async fn a_cluster_forms_in_whatever_order_its_members_come() {
 /// The returning member's log is behind and its term old: without a pre-vote it would depose the
 /// leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_returns_disturbs_nobody() {
+async fn restarted_member_causes_no_election() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];
@@ -85,7 +85,7 @@ async fn a_host_that_stalls_causes_no_election() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_promised() {
+async fn minority_refuses_writes_and_linearizable_reads() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "before").await;
     let lead = cluster.settled().await;

@@ -69,7 +69,7 @@ async fn emptied_without_the_third(options: Options) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_write_waits_while_a_new_member_listens() {
+async fn first_write_waits_until_new_member_has_looked_for_a_cluster() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     cluster.member(1).start();
     cluster.member(1).logged("serving").await;
@@ -231,7 +231,7 @@ async fn a_rolled_back_follower_is_reported_and_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_commits_are_contradicted_keeps_the_only_copy() {
+async fn member_with_contradicted_commits_keeps_its_data() {
     let mut cluster = Cluster::start(Options::default()).await;
     let volume = snapshot(&mut cluster, 2);
     cluster.kill(3);
@@ -255,7 +255,7 @@ async fn a_member_whose_commits_are_contradicted_keeps_the_only_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clone_is_refused_and_both_logs_say_so() {
+async fn clone_is_refused_and_both_sides_log_it() {
     let mut cluster = Cluster::start(Options::default()).await;
     let (volume, root) = (snapshot(&mut cluster, 2), tempfile::tempdir().expect("a directory"));
     let mut clone = Member::new(2, root.path(), Vec::new());

@@ -100,7 +100,7 @@ fn met(folder: &Path) -> Vec<(PathBuf, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_is_no_member_changes_nothing_and_leaves_no_trace() {
+async fn non_member_changes_no_state() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
@@ -129,7 +129,7 @@ async fn a_host_that_is_no_member_changes_nothing_and_leaves_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_is_no_member_transfers_no_leadership() {
+async fn non_member_cannot_transfer_leadership() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
@@ -145,7 +145,7 @@ async fn a_host_that_is_no_member_transfers_no_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_calls_as_a_member_changes_nothing() {
+async fn impostor_with_member_id_changes_no_state() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
@@ -169,7 +169,7 @@ async fn a_host_that_calls_as_a_member_changes_nothing() {
 /// Every host can learn the id and the address of a member that is down, and say that this member
 /// has lost its disk. Believed once, it would shut the member out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_elsewhere_takes_no_place_of_a_member_that_is_down() {
+async fn impostor_cannot_replace_member_that_is_down() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let down = cluster.others(lead.id)[0];

@@ -23,7 +23,7 @@ pub fn inspected(path: &str) -> (Option<i32>, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_under_load_is_read_without_disturbing_it() {
+async fn inspect_reads_running_member_without_disturbing_it() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     let path = cluster.member(1).data_dir.display().to_string();
@@ -49,7 +49,7 @@ async fn a_member_under_load_is_read_without_disturbing_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_is_told_with_its_place_by_directory_and_by_file() {
+async fn inspect_locates_damage_in_directory_or_file() {
     let mut cluster = Cluster::start(Options::single()).await;
     for count in 0..50 {
         cluster.client(1).surely_put(&format!("key {count}"), format!("value {count} xyz")).await;
@@ -73,7 +73,7 @@ async fn damage_is_told_with_its_place_by_directory_and_by_file() {
 }
 
 #[test]
-fn what_is_not_there_is_told_and_not_made() {
+fn inspect_reports_missing_path_and_does_not_create_it() {
     let root = tempfile::tempdir().expect("a directory");
     let path = root.path().join("missing");
     let (code, text) = inspect(&[&path.display().to_string()]);
@@ -84,7 +84,7 @@ fn what_is_not_there_is_told_and_not_made() {
 }
 
 #[test]
-fn an_empty_directory_is_not_called_sound() {
+fn inspect_does_not_report_empty_directory_as_intact() {
     let empty = tempfile::tempdir().expect("a directory");
     let (code, text) = inspect(&[&empty.path().display().to_string()]);
     assert_eq!(code, Some(DISK));

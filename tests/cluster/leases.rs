@@ -60,7 +60,7 @@ async fn prolong(client: &Client, id: i64, ttl_s: u64, last: &mut Instant) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_outlives_its_leader_and_ends_when_it_is_let_go() {
+async fn lease_survives_failover_and_expires_without_keep_alive() {
     despite_stalls(outlive_the_leader).await;
 }
 
@@ -106,7 +106,7 @@ async fn outlive_the_leader() -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_passes_on_when_its_holders_lease_ends_and_not_to_one_whose_own_has() {
+async fn lock_of_expired_holder_skips_expired_waiter() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.settled().await;
     let [holds, waits, dies] = [1, 2, 3].map(|id| cluster.client(id).clone());
@@ -128,7 +128,7 @@ async fn a_lock_passes_on_when_its_holders_lease_ends_and_not_to_one_whose_own_h
 /// etcd#15247: the clock of a leader that stands still says that all leases are over, once it goes
 /// on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_leader_ends_no_lease_that_was_kept_alive_at_the_next() {
+async fn thawed_leader_revokes_no_lease_renewed_at_successor() {
     despite_stalls(freeze_the_leader).await;
 }
 
@@ -157,7 +157,7 @@ async fn freeze_the_leader() -> Result<(), String> {
 
 /// An expiry that finds no quorum is decided again: no key outlives its lease for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_that_could_not_end_without_a_quorum_ends_when_there_is_one() {
+async fn expired_lease_is_revoked_once_quorum_returns() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let client = cluster.client(lead.id).clone();

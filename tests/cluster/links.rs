@@ -27,7 +27,7 @@ async fn rejoined(cluster: &mut Cluster, id: u64) {
 
 /// `docker network disconnect`: nothing arrives, and no connection breaks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_in_a_silent_network_steps_down_and_rejoins() {
+async fn leader_behind_black_hole_steps_down_and_rejoins() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..2 {
@@ -90,7 +90,7 @@ async fn a_cut_off_follower_rejoins_without_an_election() {
 
 /// What the leader sends arrives, what it is sent does not: it must not go on leading in name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hears_nobody_makes_way() {
+async fn leader_that_cannot_receive_steps_down() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(80).await;
@@ -107,7 +107,7 @@ async fn a_leader_that_hears_nobody_makes_way() {
 /// Two members cannot speak with each other and both can with the third. Whichever leads, writes
 /// go on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bridge_between_two_is_enough() {
+async fn cluster_serves_through_a_bridge_member() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(80).await;
@@ -124,7 +124,7 @@ async fn a_bridge_between_two_is_enough() {
 
 /// Another continent. No member may take slow for dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_links_make_slow_writes_and_no_elections() {
+async fn slow_links_delay_writes_without_elections() {
     let mut cluster = Cluster::start(Options::default().patient().linked()).await;
     let lead = cluster.settled().await;
     cluster.net().slow(Duration::from_millis(40));

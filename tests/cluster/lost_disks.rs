@@ -54,7 +54,7 @@ async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
 
 /// It starts while the others are down, so it has clients by the time that they refuse it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_member_does_not_wait_for_its_clients_to_begin_again() {
+async fn emptied_member_restarts_without_waiting_for_open_connections() {
     let mut cluster = Cluster::start(Options::default()).await;
     let (id, others) = (1, cluster.others(1));
     for id in cluster.ids() {
@@ -84,7 +84,7 @@ async fn an_emptied_member_does_not_wait_for_its_clients_to_begin_again() {
 
 /// It joined the cluster, so only the log names the other members, and its new log is empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_joined_is_taken_back_although_it_is_restarted_while_it_asks() {
+async fn joined_member_rejoins_despite_restart_during_rejoin() {
     // For some seconds, the others refuse it: they have just heard from the lost directory.
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.join(4, &[1, 2, 3], &[]);
@@ -102,7 +102,7 @@ async fn a_member_that_joined_is_taken_back_although_it_is_restarted_while_it_as
 /// The cluster has accepted it again, and it was killed before it had any data. Its environment
 /// still names the first members, which were replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_data_finds_the_present_members_after_it_was_accepted_again() {
+async fn readmitted_empty_member_finds_current_members() {
     let mut cluster = two_replaced().await;
     cluster.client(4).surely_put("k", "v").await;
     cluster.kill(1);
@@ -130,7 +130,7 @@ async fn a_member_without_data_finds_the_present_members_after_it_was_accepted_a
 
 /// One that was away knows only the lost directories, and the log that it needs names them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_missed_a_lost_disk_follows_the_new_one() {
+async fn member_that_missed_a_rebuild_accepts_the_rebuilt_peer() {
     let mut cluster = Cluster::start(Options { members: 5, ..Options::default() }).await;
     let (away, present) = (5, [1, 2, 3, 4]);
     for _ in 0..2 {
@@ -173,7 +173,7 @@ async fn a_directory_damaged_at_any_byte_is_rebuilt() {
 
 /// Found while the member runs, and covered by a snapshot before a start would need those bytes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_in_an_old_segment_is_found_and_covered_while_the_member_runs() {
+async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     let options = Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let client = cluster.client(1).clone();
@@ -255,7 +255,7 @@ async fn created_again_without_the_third() -> Cluster {
 
 /// The id of the cluster is the same, and the others are a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_member_keeps_its_data_if_the_others_began_again_without_them() {
+async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
     let mut cluster = created_again_without_the_third().await;
     let segment = cluster.member(3).data_dir.join("wal-0000000001");
     flip(&segment, 100);
@@ -271,7 +271,7 @@ async fn a_damaged_member_keeps_its_data_if_the_others_began_again_without_them(
 
 /// A machine that was given the id of a healthy member by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_in_touch_keeps_its_place() {
+async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];

@@ -35,7 +35,7 @@ async fn assert_all_there(cluster: &Cluster, id: u64, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_member_goes_on_with_all_that_it_acknowledged_and_grows_again() {
+async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     let mut cluster = Cluster::start(Options::default()).await;
     for key in 0..200 {
         cluster.client(1).surely_put(&format!("key {key}"), format!("value {key}")).await;
@@ -106,7 +106,7 @@ async fn the_last_member_goes_on_with_all_that_it_acknowledged_and_grows_again()
 /// Its data are the only copy. The members that it left come back meanwhile, and know nothing of
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_was_left_does_not_take_back_a_damaged_member() {
+async fn abandoned_cluster_does_not_readmit_damaged_member() {
     let mut cluster = Cluster::start(Options::default()).await;
     for id in [3, 2, 1] {
         cluster.kill(id);
@@ -137,7 +137,7 @@ fn damage(cluster: &mut Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_does_not_continue_alone_while_a_quorum_is_there() {
+async fn forced_new_cluster_is_refused_while_quorum_exists() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     cluster.stop(1).await;
@@ -159,7 +159,7 @@ async fn a_member_does_not_continue_alone_while_a_quorum_is_there() {
 /// As when a supervisor restarts the member while the others are briefly down. The value without a
 /// state is that of release 0.1.0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_confirmation_is_void_and_a_new_one_holds() {
+async fn refused_confirmation_expires_and_a_new_one_works() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.stop(1).await;
     let confirmed = confirmation(&mut cluster, 1).await;
@@ -186,7 +186,7 @@ async fn a_refused_confirmation_is_void_and_a_new_one_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_data_does_not_begin_an_empty_cluster() {
+async fn forced_new_cluster_is_refused_without_data() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     for value in ["true", "1@000000c10057e41d"] {
         let member = cluster.member(1);
@@ -203,7 +203,7 @@ async fn a_member_without_data_does_not_begin_an_empty_cluster() {
 /// All have the same variables, as the pods of a `StatefulSet` do. Those without data start first,
 /// and are a majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_members_wait_for_the_one_that_goes_on_and_keep_their_ids() {
+async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {
@@ -261,7 +261,7 @@ async fn one_of_two() -> Cluster {
 
 /// What is left of its data may be missed, so only the operator removes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_member_is_taken_back_once_its_directory_is_empty() {
+async fn old_member_rejoins_once_its_directory_is_empty() {
     let mut cluster = one_of_two().await;
     damage(&mut cluster, 2);
     cluster.restart(2);
@@ -274,7 +274,7 @@ async fn an_old_member_is_taken_back_once_its_directory_is_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_member_may_also_be_told_to_join() {
+async fn old_member_rejoins_with_join_setting() {
     let mut cluster = one_of_two().await;
     let asked = cluster.member(1).peer_addr.clone();
     let member = cluster.member(2);
@@ -288,7 +288,7 @@ async fn an_old_member_may_also_be_told_to_join() {
 
 /// The decision is on the disk, and the log does not say it yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_that_was_interrupted_is_finished_by_the_next_one() {
+async fn interrupted_recovery_finishes_at_next_start() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {

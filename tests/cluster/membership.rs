@@ -48,7 +48,7 @@ async fn grow_and_shrink() -> Result<(), String> {
 
 /// One after the other, each dead machine by a new one, with one command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_first_members_are_replaced_by_new_machines() {
+async fn all_initial_members_are_replaced_by_new_machines() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     for (old, new) in [(1, 4), (2, 5), (3, 6)] {
@@ -65,7 +65,7 @@ async fn all_first_members_are_replaced_by_new_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_removed_hands_over_and_ends() {
+async fn removed_leader_hands_over_and_exits() {
     despite_stalls(remove_the_leader).await;
 }
 
@@ -134,7 +134,7 @@ async fn a_joined_member_is_removed_while_its_vote_is_needed() {
 
 /// It did not hear of it: the others tell it when it comes back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_removed_while_it_was_down_ends_when_it_returns() {
+async fn member_removed_while_down_exits_on_return() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let away = cluster.others(lead.id)[0];
@@ -184,7 +184,7 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
 
 /// A learner asks for no votes, so nobody tells it in answer to one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_stays_one_and_ends_when_it_was_removed() {
+async fn learner_is_not_promoted_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let address = format!("127.0.0.1:{}", crate::common::free_port());
@@ -296,7 +296,7 @@ async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
 
 /// Registered first by a client of the original service, started later, restarted as it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_was_registered_by_a_client_joins_when_it_starts() {
+async fn member_added_by_client_joins_at_its_start() {
     let mut cluster = Cluster::start(Options::default()).await;
     let address = format!("127.0.0.1:{}", crate::common::free_port());
     let client = cluster.client(1).clone();
@@ -316,7 +316,7 @@ async fn a_machine_that_was_registered_by_a_client_joins_when_it_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_under_an_id_that_was_removed_is_not_accepted() {
+async fn join_with_removed_id_is_refused() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.kill(3);
     cluster.remove(3, 1).await;

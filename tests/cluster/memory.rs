@@ -47,7 +47,7 @@ async fn overwrite(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_and_gauges_follow_what_compaction_leaves() {
+async fn memory_and_gauges_shrink_after_compaction() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     despite_stalls(async || gives_back(&mut cluster).await).await;
 }

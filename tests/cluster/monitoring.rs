@@ -30,7 +30,7 @@ fn alerts() -> Vec<&'static str> {
 }
 
 #[test]
-fn each_alert_has_a_runbook_and_a_test_that_it_fires() {
+fn each_alert_has_a_runbook_and_a_firing_test() {
     for alert in alerts() {
         assert!(RUNBOOKS.contains(&format!("\n### {alert}\n")), "{alert} is not in the runbooks");
         let link = format!("runbook: \"docs/runbooks.md#{}\"\n", alert.to_lowercase());
@@ -44,7 +44,7 @@ fn each_alert_has_a_runbook_and_a_test_that_it_fires() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn alerts_fire_for_their_causes_alone() {
+fn alerts_fire_only_for_their_causes() {
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let mut promtool = Command::new("promtool");
         promtool.args(arguments).current_dir("deploy/prometheus");

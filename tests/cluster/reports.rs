@@ -23,7 +23,7 @@ async fn logged(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_election_says_why_and_who_voted() {
+async fn election_log_names_cause_and_voters() {
     let mut cluster = Cluster::start(Options::default()).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
@@ -46,7 +46,7 @@ async fn an_election_says_why_and_who_voted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raft_alone_can_be_logged_in_detail() {
+async fn log_filter_enables_debug_for_raft_only() {
     let options = Options::default().env("RAFT_LOG", "warn,raft_node::raft=debug");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
@@ -57,7 +57,7 @@ async fn raft_alone_can_be_logged_in_detail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_quorum_is_logged_and_names_who_is_silent() {
+async fn lost_quorum_is_logged_with_unreachable_members() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
@@ -76,7 +76,7 @@ async fn a_lost_quorum_is_logged_and_names_who_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_token_is_named_by_both_sides_and_once() {
+async fn cluster_token_mismatch_is_logged_once_on_both_sides() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).set("RAFT_CLUSTER_TOKEN", "other");
     for id in [1, 2, 3] {
@@ -119,7 +119,7 @@ async fn a_removed_member_that_returns_is_logged_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn numbers_in_a_log_for_machines_are_numbers() {
+async fn json_log_has_numeric_fields() {
     let mut cluster = Cluster::start(Options::default().env("RAFT_LOG_FORMAT", "json")).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
@@ -163,7 +163,7 @@ async fn a_variable_without_effect_is_logged_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_request_is_logged_with_where_its_time_went() {
+async fn slow_request_is_logged_with_stage_times() {
     let options = Options::default().patient().env("RAFT_LOG_FORMAT", "json");
     let mut cluster = Cluster::start(options.env("RAFT_SLOW_REQUEST_MS", "200")).await;
     let lead = cluster.settled().await;

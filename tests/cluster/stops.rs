@@ -13,7 +13,7 @@ use crate::common::{Cluster, Load, Member, Options, despite_stalls};
 const GAP_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_leader_hands_over_and_nobody_waits_for_an_election() {
+async fn stopped_leader_hands_over_without_election_timeout() {
     despite_stalls(stop_three_leaders).await;
 }
 
@@ -66,7 +66,7 @@ async fn all_members_stop_together_and_come_back() {
 
 /// A stop may find the node with nobody to hand anything to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_majority_stops_within_its_grace() {
+async fn member_without_quorum_stops_within_grace_period() {
     let mut cluster =
         Cluster::start(Options::default().env("RAFT_SHUTDOWN_GRACE_MS", "1000")).await;
     let lead = cluster.settled().await;
@@ -85,7 +85,7 @@ async fn a_member_without_majority_stops_within_its_grace() {
 
 /// A name server that does not answer is waited for by a thread that nothing can interrupt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_does_not_wait_for_names_to_be_resolved() {
+async fn stop_does_not_wait_for_dns_lookups() {
     let root = tempfile::tempdir().expect("a directory");
     // Before it asks a server, the resolver reads this file, and nobody ever writes into it.
     let aliases = root.path().join("aliases");
@@ -111,7 +111,7 @@ async fn a_member_does_not_wait_for_names_to_be_resolved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_is_one_info_line_at_the_others_and_a_crash_a_warning() {
+async fn peers_log_stop_as_info_and_crash_as_warning() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await.id;
     let [second, third] = cluster.others(lead)[..] else { panic!("three members") };

@@ -109,7 +109,7 @@ async fn surely_put(client: &Client, trace: u128) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_trace_shows_what_every_member_did_for_a_write() {
+async fn trace_of_write_has_spans_of_every_member() {
     let mut collector = Collector::start().await;
     let options = Options::default().env("RAFT_TRACING_ADDRESS", collector.addr.clone());
     let mut cluster = Cluster::start(options).await;

@@ -46,7 +46,7 @@ async fn live_through_it(mut cluster: Cluster, stderr: impl Fn() -> Stdio) -> Cl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_log_to_a_full_disk_live_on() {
+async fn members_survive_logging_to_full_disk() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     for id in cluster.ids() {
         cluster.member(id).start_logging_to(full_disk());
@@ -59,7 +59,7 @@ async fn members_that_log_to_a_full_disk_live_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_log_to_a_pipe_that_is_not_drained_live_on() {
+async fn members_survive_logging_to_blocked_pipe() {
     let (pipe, _reader) = full_pipe();
     let shared = || Stdio::from(pipe.try_clone().expect("share the pipe"));
     let chatty = Options::default().env("RAFT_LOG", "debug");
@@ -83,7 +83,7 @@ async fn members_that_log_to_a_pipe_that_is_not_drained_live_on() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_process_does_not_wait_for_its_log() {
+async fn exit_does_not_wait_for_blocked_log() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = taken.local_addr().expect("an address").to_string();
     let (pipe, _reader) = full_pipe();
@@ -98,7 +98,7 @@ async fn the_end_of_a_process_does_not_wait_for_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_command_answers_by_its_code_alone() {
+async fn health_command_exit_code_survives_unwritable_output() {
     let mut cluster = Cluster::start(Options::single()).await;
     let mut health = cluster.member(1).command();
     health.arg("health").stdout(full_disk()).stderr(full_disk());

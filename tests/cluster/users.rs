@@ -69,7 +69,7 @@ async fn refused(cluster: &mut Cluster, id: u64, path: &str, token: &str, status
 const PUT: &str = r#"{"key":"YQ=="}"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_counts_everywhere_and_after_restarts_and_a_revocation_too() {
+async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
     let (mut cluster, lead) = with_users(Options::default().patient()).await;
     let root = login(&mut cluster, 1, "root").await;
     let ann = login(&mut cluster, 1, "ann").await;
@@ -120,7 +120,7 @@ async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_counts_at_a_member_that_has_yet_to_learn_that_authentication_is_on() {
+async fn token_is_valid_at_member_that_lags_behind_auth_enable() {
     let (mut cluster, lead) = with_users(Options::default().patient()).await;
     let late = cluster.others(lead)[0];
     let addr = cluster.member(late).client_addr.clone();
@@ -145,7 +145,7 @@ async fn a_token_counts_at_a_member_that_has_yet_to_learn_that_authentication_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_end_by_themselves_while_authentication_is_on() {
+async fn leases_expire_while_authentication_is_on() {
     let (mut cluster, _) = with_users(Options::single()).await;
     let ann = login(&mut cluster, 1, "ann").await;
     done(&mut cluster, 1, "lease/grant", &ann, r#"{"ID":7,"TTL":1}"#).await;
@@ -158,7 +158,7 @@ async fn leases_end_by_themselves_while_authentication_is_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_clients_that_start_together_all_get_in() {
+async fn thousand_concurrent_logins_succeed() {
     let (mut cluster, _) = with_users(Options::single()).await;
     let connections: Vec<_> = (0..50).map(|_| cluster.new_client(1).channel()).collect();
     let logins = connections.iter().cycle().take(1000).map(async |channel| {
@@ -199,7 +199,7 @@ async fn a_token_in_use_outlasts_its_lifetime_and_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logins_that_wait_keep_no_long_name_or_password() {
+async fn queued_logins_retain_no_long_name_or_password() {
     const LOGINS: usize = 150;
     const LONG_BYTES: usize = 1 << 20;
     let mut cluster = Cluster::start(Options::single().env("RAFT_BCRYPT_COST", "31")).await;

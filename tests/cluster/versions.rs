@@ -177,7 +177,7 @@ async fn stands_still(cluster: &mut Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_too_old_for_the_log_stays_up_counts_and_goes_on_after_a_snapshot() {
+async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
     let (mut cluster, cluster_id) = killed(Options::default()).await;
     let old = 1;
     for id in cluster.ids() {
@@ -216,7 +216,7 @@ async fn a_member_too_old_for_the_log_stays_up_counts_and_goes_on_after_a_snapsh
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_are_all_too_old_for_the_log_stay_up_and_say_so() {
+async fn outdated_cluster_stays_up_and_reports_it() {
     let (mut cluster, cluster_id) = killed(Options::default()).await;
     for id in cluster.ids() {
         let directory = Directory::open(&cluster.member(id).data_dir, cluster_id, id);

@@ -99,7 +99,7 @@ fn follow(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_at_every_member_are_told_all_once_and_in_order_through_failover() {
+async fn watchers_get_every_event_once_in_order_across_failover() {
     let mut cluster = Cluster::start(Options::default()).await;
     let (said, last) = watch::channel(None);
     let watchers: Vec<_> =
@@ -144,7 +144,7 @@ async fn watchers_at_every_member_are_told_all_once_and_in_order_through_failove
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_stops_ends_its_watches_and_does_not_wait_for_them() {
+async fn stopping_member_closes_watches_without_waiting() {
     let mut cluster =
         Cluster::start(Options::default().env("RAFT_SHUTDOWN_GRACE_MS", "60000")).await;
     let lead = cluster.settled().await;
@@ -164,7 +164,7 @@ async fn a_member_that_stops_ends_its_watches_and_does_not_wait_for_them() {
 /// etcd#18089, etcd#19179: a compaction keeps the deletions of its own revision for watches from
 /// there, also if the member dies before it has freed the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_from_a_compacted_deletion_is_told_of_it_after_a_crash_in_mid_compaction() {
+async fn watch_from_compacted_revision_gets_deletion_after_crash() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     for round in 0..3 {

@@ -41,9 +41,9 @@ type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 
 
 const TESTS: [(&str, Test); 25] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
-    ("a_container_can_do_no_more_than_it_must", |c| Box::pin(start::confined(c))),
-    ("the_image_has_the_tool_that_measures", |c| Box::pin(start::tool_of_the_image(c))),
-    ("node_proto_is_answered_truly_by_every_member", |c| Box::pin(start::node_registration(c))),
+    ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
+    ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
+    ("every_member_serves_node_registration", |c| Box::pin(start::node_registration(c))),
     ("every_probe_agrees_about_every_member", |c| Box::pin(health::all_probes_agree(c))),
     ("stop_of_the_leader", |c| Box::pin(faults::STOP.of_the_leader(c))),
     ("stop_of_a_follower", |c| Box::pin(faults::STOP.of_a_follower(c))),
@@ -56,12 +56,10 @@ const TESTS: [(&str, Test); 25] = [
     ("kill_of_all_at_once", |c| Box::pin(faults::kill_all(c))),
     // These begin with a new cluster each. Last: they use ids up.
     ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
-    ("a_member_that_cannot_start_is_not_restarted_for_ever", |c| {
-        Box::pin(exits::docker_gives_up(c))
-    }),
+    ("docker_stops_restarting_a_member_that_cannot_start", |c| Box::pin(exits::docker_gives_up(c))),
     ("a_game_day_loses_no_write_and_health_is_right", |c| Box::pin(game_day::every_step(c))),
     ("from_three_to_five_and_back", |c| Box::pin(growth::to_five_and_back(c))),
-    ("all_first_members_are_replaced", |c| Box::pin(growth::all_replaced(c))),
+    ("all_initial_members_are_replaced", |c| Box::pin(growth::all_replaced(c))),
     ("a_leader_that_is_removed_hands_over", |c| Box::pin(growth::leader_removed(c))),
     ("a_member_moves_to_another_address", |c| Box::pin(growth::address_changed(c))),
     ("a_machine_joins_during_a_partition", |c| Box::pin(growth::joined_in_a_partition(c))),

@@ -90,14 +90,14 @@ const REQUESTS: usize = 1500;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn generated_requests_are_answered_alike() {
+async fn generated_requests_match_etcd() {
     random(1, REQUESTS).await;
 }
 
 /// `just differential 7 20000` sets another seed, and more requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn requests_of_a_chosen_seed_are_answered_alike() {
+async fn requests_of_chosen_seed_match_etcd() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<usize>().expect("a number"));
     let seed = number("DIFFERENTIAL_SEED").unwrap_or(2);
     random(seed as u64, number("DIFFERENTIAL_REQUESTS").unwrap_or(REQUESTS)).await;
@@ -105,7 +105,7 @@ async fn requests_of_a_chosen_seed_are_answered_alike() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn users_and_their_requests_are_answered_alike() {
+async fn auth_requests_match_etcd() {
     let mut pair = Pair::start().await;
     users::compare(&mut pair, StdRng::seed_from_u64(3), 700).await;
 }
@@ -113,7 +113,7 @@ async fn users_and_their_requests_are_answered_alike() {
 /// What no client library would send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn malformed_and_borderline_requests_are_answered_alike() {
+async fn malformed_and_borderline_requests_match_etcd() {
     let mut pair = Pair::start().await;
     let mut differences = Vec::new();
     for (path, body) in borderline::requests() {

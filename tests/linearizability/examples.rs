@@ -125,64 +125,64 @@ const B: Found<'_> = ("k", Some(("b", 2, 3, 2)));
 const C: Found<'_> = ("k", Some(("c", 2, 4, 3)));
 
 #[test]
-fn an_honest_history_holds() {
+fn linearizable_history_is_accepted() {
     let example = two_writes().get((0, 5), 1, ("k", None)).get((11, 15), 2, A);
     example.get((22, 35), 2, A).get((25, 33), 3, B).get((40, 50), 3, B).holds();
 }
 
 #[test]
-fn a_stale_read_breaks() {
+fn stale_read_is_rejected() {
     two_writes().get((31, 40), 2, A).breaks();
 }
 
 #[test]
-fn a_read_behind_another_read_breaks() {
+fn non_monotonic_reads_are_rejected() {
     let example = two_writes().put((40, 90), "k", "c", 4);
     example.get((50, 60), 4, C).get((61, 70), 3, B).breaks();
 }
 
 #[test]
-fn a_lost_write_breaks() {
+fn lost_write_is_rejected() {
     two_writes().get((31, 40), 3, A).breaks();
     two_writes().get((31, 40), 3, ("k", None)).breaks();
 }
 
 #[test]
-fn a_write_done_twice_breaks() {
+fn duplicated_write_is_rejected() {
     let twice = ("k", Some(("a", 2, 4, 3)));
     two_writes().get((31, 40), 4, twice).breaks();
 }
 
 #[test]
-fn a_value_from_the_future_breaks() {
+fn read_of_future_write_is_rejected() {
     let example = Example::default().get((0, 10), 2, A).put((20, 30), "k", "a", 2);
     example.breaks();
 }
 
 #[test]
-fn a_value_from_nowhere_breaks() {
+fn read_of_unwritten_value_is_rejected() {
     two_writes().get((31, 40), 4, ("k", Some(("z", 2, 4, 3)))).breaks();
 }
 
 #[test]
-fn writes_in_another_order_than_they_were_made_break() {
+fn writes_out_of_real_time_order_are_rejected() {
     let example = Example::default().put((0, 10), "k", "a", 3).put((20, 30), "k", "b", 2);
     example.breaks_the_order();
     two_writes().get((40, 50), 3, A).breaks();
 }
 
 #[test]
-fn two_writes_of_one_revision_break() {
+fn two_writes_of_one_revision_are_rejected() {
     two_writes().put((20, 30), "other", "x", 3).breaks_the_order();
 }
 
 #[test]
-fn a_revision_that_nobody_made_breaks() {
+fn revision_without_write_is_rejected() {
     two_writes().put((40, 50), "k", "c", 5).breaks_the_order();
 }
 
 #[test]
-fn an_unanswered_write_may_happen_late_or_never_but_once() {
+fn unanswered_write_takes_effect_at_most_once() {
     let example = || two_writes().lost_put(5, "k", "c");
     example().holds();
     example().get((31, 40), 3, B).get((60, 70), 4, C).holds();
@@ -193,20 +193,20 @@ fn an_unanswered_write_may_happen_late_or_never_but_once() {
 }
 
 #[test]
-fn an_unanswered_write_explains_nothing_before_its_call() {
+fn unanswered_write_has_no_effect_before_its_call() {
     let example = two_writes().get((31, 40), 4, C).lost_put(50, "k", "c");
     example.breaks();
 }
 
 #[test]
-fn what_was_refused_for_certain_did_not_happen() {
+fn definitely_refused_write_has_no_effect() {
     let outcome = Outcome::NoEffect { at: Time(25) };
     let example = two_writes().tell(15, put("k", "c"), outcome);
     example.get((31, 40), 4, C).breaks();
 }
 
 #[test]
-fn unanswered_writes_are_told_apart_by_what_follows() {
+fn later_responses_disambiguate_unanswered_writes() {
     // Revision 4 is of the one or the other; the version of the key afterwards says which.
     let example = || two_writes().lost_put(31, "k", "c").lost_put(31, "other", "x");
     let written = ("k", Some(("d", 2, 5, 4)));
@@ -218,7 +218,7 @@ fn unanswered_writes_are_told_apart_by_what_follows() {
 }
 
 #[test]
-fn the_log_settles_what_became_of_unanswered_writes() {
+fn log_decides_outcome_of_unanswered_writes() {
     let example = two_writes().lost_put(15, "k", "c").lost_put(16, "k", "d");
     let command = |value: &str| match put("k", value) {
         Request::Write(command) => command,
@@ -253,7 +253,7 @@ fn serializable_reads_may_be_stale_but_not_wrong() {
 }
 
 #[test]
-fn a_store_with_a_past_may_show_it_to_serializable_reads_alone() {
+fn only_serializable_reads_may_predate_the_history() {
     let begun = || Example(History { base: 46, ..History::new() });
     let past = ("x", Some(("of another test", 40, 40, 1)));
     let later = |example: Example| example.put((20, 30), "x", "a", 47);
@@ -264,7 +264,7 @@ fn a_store_with_a_past_may_show_it_to_serializable_reads_alone() {
 }
 
 #[test]
-fn deletions_take_effect_once_and_for_all() {
+fn deletions_take_effect_exactly_once() {
     let gone = || two_writes().delete((40, 50), "k", 1, 4);
     gone().get((60, 70), 4, ("k", None)).delete((80, 90), "k", 0, 4).holds();
     gone().get((60, 70), 4, B).breaks();
@@ -309,7 +309,7 @@ fn a_swap_happens_if_and_only_if_its_comparison_held() {
 }
 
 #[test]
-fn half_a_transaction_breaks() {
+fn partial_transaction_is_rejected() {
     let request = Request::Write(Command::Txn(swap("b", "c")));
     let done = two_writes().answered((40, 50), request, swapped(4, true));
     done.get((60, 70), 4, C).get((60, 70), 4, ("other", None)).breaks();
@@ -325,7 +325,7 @@ fn an_unanswered_swap_happens_where_its_comparison_holds() {
 }
 
 #[test]
-fn compacted_history_is_refused_and_nothing_else() {
+fn only_compacted_revisions_may_be_refused() {
     let past = |revision| RangeRequest { key: bytes("k"), revision, ..RangeRequest::default() };
     let read = |revision| Request::Range(past(revision), Freshness::Linearizable);
     let refused = |error| Answer::Refused { error, revision: None };
@@ -350,13 +350,13 @@ fn compacted_history_is_refused_and_nothing_else() {
 }
 
 #[test]
-fn a_search_that_gives_up_is_no_pass() {
+fn exhausted_search_does_not_pass() {
     let verdict = register::check_within(&two_writes().get((31, 40), 3, B).0, 1);
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }
 
 #[test]
-fn a_failure_names_the_key_and_the_answers_around_it() {
+fn violation_names_key_and_nearby_responses() {
     let example = two_writes().get((31, 40), 2, A).put((50, 60), "k", "later", 4);
     let Verdict::Violation(what) = register::check(&example.0) else {
         panic!("a stale read");
@@ -368,7 +368,7 @@ fn a_failure_names_the_key_and_the_answers_around_it() {
 /// Revisions 4 to 23 were made by twenty of forty unanswered writes; each is read later, all at
 /// once. Looked at only then, there would be too many orders to try.
 #[test]
-fn reads_of_the_past_tell_unanswered_writes_apart_one_by_one() {
+fn historical_reads_disambiguate_unanswered_writes() {
     let mut example = two_writes();
     for number in 0..40 {
         example = example.lost_put(31, &format!("key {number}"), "x");

@@ -9,7 +9,7 @@ use crate::components::{self, store};
 const SEEDS: u64 = 120;
 
 #[test]
-fn what_the_store_did_is_accepted_with_its_log_and_without() {
+fn store_histories_are_accepted_with_and_without_log() {
     for seed in 0..SEEDS {
         store::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -17,7 +17,7 @@ fn what_the_store_did_is_accepted_with_its_log_and_without() {
 
 /// Most are decided; where too many writes are unanswered the search may give up, but never err.
 #[test]
-fn without_a_log_unanswered_writes_are_found_by_what_they_did() {
+fn unanswered_writes_are_inferred_from_effects_without_log() {
     let mut decided = 0;
     for seed in 0..SEEDS {
         let told = store::tell(seed).expect("the copies agree");
@@ -31,7 +31,7 @@ fn without_a_log_unanswered_writes_are_found_by_what_they_did() {
 }
 
 #[test]
-fn one_altered_answer_is_refused() {
+fn one_altered_response_is_rejected() {
     let mut registers = 0;
     for seed in 0..SEEDS {
         let mut told = store::tell(seed).expect("the copies agree");
@@ -44,7 +44,7 @@ fn one_altered_answer_is_refused() {
 }
 
 #[test]
-fn every_bug_of_the_store_is_seen() {
+fn every_store_mutant_is_killed() {
     for mutant in components::STORE {
         let kill = components::killed(*mutant, 300);
         let kill = kill.unwrap_or_else(|| panic!("{mutant:?} survived"));
@@ -54,7 +54,7 @@ fn every_bug_of_the_store_is_seen() {
 }
 
 #[test]
-fn a_change_that_would_give_the_quorum_up_is_refused_and_no_other() {
+fn only_changes_that_lose_quorum_are_refused() {
     for seed in 0..300 {
         components::quorum::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -66,7 +66,7 @@ fn a_change_that_would_give_the_quorum_up_is_refused_and_no_other() {
 }
 
 #[test]
-fn what_nobody_can_read_is_neither_proposed_nor_adopted() {
+fn undecodable_data_is_neither_proposed_nor_adopted() {
     for seed in 0..200 {
         components::poison::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -78,7 +78,7 @@ fn what_nobody_can_read_is_neither_proposed_nor_adopted() {
 }
 
 #[test]
-fn a_member_is_known_by_its_first_number_and_nobody_else_is() {
+fn peer_is_identified_by_its_first_directory_id() {
     for seed in 0..100 {
         components::callers::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -90,7 +90,7 @@ fn a_member_is_known_by_its_first_number_and_nobody_else_is() {
 }
 
 #[test]
-fn a_member_without_its_disk_takes_no_old_request_for_one_of_its_callers() {
+fn rebuilt_member_does_not_confuse_old_proposals_with_new() {
     for seed in 0..100 {
         components::rebuild::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -102,7 +102,7 @@ fn a_member_without_its_disk_takes_no_old_request_for_one_of_its_callers() {
 }
 
 #[test]
-fn users_may_do_what_their_roles_say_and_no_more() {
+fn users_have_exactly_the_permissions_of_their_roles() {
     for seed in 0..100 {
         components::users::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -114,7 +114,7 @@ fn users_may_do_what_their_roles_say_and_no_more() {
 }
 
 #[test]
-fn every_bug_of_the_disks_room_is_seen() {
+fn every_disk_space_mutant_is_killed() {
     for mutant in components::DISK {
         let kill = components::killed(*mutant, 3000);
         let kill = kill.unwrap_or_else(|| panic!("{mutant:?} survived"));
@@ -124,7 +124,7 @@ fn every_bug_of_the_disks_room_is_seen() {
 }
 
 #[test]
-fn the_rare_paths_of_the_components_are_taken() {
+fn components_reach_their_coverage_marks() {
     use raft_node::testpoints::Mark;
     testpoints::take_hits();
     for seed in 0..300 {

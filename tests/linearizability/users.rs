@@ -131,7 +131,7 @@ fn read(key: &'static str, freshness: Freshness) -> Request {
 const FRESH: Freshness = Freshness::Linearizable;
 
 #[test]
-fn what_is_permitted_and_what_is_refused_holds() {
+fn correct_permissions_and_denials_are_accepted() {
     Example::new()
         .put((10, 11), user("ann"))
         .get((12, 13), user("ann"), FRESH)
@@ -146,7 +146,7 @@ fn what_is_permitted_and_what_is_refused_holds() {
 }
 
 #[test]
-fn a_write_after_the_revocation_breaks() {
+fn write_after_revocation_is_rejected() {
     let example = || Example::new().administer((20, 30), revoke());
     example().put((31, 40), user("root")).holds();
     example().put((31, 40), user("ann")).breaks();
@@ -158,7 +158,7 @@ fn a_write_before_the_revocation_may_be_answered_after_it() {
 }
 
 #[test]
-fn a_read_after_the_revocation_breaks_unless_it_shows_the_past() {
+fn read_after_revocation_is_rejected_unless_stale() {
     let example = || Example::new().put((10, 11), user("ann")).administer((20, 30), revoke());
     example().get((25, 40), user("ann"), FRESH).holds();
     example().get((31, 40), user("ann"), FRESH).breaks();
@@ -167,7 +167,7 @@ fn a_read_after_the_revocation_breaks_unless_it_shows_the_past() {
 }
 
 #[test]
-fn a_refusal_after_the_grant_breaks() {
+fn denial_after_grant_is_rejected() {
     let example = || Example::new().administer((10, 11), revoke());
     let refused = |example: Example, span| {
         example.refused(span, user("ann"), Request::Write(put()), Error::PermissionDenied)
@@ -177,7 +177,7 @@ fn a_refusal_after_the_grant_breaks() {
 }
 
 #[test]
-fn a_change_without_an_answer_counts_from_the_time_it_is_known() {
+fn unanswered_auth_change_applies_once_observed() {
     let grant = || Request::Write(Command::Auth(grant("ann", "r")));
     let example = || {
         let mut example = Example::new().administer((10, 11), revoke());
@@ -205,7 +205,7 @@ fn a_change_without_an_answer_counts_from_the_time_it_is_known() {
 }
 
 #[test]
-fn nobody_is_served_only_while_authentication_is_off() {
+fn anonymous_requests_pass_only_while_auth_is_off() {
     let example = || Example::new().put((10, 11), user("ann"));
     example().get((12, 13), Sender::Nobody, FRESH).breaks();
     example()
@@ -215,7 +215,7 @@ fn nobody_is_served_only_while_authentication_is_off() {
 }
 
 #[test]
-fn a_comparison_of_a_key_that_its_sender_may_not_read_breaks() {
+fn comparison_of_unreadable_key_is_rejected() {
     let compare = |key: &'static str| TxnRequest {
         compare: vec![Compare {
             key: key.into(),
@@ -235,7 +235,7 @@ fn a_comparison_of_a_key_that_its_sender_may_not_read_breaks() {
 }
 
 #[test]
-fn without_a_log_changes_of_users_are_not_judged() {
+fn auth_changes_are_not_checked_without_log() {
     let verdict = revisions::check(&Example::new().history, None);
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }

@@ -18,10 +18,10 @@ pub fn run() -> ExitCode {
         let on = raft_node::testpoints::ENABLED;
         if on { Ok(()) } else { Err("no marks and no mutants in a release build".into()) }
     };
-    let mut trials = vec![Trial::test("the_instruments_are_in_this_build", on)];
+    let mut trials = vec![Trial::test("test_points_are_enabled", on)];
     for preset in specs::all() {
-        let name = format!("{}::keeps_every_promise", preset.name);
-        trials.push(Trial::test(name, move || keeps_every_promise(&preset)));
+        let name = format!("{}::keeps_all_invariants", preset.name);
+        trials.push(Trial::test(name, move || keeps_all_invariants(&preset)));
     }
     for mutant in mutants::all() {
         let name = format!("mutants::{}_is_found", mutant.name());
@@ -30,7 +30,7 @@ pub fn run() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn keeps_every_promise(preset: &Preset) -> Result<(), Failed> {
+fn keeps_all_invariants(preset: &Preset) -> Result<(), Failed> {
     let limits = Limits { states: preset.states, threads: 1, mutant: None, progress: None };
     let found = search::run(&preset.rules, limits);
     if let Some(example) = &found.violation {

@@ -34,14 +34,14 @@ use common::trials;
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
 const TESTS: [(&str, Test); 8] = [
-    ("the_network_does_what_it_is_told", || Box::pin(self_checks::as_told())),
-    ("lost_packets_cost_time_and_no_answers", || Box::pin(self_checks::loss())),
+    ("injected_delay_and_cut_take_effect", || Box::pin(self_checks::as_told())),
+    ("packet_loss_loses_no_write", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
-    ("followers_serve_while_what_is_dialled_to_the_leader_is_lost", || Box::pin(dials::silent())),
+    ("followers_serve_while_dials_to_leader_are_dropped", || Box::pin(dials::silent())),
     ("everything_works_at_a_round_trip_of_80_ms", || Box::pin(delays::of_a_continent())),
     ("everything_works_at_a_round_trip_of_200_ms", || Box::pin(delays::of_an_ocean())),
-    ("the_others_serve_beside_a_member_on_slow_links", || Box::pin(delays::of_one_member())),
-    ("everything_at_once_loses_nothing_and_ends_nobody", || Box::pin(nemesis::everything())),
+    ("majority_serves_beside_a_member_on_slow_links", || Box::pin(delays::of_one_member())),
+    ("combined_faults_lose_no_write_and_crash_no_member", || Box::pin(nemesis::everything())),
 ];
 
 /// Set in the process that runs in the namespace.

@@ -132,7 +132,7 @@ fn content_of(name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_damaged_segment_is_refused_or_read_as_far_as_it_was_written() {
+fn damaged_segment_is_refused_or_yields_a_prefix() {
     let name = targets::last_segment();
     throw(&[content_of(&name)], |bytes| assert_prefix(targets::recovered(&name, bytes)));
 }
@@ -144,7 +144,7 @@ fn a_damaged_snapshot_file_is_refused() {
 }
 
 #[test]
-fn any_file_of_the_directory_may_be_anything() {
+fn arbitrary_directory_files_cause_no_panic() {
     let names = targets::DIRECTORY.names();
     let files = names.iter().enumerate().map(|(place, name)| {
         let mut bytes = vec![u8::try_from(place).expect("few files")];
@@ -155,7 +155,7 @@ fn any_file_of_the_directory_may_be_anything() {
 }
 
 #[test]
-fn records_behind_good_checksums_may_be_anything() {
+fn arbitrary_checksummed_records_cause_no_panic() {
     // Bodies of groups as they were written: behind a header each, until the next one.
     let content = content_of(&targets::last_segment());
     let starts: Vec<usize> =
@@ -168,7 +168,7 @@ fn records_behind_good_checksums_may_be_anything() {
 }
 
 #[test]
-fn the_content_of_a_snapshot_may_be_anything() {
+fn arbitrary_snapshot_content_causes_no_panic() {
     throw(&[targets::some_image()], targets::content);
 }
 
@@ -181,7 +181,7 @@ fn some_txn() -> TxnRequest {
 }
 
 #[test]
-fn a_committed_entry_may_be_anything() {
+fn arbitrary_committed_entry_causes_no_panic() {
     let put =
         PutRequest { key: "a".into(), value: "v".into(), prev_kv: true, ..Default::default() };
     let range_end = "c".into();
@@ -200,7 +200,7 @@ fn a_committed_entry_may_be_anything() {
 }
 
 #[test]
-fn a_frame_of_another_member_may_be_anything() {
+fn arbitrary_peer_frame_causes_no_panic() {
     let id = Some(wire::EntryId { term: 3, index: 9 });
     let vote = wire::VoteRequest { term: 4, last: id, ..Default::default() };
     let entry = wire::Entry { term: 3, index: 10, ..Default::default() };
@@ -217,7 +217,7 @@ fn a_frame_of_another_member_may_be_anything() {
 }
 
 #[test]
-fn a_request_of_a_client_may_be_anything() {
+fn arbitrary_client_request_causes_no_panic() {
     let range = pb::RangeRequest {
         key: "a".into(),
         range_end: "z".into(),
@@ -253,7 +253,7 @@ fn a_request_of_a_client_may_be_anything() {
 }
 
 #[test]
-fn the_environment_may_be_anything() {
+fn arbitrary_environment_causes_no_panic() {
     let all = raft_node::config::VARIABLES;
     let lines = all.iter().map(|variable| format!("{}={}\n", variable.name, variable.default));
     let few = "RAFT_NODE_ID=2\nRAFT_PEERS=1=a:1,2=b:2\nRAFT_QUOTA_BYTES=2GiB\nRAFT_LOG=debug\n";
@@ -271,14 +271,14 @@ fn no_changed_certificate_is_accepted() {
 }
 
 #[test]
-fn a_token_may_be_anything() {
+fn arbitrary_token_causes_no_panic() {
     let claims =
         r#"{"username":"ann","revision":7.0,"exp":9999999999,"nbf":1,"iat":1.5,"aud":["a"]}"#;
     throw(&[claims.into()], targets::token);
 }
 
 #[test]
-fn files_for_tls_and_the_first_record_may_be_anything() {
+fn arbitrary_tls_files_and_first_record_cause_no_panic() {
     let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pki/files/ca.pem");
     let config = raft_node::tls::client_config(ca.as_ref(), None).expect("a CA");
     let client = rustls::ClientConnection::new(config, "node".try_into().expect("a name"));

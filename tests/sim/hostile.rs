@@ -70,7 +70,7 @@ fn simulator(seed: u64) -> Simulator {
 }
 
 /// The trial: in a cluster that works, and while its leader is away.
-pub fn a_host_that_is_no_member_moves_nothing() -> Result<(), Failed> {
+pub fn non_member_changes_no_state() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
         let mut host = Host::new(Rng::new(seed, 77));
@@ -94,7 +94,7 @@ pub fn a_host_that_is_no_member_moves_nothing() -> Result<(), Failed> {
 }
 
 /// The trial: from the beginning, when no member knows another one.
-pub fn a_host_under_their_ids_keeps_no_members_apart() -> Result<(), Failed> {
+pub fn impostor_cannot_partition_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = fresh(seed);
         Host::new(Rng::new(seed, 80)).harass(&mut simulator)?;
@@ -137,7 +137,7 @@ pub fn one_forged_message_does_no_lasting_harm() -> Result<(), Failed> {
 }
 
 /// The trial: the same host says that it leads, and that its log has come to the end of all.
-pub fn no_snapshot_uses_up_the_indexes() -> Result<(), Failed> {
+pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
         let leader = simulator.leader().ok_or("nobody leads")?;
@@ -158,7 +158,7 @@ pub fn no_snapshot_uses_up_the_indexes() -> Result<(), Failed> {
 
 /// The trial: orders and requests for votes, in the names of followers, that claim that the leader
 /// hands over.
-pub fn a_transfer_that_the_leader_did_not_begin_moves_nothing() -> Result<(), Failed> {
+pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
         let mut rng = Rng::new(seed, 79);

@@ -95,8 +95,7 @@ fn failover_us(simulator: &mut Simulator) -> Result<u64, Failed> {
 }
 
 /// The trial.
-pub fn loaded_hosts_bear_their_leader_and_calm_ones_replace_it_as_fast_as_ever()
--> Result<(), Failed> {
+pub fn loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = Simulator::new(Plan { decisions: pauses(seed), ..plan(seed) }, false);
         simulator.run_until(BEGIN_US);

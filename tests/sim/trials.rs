@@ -21,54 +21,54 @@ const SEEDS: u64 = 300;
 /// The tests of this binary.
 pub fn all() -> Vec<Trial> {
     let mut all = vec![
-        Trial::test("the_instruments_are_in_this_build", || {
+        Trial::test("test_points_are_enabled", || {
             if testpoints::ENABLED { Ok(()) } else { Err("no marks and no mutants".into()) }
         }),
         Trial::test("three_hundred_seeds_break_no_invariant", sweep),
-        Trial::test("a_seed_gives_one_run", one_run),
+        Trial::test("same_seed_gives_same_trace", one_run),
         Trial::test("a_run_ends_although_a_request_is_never_answered", comes_to_an_end),
         Trial::test(
-            "loaded_hosts_bear_their_leader_and_calm_ones_replace_it_as_fast_as_ever",
-            hosts::loaded_hosts_bear_their_leader_and_calm_ones_replace_it_as_fast_as_ever,
+            "loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast",
+            hosts::loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast,
         ),
+        Trial::test("non_member_changes_no_state", hostile::non_member_changes_no_state),
         Trial::test(
-            "a_host_that_is_no_member_moves_nothing",
-            hostile::a_host_that_is_no_member_moves_nothing,
-        ),
-        Trial::test(
-            "a_host_under_their_ids_keeps_no_members_apart",
-            hostile::a_host_under_their_ids_keeps_no_members_apart,
+            "impostor_cannot_partition_members",
+            hostile::impostor_cannot_partition_members,
         ),
         Trial::test(
             "repeated_calls_never_give_a_lock_two_owners",
             locks::repeated_calls_never_give_a_lock_two_owners,
         ),
-        Trial::test("no_snapshot_uses_up_the_indexes", hostile::no_snapshot_uses_up_the_indexes),
+        Trial::test(
+            "forged_snapshot_cannot_exhaust_indexes",
+            hostile::forged_snapshot_cannot_exhaust_indexes,
+        ),
         Trial::test(
             "one_forged_message_does_no_lasting_harm",
             hostile::one_forged_message_does_no_lasting_harm,
         ),
         Trial::test(
-            "a_transfer_that_the_leader_did_not_begin_moves_nothing",
-            hostile::a_transfer_that_the_leader_did_not_begin_moves_nothing,
+            "forged_leader_transfer_has_no_effect",
+            hostile::forged_leader_transfer_has_no_effect,
         ),
         Trial::test(
-            "a_command_of_a_later_release_stops_apply_where_it_is_not_understood",
-            versions::a_command_of_a_later_release_stops_apply_where_it_is_not_understood,
+            "unknown_command_halts_apply_on_outdated_members",
+            versions::unknown_command_halts_apply_on_outdated_members,
         ),
         Trial::test(
-            "members_that_are_all_too_old_stay_up_and_acknowledge_nothing",
-            versions::members_that_are_all_too_old_stay_up_and_acknowledge_nothing,
+            "outdated_cluster_stays_up_and_acknowledges_nothing",
+            versions::outdated_cluster_stays_up_and_acknowledges_nothing,
         ),
         Trial::test(
-            "a_member_that_is_too_old_takes_a_bounded_log_and_goes_on_after_a_snapshot",
-            versions::a_member_that_is_too_old_takes_a_bounded_log_and_goes_on_after_a_snapshot,
+            "outdated_member_bounds_its_log_and_resumes_after_snapshot",
+            versions::outdated_member_bounds_its_log_and_resumes_after_snapshot,
         ),
         Trial::test(
-            "each_bug_with_a_trial_of_its_own_is_found_by_it",
-            own_trials::each_bug_with_a_trial_of_its_own_is_found_by_it,
+            "dedicated_trials_kill_their_mutants",
+            own_trials::dedicated_trials_kill_their_mutants,
         ),
-        Trial::test("a_bug_is_found_shrunk_to_a_short_story_and_replayed", shrinks),
+        Trial::test("failing_seed_is_found_shrunk_and_replayed", shrinks),
     ];
     all.extend(starts::trials());
     all

@@ -117,7 +117,7 @@ fn ensure(holds: bool, seed: u64, what: &str) -> Result<(), Failed> {
 }
 
 /// The trial: one member is of the later release, and leads.
-pub fn a_command_of_a_later_release_stops_apply_where_it_is_not_understood() -> Result<(), Failed> {
+pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, newer, older) = begin(seed)?;
         simulator.members[newer].release = Release::Later;
@@ -155,7 +155,7 @@ pub fn a_command_of_a_later_release_stops_apply_where_it_is_not_understood() -> 
 }
 
 /// The trial: something later got into the log, and nobody is of that release.
-pub fn members_that_are_all_too_old_stay_up_and_acknowledge_nothing() -> Result<(), Failed> {
+pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, leader, _) = begin(seed)?;
         simulator.speaks_later = Some(leader);
@@ -194,8 +194,7 @@ fn finish(simulator: &mut Simulator, seed: u64) -> Result<(), Failed> {
 }
 
 /// The trial: where the log goes on without it, an old member is sent a snapshot.
-pub fn a_member_that_is_too_old_takes_a_bounded_log_and_goes_on_after_a_snapshot()
--> Result<(), Failed> {
+pub fn outdated_member_bounds_its_log_and_resumes_after_snapshot() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut plan = plan(seed);
         plan.sizes.uncommitted_bytes = 4 << 10;

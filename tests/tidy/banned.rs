@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn words_about_the_world_are_not_the_world() {
+    fn comments_and_strings_may_contain_banned_names() {
         let text = "//! Knows no tokio.\nuse std::time::Duration; const A: &str = \"HashMap\";";
         assert_eq!(count("src/raft/node.rs", text), 0);
     }

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_names_what_it_may() {
+    fn allowed_dependencies_pass() {
         assert_eq!(findings("src/storage/wal.rs", "use crate::raft::types::Term;"), [""; 0]);
         assert_eq!(
             findings("src/storage/wal.rs", "use crate::raft; type T = raft::Term;"),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_names_no_other() {
+    fn forbidden_dependency_is_found() {
         for text in [
             "use crate::kv;",
             "use crate::{raft::types, kv::Command};",
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn nouns_do_not_lead_to_the_machinery() {
+    fn partial_dependency_excludes_the_rest_of_the_module() {
         for text in [
             "use crate::raft::RaftNode;",
             "use crate::raft::node::RaftNode;",

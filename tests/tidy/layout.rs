@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_leave_early_are_found() {
+    fn pipe_readers_that_exit_early_are_found() {
         assert_eq!(count(pipes, "etcd --version | sed -n 1p\nhead -n 1 file"), 0);
         assert_eq!(count(pipes, "etcd --version | head -n 1"), 1);
         assert_eq!(count(pipes, "members | awk '$1 == 2 { print; exit }'"), 1);

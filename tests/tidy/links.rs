@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_somewhere() {
+    fn valid_links_pass() {
         for text in [
             "[a](wal.md) and ![b](./wal.md#the-log \"title\")",
             "[a](wal.md#the-log-1) [b](wal.md#open-and-close-twice)",
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_nowhere() {
+    fn broken_links_are_found() {
         for text in [
             "[a](nothing.md)",
             "[a](x.rs)",

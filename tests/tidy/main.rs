@@ -37,13 +37,13 @@ fn for_each(
 }
 
 #[test]
-fn modules_name_only_the_modules_they_may() {
+fn modules_have_only_allowed_dependencies() {
     let tree = Tree::read();
     report("dependencies between modules (docs/ARCHITECTURE.md)", &dependencies::check(&tree));
 }
 
 #[test]
-fn pure_modules_name_no_clock_no_randomness_no_disk() {
+fn pure_modules_use_no_clock_randomness_or_disk() {
     let tree = Tree::read();
     report("names banned in the pure modules", &banned::check(&tree));
 }
@@ -67,7 +67,7 @@ fn files_have_at_most_600_lines() {
 }
 
 #[test]
-fn modules_say_why_they_exist() {
+fn modules_begin_with_documentation() {
     let findings = for_each(&Tree::read(), File::is_rust, layout::head);
     report("a module begins with //! and says why it exists", &findings);
 }
@@ -92,19 +92,19 @@ fn links_of_the_docs_resolve() {
 }
 
 #[test]
-fn variables_are_the_documented_ones() {
+fn variables_match_the_docs() {
     let tree = Tree::read();
     report("RAFT_* variables", &variables::check(&tree));
 }
 
 #[test]
-fn versions_are_the_manifests() {
+fn versions_match_the_manifest() {
     let tree = Tree::read();
     report("versions stated outside Cargo.toml", &versions::check(&tree));
 }
 
 #[test]
-fn packages_are_allowed_ones() {
+fn packages_satisfy_deny_toml() {
     let tree = Tree::read();
     report("packages (deny.toml)", &packages::check(&tree, &packages::listed()));
 }

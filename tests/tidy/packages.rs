@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn licences_are_allowed_ones() {
+    fn disallowed_licence_is_found() {
         let one = |licence| count(&[("a", "1.0.0", licence, REGISTRY)]);
         assert_eq!(one("MIT OR GPL-3.0-only"), 0);
         assert_eq!(one("MIT/Apache-2.0"), 0);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_one_unless_skipped() {
+    fn duplicate_versions_are_found_unless_skipped() {
         let both =
             |name, old, new| count(&[(name, old, "MIT", REGISTRY), (name, new, "MIT", REGISTRY)]);
         assert_eq!(both("new", "0.9.1", "0.10.0"), 1);

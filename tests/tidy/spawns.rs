@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_something_elsewhere_is_found() {
+    fn spawn_outside_wiring_is_found() {
         for text in [
             "fn f() { tokio::spawn(g()); }",
             "fn f() { std::thread::Builder::new().name(n).spawn(g) }",
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn talk_of_it_and_tests_are_not() {
+    fn comments_arguments_and_tests_may_name_spawn() {
         for text in [
             "//! never calls tokio::spawn(x)\nfn spawn(a: u8) {}",
             "fn f(spawn: Spawn) { spawn(name, work) }",

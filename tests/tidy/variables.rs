@@ -77,19 +77,19 @@ mod tests {
     }
 
     #[test]
-    fn known_and_documented() {
+    fn known_and_documented_variables_pass() {
         assert_eq!(findings("RAFT_A, `RAFT_B_MS`, RAFT_TLS_*, RAFT_", "RAFT_A: 1"), [""; 0]);
     }
 
     #[test]
-    fn unknown_or_undocumented() {
+    fn unknown_or_undocumented_variable_is_found() {
         assert_eq!(findings("RAFT_A RAFT_B_MS", "RAFT_B: 1"), ["RAFT_B is not known"]);
         assert_eq!(findings("RAFT_A", ""), ["RAFT_B_MS is not named"]);
         assert_eq!(findings("RAFT_A RAFT_B_MS RAFT_COMMENTED", "").len(), 1);
     }
 
     #[test]
-    fn without_the_table_nothing_is_right() {
+    fn missing_table_is_a_finding() {
         assert_eq!(check(&Tree::of(&[("README.md", "")])).len(), 1);
     }
 }

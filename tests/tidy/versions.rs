@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn stated_versions_are_the_manifests() {
+    fn version_mismatch_is_found() {
         let dockerfile = "ARG RUST_IMAGE=rust:1.95-slim\nARG VERSION=1.2.3";
         assert_eq!(count(dockerfile, "needs Rust 1.95"), 0);
         assert_eq!(count("ARG RUST_IMAGE=rust:1.94\nARG VERSION=1.2.2", "Rust 1.95"), 2);

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_hashes_of_the_same_history_are_compared() {
+    async fn hashes_are_compared_only_after_equal_compaction() {
         for flaw in [Flaw::None, Flaw::CompactsLate] {
             assert_eq!(compared(flaw).await, Ok("all members agree"), "{flaw:?}");
         }

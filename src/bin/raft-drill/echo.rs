@@ -70,7 +70,7 @@ mod tests {
     use crate::grpc;
 
     #[tokio::test]
-    async fn a_call_is_answered_with_its_request() {
+    async fn response_echoes_request() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = listener.local_addr().expect("its address").to_string();
         tokio::spawn(accept(listener));

@@ -378,7 +378,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoint_takes_what_etcdctl_takes() {
+    fn endpoint_accepts_etcdctl_syntax() {
         let plain: Endpoint = "127.0.0.1:2379".parse().unwrap();
         let url: Endpoint = "http://127.0.0.1:2379/".parse().unwrap();
         assert_eq!(plain, url);

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lateness_that_touches_the_window_counts() {
+    fn only_lag_that_overlaps_the_window_counts() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let late = [(at(100), Duration::from_millis(50)), (at(300), Duration::from_millis(20))];
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_blocked_runtime_is_late() {
+    async fn blocked_runtime_is_measured_as_lag() {
         let meter = LagMeter::start();
         let start = Instant::now();
         tokio::task::yield_now().await;

@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_share_every_client_once() {
+    fn each_client_runs_on_exactly_one_thread() {
         for (threads, total) in [(1, 64), (2, 3), (3, 256), (4, 1)] {
             let shares = (0..threads).map(|thread| share(total, threads, thread));
             assert_eq!(shares.sum::<u32>(), total);

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_comes_with_its_key_and_an_authority() {
+    fn certificate_option_requires_key_and_ca() {
         let parses = |words: &[&str]| {
             Cli::try_parse_from(["raft-drill", "hash"].iter().chain(words)).is_ok()
         };
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_members_take_at_rest_needs_their_processes() {
+    fn idle_command_requires_process_ids() {
         let parses = |words: &[&str]| {
             Cli::try_parse_from(["raft-drill", "idle"].iter().chain(words)).is_ok()
         };
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_knows_where_a_cluster_is_by_default() {
+    fn every_command_has_default_endpoints() {
         for words in [
             &["load", "put"][..],
             &["put", "key", "value"],

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_measured_is_no_figure() {
+    fn missing_measurement_yields_no_figure() {
         let of =
             |pids| Measuring { pids, disk: None, note: None, json: false, label: String::new() };
         assert!(of(Vec::new()).cpu_s().is_nan() && of(Vec::new()).memory_bytes().is_nan());

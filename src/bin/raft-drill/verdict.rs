@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lateness_voids_only_what_it_explains() {
+    fn lag_voids_only_gaps_that_it_explains() {
         assert_eq!(gap("", 40.0, 90.0, 50), Ok(()));
         let code = |gap_ms, lag_ms| gap("", gap_ms, lag_ms, 50).map_err(|why| why.exit_code());
         assert_eq!(code(90.0, 10.0), Err(1));

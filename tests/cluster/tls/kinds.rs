@@ -167,7 +167,7 @@ async fn handshake(port: &Port, client: &Dialling) -> [Result<(), String>; 2] {
 }
 
 #[tokio::test]
-async fn both_ports_and_outgoing_connections_judge_alike() {
+async fn both_ports_and_dialler_verify_certificates_alike() {
     let lists = LISTS.iter().map(|(list, cases)| (Some(*list), *cases));
     // etcd reads neither PEM nor base64.
     let other_forms = ["two.crl", "cfssl-base64.crl"].map(|list| (Some(list), LISTS[0].1));
@@ -195,7 +195,7 @@ async fn both_ports_and_outgoing_connections_judge_alike() {
 }
 
 #[test]
-fn a_list_of_no_known_ca_is_a_fault() {
+fn crl_of_unknown_ca_is_refused() {
     let fault = open("plain", Some("stranger.crl"), Role::Clients).map(drop);
     Refused("stranger.crl\": the list of \"CN=ca\" is signed by no CA").assert("a list", fault);
 }

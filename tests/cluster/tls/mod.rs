@@ -83,7 +83,7 @@ async fn members_fail_over_grow_and_send_snapshots_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_does_not_speak_for_another() {
+async fn peer_certificate_is_valid_for_its_own_id_only() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::default()).await).await;
     let header = cluster.client(1).status().await.expect("the status").header.expect("always");
@@ -133,7 +133,7 @@ async fn tls_port_serves_health_command_and_refuses_plain_text() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs curl and etcdctl"]
-async fn the_client_port_serves_tools_over_tls() {
+async fn client_port_serves_curl_and_etcdctl_over_tls() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::single()).await).await;
     let addr = cluster.member(1).client_addr.clone();
@@ -181,7 +181,7 @@ async fn the_connection_of_a_probe_serves_health_checks_only() {
 
 /// As kubeadm makes them: each is valid for a host, and says nothing of an id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_known_by_their_hosts_where_that_is_configured() {
+async fn peers_can_be_identified_by_host_name() {
     let files = Files::new();
     let pair =
         |name: &str, host| files.authority.issue(name, &[host]).write(files.folder.path(), name);
@@ -227,7 +227,7 @@ async fn members_are_known_by_their_hosts_where_that_is_configured() {
 
 /// CVE-2026-73500.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_handshake_that_stops_halfway_is_given_up() {
+async fn stalled_tls_handshake_times_out() {
     let files = Files::new();
     let options = Options::single().env("RAFT_CLIENT_OPENING_TIMEOUT_MS", "1000");
     let mut cluster = started(files.cluster(options).await).await;
@@ -294,7 +294,7 @@ async fn certificates_are_renewed_while_a_member_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shared_secret_keeps_strangers_from_the_peer_port() {
+async fn shared_secret_rejects_non_members_at_peer_port() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, text: &str| write(folder.path(), name, text).display().to_string();
     let secret = file("secret", "a-secret-of-this-cluster\n");
@@ -316,7 +316,7 @@ async fn a_shared_secret_keeps_strangers_from_the_peer_port() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_file_ends_the_start_with_a_line_for_each_fault() {
+async fn bad_tls_files_fail_start_with_one_line_each() {
     let files = Files::new();
     let mut cluster = files.cluster(Options::single()).await;
     let member = cluster.member(1);

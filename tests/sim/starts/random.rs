@@ -110,7 +110,7 @@ pub fn a_minority_of_bad_directories_loses_nothing() -> Result<(), Failed> {
 
 /// Any directories go bad, while members are down or cut off. Writes may be lost then, but when all
 /// meet again, at most one history goes on; the old one, if directories were only emptied.
-pub fn histories_that_meet_never_both_go_on() -> Result<(), Failed> {
+pub fn diverged_histories_never_both_serve_after_contact() -> Result<(), Failed> {
     with_seeds(2 * seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;
         let copies: Vec<_> = members.iter().map(|at| (*at, world.copy(*at))).collect();

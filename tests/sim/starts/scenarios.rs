@@ -91,7 +91,7 @@ pub fn a_late_initial_member_follows() -> Result<(), Failed> {
     })
 }
 
-pub fn the_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
+pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         for (formation, of_two, of_three) in
             [(Formation::Majority, 2, 3), (Formation::All, 0, 3), (Formation::Never, 0, 0)]
@@ -110,7 +110,7 @@ pub fn the_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
 }
 
 /// Written to or not, and also when the member with the data is gone again.
-pub fn an_emptied_majority_yields_for_good() -> Result<(), Failed> {
+pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         world.kill(2);
@@ -133,7 +133,7 @@ pub fn an_emptied_majority_yields_for_good() -> Result<(), Failed> {
 }
 
 /// Each side knows the other by other directories.
-pub fn a_cluster_without_its_volumes_yields_when_one_is_back() -> Result<(), Failed> {
+pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let volume = world.copy(2);
@@ -208,7 +208,7 @@ pub fn a_contradicted_member_stops_with_its_data() -> Result<(), Failed> {
     })
 }
 
-pub fn two_histories_of_one_term_are_told_apart() -> Result<(), Failed> {
+pub fn two_histories_of_one_term_are_distinguished() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let keeper = split_by_rollback(&mut world, true)?;
@@ -271,7 +271,7 @@ fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
     Ok(term(&world) - before)
 }
 
-pub fn slow_disks_elect_a_leader_that_stays() -> Result<(), Failed> {
+pub fn slow_disks_elect_a_stable_leader() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         for (syncs, terms_max) in [([40, 40], 2), ([200, 200], 2), ([0, 200], 8), ([200, 0], 8)] {
             let terms = terms_with_syncs(seed, syncs)?;

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_peer_network_is_known_by_its_name() {
+    fn peer_network_is_found_by_name() {
         assert!(is_peer_network("raft-node_peers"));
         assert!(is_peer_network("peers"));
         assert!(!is_peer_network("raft-node_clients"));

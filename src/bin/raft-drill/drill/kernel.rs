@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_of_disks_is_found_in_both_versions() {
+    fn io_cgroup_is_found_in_v1_and_v2() {
         let first = "9:name=systemd:/docker/a\n7:blkio,cpu:/docker/a\n0::/docker/b";
         assert_eq!(disk_group(first), Some(("/docker/a", Version::One)));
         let second = "0::/system.slice/docker-a.scope\n";

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_fails_on_each_broken_promise() {
+    fn verdict_fails_on_each_violation() {
         assert_eq!(report().verdict(GapLimits::default()), Ok(()));
         let breaks: [fn(&mut DrillReport); 7] = [
             |report| report.rounds[0].lost = 1,
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_host_voids_a_run_and_hides_no_broken_promise() {
+    fn busy_host_voids_run_but_hides_no_violation() {
         let mut busy = report();
         busy.rounds[0].own_lag_ms = 120.0;
         busy.rounds[0].election_on_return = true;

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_volume_that_holds_something_is_in_the_way() {
+    fn only_non_empty_volume_blocks_a_join() {
         let volumes = r#"[{"Name":"p_node4","Size":"0B"},{"Name":"p_node5","Size":"12kB"}]"#;
         assert_eq!(size_in(volumes, "p_node4"), Ok(None));
         assert_eq!(size_in(volumes, "p_node5"), Ok(Some("12kB".to_owned())));

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_noted_from_the_first_answer_to_the_end() {
+    fn health_changes_are_recorded_from_first_response() {
         use Health::{Gone, Leads, Ready, Silent};
         let (_, timeline) =
             told(&[(0, 0, Silent), (1, 0, Leads), (2, 1, Ready), (3, 0, Leads), (4, 1, Silent)]);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn health_is_right_since_the_last_member_told_the_truth() {
+    fn health_converges_when_last_member_reports_correctly() {
         use Health::{Leads, Ready, Silent};
         let truth = |changes: &[(u64, usize, Health)], faulty| {
             let (start, timeline) = told(changes);

@@ -48,7 +48,7 @@ fn report(steps: Vec<StepReport>) -> GameDayReport {
 }
 
 #[test]
-fn a_step_fails_for_a_lost_write_a_stale_answer_a_wrong_health_and_a_long_gap() {
+fn step_fails_on_lost_write_stale_read_wrong_health_or_long_gap() {
     let sound = judged(|_| {});
     assert_eq!(sound.outcome, Outcome::Passed);
     let health_ms = sound.figures.and_then(|figures| figures.health_ms);
@@ -71,7 +71,7 @@ fn a_step_fails_for_a_lost_write_a_stale_answer_a_wrong_health_and_a_long_gap() 
 }
 
 #[test]
-fn a_game_day_passes_only_if_steps_did_and_none_failed() {
+fn game_day_needs_passed_steps_and_no_failed_one() {
     let step = |outcome| StepReport { step: Step::Grow, outcome, figures: None };
     let why = || "why".to_owned();
     let code = |steps| report(steps).verdict().map_err(|failure| failure.exit_code());
@@ -90,7 +90,7 @@ fn a_game_day_passes_only_if_steps_did_and_none_failed() {
 }
 
 #[test]
-fn the_page_needs_nothing_but_itself_and_quotes_what_it_shows() {
+fn report_page_is_self_contained_and_escapes_text() {
     let report = report(vec![judged(|_| {})]);
     let html = page::render(&report);
     for foreign in ["://", "src=", "href=", "<script", "@import", "url("] {
@@ -104,7 +104,7 @@ fn the_page_needs_nothing_but_itself_and_quotes_what_it_shows() {
 }
 
 #[test]
-fn latencies_are_those_of_each_part() {
+fn latencies_are_computed_per_part() {
     let start = Instant::now();
     let ack = |at_ms, latency_ms| Ack {
         at: start + Duration::from_millis(at_ms),

@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_counts_the_edges_and_only_the_member_asked_for() {
+    fn gap_includes_window_edges_and_filters_by_member() {
         let (mut ledger, start, _) = three_acks();
         let at = |ms| start + Duration::from_millis(ms);
         let write = ledger.begin_write(1, at(0));
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn read_back_finds_nothing_wrong_when_nothing_is() {
+    fn read_back_accepts_intact_data() {
         let (ledger, _, found) = three_acks();
         let mut findings = Findings::default();
         ledger.judge(1, ledger.promised(0, 0..3), &found, &mut findings);
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn read_back_finds_what_was_lost_changed_doubled_or_invented() {
+    fn read_back_finds_lost_changed_duplicated_and_unknown_writes() {
         let (ledger, _, found) = three_acks();
         let judged = |found: &[KeyValue]| {
             let mut findings = Findings::default();
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn read_must_hold_the_newest_promise_from_before_it_began() {
+    fn read_must_see_last_write_acknowledged_before_it() {
         let (mut ledger, start, found) = three_acks();
         let expected = ledger.begin_read(1).unwrap();
         assert_eq!(expected.newest.revision, 4);

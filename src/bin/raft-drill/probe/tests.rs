@@ -53,7 +53,7 @@ async fn probed(flaw: Flaw) -> Seen {
 }
 
 #[tokio::test]
-async fn sound_member_passes() {
+async fn correct_member_passes() {
     let seen = probed(Flaw::None).await;
     assert!(seen.findings.clean(), "{:?}", seen.findings);
     assert!(seen.findings.checked >= 100);
@@ -62,7 +62,7 @@ async fn sound_member_passes() {
 }
 
 #[tokio::test]
-async fn forgotten_write_is_found() {
+async fn lost_write_is_found() {
     let seen = probed(Flaw::Forgets).await;
     assert!(seen.findings.lost.count >= 10, "{:?}", seen.findings);
 }
@@ -75,7 +75,7 @@ async fn stale_read_is_found() {
 }
 
 #[tokio::test]
-async fn write_that_happened_twice_is_found() {
+async fn duplicated_write_is_found() {
     let seen = probed(Flaw::WritesTwice).await;
     assert!(seen.findings.duplicated.count >= 10, "{:?}", seen.findings);
 }
