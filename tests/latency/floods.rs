@@ -23,7 +23,8 @@ const GROWTH_BYTES_MAX: u64 = 1 << 30;
 
 /// The most that a member may keep after a flood: buffers, and pages that the allocator holds.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
-const DESCRIPTORS_LEFT: usize = 4;
+/// The members may open further connections to each other meanwhile.
+const DESCRIPTORS_LEFT: usize = 8;
 
 pub async fn at_the_client_port() {
     // A member begins only some thousands of streams in a second, so it would take long to reach
