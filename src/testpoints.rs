@@ -298,7 +298,26 @@ instruments! {
     }
 }
 
-/// This path was taken.
+/// Plants a [`Mutant`]: `mutate!(Name => bug)`, or `mutate!(Name if condition => bug)`.
+///
+/// The bug is a statement, or a `let` that shadows a variable with a wrong value. A reader may skip
+/// every `mutate!`: the code around it is complete without it.
+macro_rules! mutate {
+    (@on $name:ident $($when:expr)?) => {
+        $crate::testpoints::mutant($crate::testpoints::Mutant::$name) $(&& $when)?
+    };
+    ($name:ident $(if $when:expr)? => let $variable:ident = $wrong:expr) => {
+        let $variable = if mutate!(@on $name $($when)?) { $wrong } else { $variable };
+    };
+    ($name:ident $(if $when:expr)? => $bug:expr) => {
+        if mutate!(@on $name $($when)?) {
+            $bug;
+        }
+    };
+}
+pub(crate) use mutate;
+
+/// Records that this path was taken.
 #[inline]
 pub fn mark(mark: Mark) {
     #[cfg(feature = "sim")]

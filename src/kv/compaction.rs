@@ -9,7 +9,7 @@
 //! A step iterates over the list of changes, not over the keys. Each change up to the target has
 //! replaced the previous version of its key, so that version can be discarded.
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::error::Error;
 use super::store::Store;
@@ -66,8 +66,8 @@ impl Store {
             }
             // The changes of the target itself stay in the list: a watch may begin there, and its
             // tombstones are removed by the next compaction.
-            let mut tombstone_too = false;
-            tombstone_too |= mutant(Mutant::TombstoneCompacted);
+            let tombstone_too = false;
+            mutate!(TombstoneCompacted => let tombstone_too = true);
             let at = self.next_at(target);
             let Some(change) = self.changes.get(at) else {
                 return true;

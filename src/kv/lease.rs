@@ -11,7 +11,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::command::Command;
 use super::error::Error;
@@ -136,8 +136,8 @@ pub(super) fn checkpoint(
 
 /// Rejects what a leader decided by its clock in an earlier term: another clock is valid now.
 fn decided_in(decided: Option<u64>, term: u64) -> Result<(), Error> {
-    let mut is_stale = decided.is_some_and(|decided| decided != term);
-    is_stale &= !mutant(Mutant::StaleExpiryTaken);
+    let is_stale = decided.is_some_and(|decided| decided != term);
+    mutate!(StaleExpiryTaken => let is_stale = false);
     if is_stale { Err(Error::LeaderChanged) } else { Ok(()) }
 }
 

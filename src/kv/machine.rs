@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::sync::MutexExt;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::auth::{self, AuthResponse, AuthSwitch, Envelope};
 use super::command::Command;
@@ -167,10 +167,8 @@ impl Machine {
         if let Some(refusal) = self.store.refusal(command) {
             return Err(refusal);
         }
-        let mut permitted = self.store.permits_command(&envelope.origin, command);
-        if mutant(Mutant::PermissionUnapplied) {
-            permitted = Ok(());
-        }
+        let permitted = self.store.permits_command(&envelope.origin, command);
+        mutate!(PermissionUnapplied => let permitted = Ok(()));
         permitted?;
         let store = &mut self.store;
         match command {

@@ -6,7 +6,7 @@
 //! Only then are the operations executed, in order, each on the result of those before it. None of
 //! them can fail at that point.
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::error::Error;
 use super::read::outline::{Notes, Outline};
@@ -72,10 +72,8 @@ pub(super) enum Step<'a> {
 pub(super) fn plan<'a>(store: &Store, request: &'a TxnRequest) -> Result<Plan<'a>, Error> {
     request.validate()?;
     let plan = choose(store, request);
-    let mut checked = check(store, &plan);
-    if mutant(Mutant::TxnUnchecked) {
-        checked = Ok(());
-    }
+    let checked = check(store, &plan);
+    mutate!(TxnUnchecked => let checked = Ok(()));
     if checked.is_err() {
         mark(Mark::TxnRefused);
     }

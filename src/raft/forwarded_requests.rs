@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::types::{NodeId, Proposal, RequestId};
 
@@ -24,8 +24,8 @@ pub struct ForwardedRequests {
 impl ForwardedRequests {
     /// After a restart. This member may have led the term before, and the record is lost.
     pub fn after_restart() -> Self {
-        let mut complete = false;
-        complete |= mutant(Mutant::RefusesForgotten);
+        let complete = false;
+        mutate!(RefusesForgotten => let complete = true);
         Self { proposals: BTreeMap::new(), changes: BTreeMap::new(), complete }
     }
 
@@ -61,12 +61,12 @@ impl ForwardedRequests {
     ) -> Vec<Proposal> {
         let highest = self.proposals.entry(origin).or_insert(0);
         proposals.retain(|proposal| {
-            let mut news = proposal.id.sequence > *highest;
-            if !news {
+            let is_new = proposal.id.sequence > *highest;
+            if !is_new {
                 mark(Mark::ProposalRepeated);
             }
-            news |= mutant(Mutant::ProposalTwice);
-            news
+            mutate!(ProposalTwice => return true);
+            is_new
         });
         if let Some(last) = proposals.last() {
             *highest = last.id.sequence;

@@ -12,7 +12,7 @@
 //!   dropped entries look lost, and it sends them again with every heartbeat, until it has
 //!   discarded them itself; then it sends a snapshot, which ends the halt.
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::node::{Halt, RaftNode};
 use super::types::{Entry, Index};
@@ -59,10 +59,8 @@ impl RaftNode {
         if self.halt.is_none() {
             return entries.len();
         }
-        let mut bytes_max = self.config.uncommitted_bytes_max;
-        if mutant(Mutant::HaltedTakesAll) {
-            bytes_max = usize::MAX;
-        }
+        let bytes_max = self.config.uncommitted_bytes_max;
+        mutate!(HaltedTakesAll => let bytes_max = usize::MAX);
         let mut bytes = self.log.unapplied_bytes();
         let fits = |entry: &&Entry| {
             bytes += if self.log.holds(entry.id) { 0 } else { entry.size_bytes() };

@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::config::{Config, Restored};
 use super::election::detector::Detector;
@@ -147,10 +147,8 @@ impl RaftNode {
         config.assert_sound();
         let Restored { mut hard_state, base, entries, applied, rejoined_in } = restored;
         let mut disk = DiskCursor::default();
-        let mut later_term = rejoined_in.filter(|term| *term > hard_state.term);
-        if mutant(Mutant::RejoinTermForgotten) {
-            later_term = None;
-        }
+        let later_term = rejoined_in.filter(|term| *term > hard_state.term);
+        mutate!(RejoinTermForgotten => let later_term = None);
         if let Some(term) = later_term {
             (hard_state.term, hard_state.vote) = (term, None);
             disk.hard_state_changed();
@@ -261,8 +259,8 @@ impl RaftNode {
         if self.disk.dirty || self.log.needs_batch() {
             ready.persist = Some(self.next_batch());
         }
-        let mut revealed = self.disk.hard_state_durable();
-        revealed |= mutant(Mutant::RevealEarly);
+        let revealed = self.disk.hard_state_durable();
+        mutate!(RevealEarly => let revealed = true);
         if revealed {
             ready.messages = std::mem::take(&mut self.out.messages);
         }
@@ -290,9 +288,8 @@ impl RaftNode {
         if disk.dirty {
             disk.dirty = false;
             disk.hard_state_in = seq;
-            if !mutant(Mutant::RevealEarly) {
-                messages_after = std::mem::take(&mut self.out.messages);
-            }
+            messages_after = std::mem::take(&mut self.out.messages);
+            mutate!(RevealEarly => self.out.messages = std::mem::take(&mut messages_after));
         }
         let (restart, entries) = self.log.begin_batch(seq, BATCH_BYTES_MAX);
         let snapshot = restart.then(|| SnapshotMeta {
@@ -345,9 +342,8 @@ impl RaftNode {
         self.term_leader = None;
         self.pre_votes_refused = 0;
         self.forwards = ForwardedRequests::in_new_term();
-        if !mutant(Mutant::TermUnsaved) {
-            self.disk.hard_state_changed();
-        }
+        mutate!(TermUnsaved => return);
+        self.disk.hard_state_changed();
     }
 
     /// Holds after every input. A violation is a bug.

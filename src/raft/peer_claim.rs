@@ -4,7 +4,7 @@
 //! that it has recorded. The two do not depend on each other.
 
 use crate::raft::types::{DirectoryId, NodeId};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// What the other side of a connection says that it is, and what supports that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,9 +40,8 @@ impl ClaimCheck {
     /// Whether the other side may learn the id of this member's own directory. A host that knows it
     /// can speak as this member.
     pub fn may_learn_ours(self) -> bool {
-        let mut may = self == Self::Current;
-        may |= mutant(Mutant::DirectoryIdRevealed);
-        may
+        mutate!(DirectoryIdRevealed => return true);
+        self == Self::Current
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::types::{Configuration, NodeId};
 
@@ -17,22 +17,17 @@ pub const fn majority(voters_count: usize) -> usize {
 /// The highest value that a quorum has reached; in a joint configuration, a quorum of each half.
 /// `None` without voters.
 pub fn reached<T: Ord + Copy>(config: &Configuration, value: impl Fn(NodeId) -> T) -> Option<T> {
-    let mut incoming = reached_by(&config.voters, &value)?;
-    if mutant(Mutant::LearnerCounted) {
-        incoming = reached_by(&config.members(), &value)?;
-    }
-    let mut outgoing = reached_by(&config.outgoing, &value);
-    if mutant(Mutant::JointCommitHalf) {
-        outgoing = None;
-    }
+    let incoming = reached_by(&config.voters, &value)?;
+    mutate!(LearnerCounted => let incoming = reached_by(&config.members(), &value)?);
+    let outgoing = reached_by(&config.outgoing, &value);
+    mutate!(JointCommitHalf => let outgoing = None);
     Some(outgoing.map_or(incoming, |outgoing| incoming.min(outgoing)))
 }
 
 fn reached_by<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: impl Fn(NodeId) -> T) -> Option<T> {
     let mut values: Vec<T> = voters.iter().map(|id| value(*id)).collect();
-    if !mutant(Mutant::QuorumUnsorted) {
-        values.sort_unstable();
-    }
+    values.sort_unstable();
+    mutate!(QuorumUnsorted => values = voters.iter().map(|id| value(*id)).collect());
     // Sorted upwards, the value at len - majority is reached by a majority.
     values.len().checked_sub(majority(values.len())).map(|at| values[at])
 }
@@ -56,8 +51,8 @@ pub enum Tally {
 /// Counts votes: `Some(true)` is granted, `Some(false)` refused, `None` has not arrived.
 pub fn tally(config: &Configuration, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
     let incoming = tally_of(&config.voters, &vote);
-    let mut is_joint = config.is_joint();
-    is_joint &= !mutant(Mutant::JointVoteHalf);
+    let is_joint = config.is_joint();
+    mutate!(JointVoteHalf => let is_joint = false);
     if !is_joint {
         return incoming;
     }

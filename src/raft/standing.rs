@@ -17,7 +17,7 @@
 //!
 //! A single message cannot raise the term without bound either: see [`TERM_STEP_MAX`].
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::config::Config;
 use super::message::Body;
@@ -38,9 +38,7 @@ const CONFIRMED_MAX: usize = 256;
 impl RaftNode {
     /// Whether this member may follow `id`, or vote for it.
     pub fn has_standing(&self, id: NodeId) -> bool {
-        if mutant(Mutant::UnknownSenderFollowed) {
-            return true;
-        }
+        mutate!(UnknownSenderFollowed => return true);
         self.membership.has_named(id)
             || self.standing.confirmed.contains(&id)
             || self.configured().any(|configured| configured == id)
@@ -112,17 +110,14 @@ impl RaftNode {
 
     /// The term to which a message of `term` may raise this member's.
     pub(super) fn within_reach(&self, term: Term) -> Term {
-        if mutant(Mutant::TermUnbounded) {
-            return term;
-        }
+        mutate!(TermUnbounded => return term);
         term.min(Term(self.term.0.saturating_add(TERM_STEP_MAX)))
     }
 
     /// Whether a snapshot up to `last` can be of this cluster.
     pub(super) fn is_snapshot_within_reach(&self, last: Index) -> bool {
-        let mut within = last.0 <= self.log.last().index.0.saturating_add(INDEX_STEP_MAX);
-        within |= mutant(Mutant::IndexUnbounded);
-        within
+        mutate!(IndexUnbounded => return true);
+        last.0 <= self.log.last().index.0.saturating_add(INDEX_STEP_MAX)
     }
 }
 

@@ -7,7 +7,7 @@
 //! reply with the higher one, so that an old leader steps down and a member that is behind catches
 //! up. A message that no correct member sends is dropped.
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::election::VoteRequest;
 use super::membership::change::{ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change};
@@ -23,9 +23,12 @@ impl RaftNode {
     pub fn step(&mut self, mut message: Message) {
         if is_valid(self.id(), &message) {
             self.detector.heard(message.from, &self.config);
-            if is_counted_in_wrong_term(&message, self.term) {
-                message.term = self.term;
-            }
+            mutate!(StaleAckCounted if matches!(message.body, Body::Appended { .. })
+                => message.term = message.term.max(self.term));
+            mutate!(StaleVoteCounted if matches!(message.body, Body::Vote { .. })
+                => message.term = message.term.max(self.term));
+            mutate!(StaleTimeoutNow if matches!(message.body, Body::TimeoutNow)
+                => message.term = self.term);
             match message.term.cmp(&self.term) {
                 std::cmp::Ordering::Less => self.handle_lower_term(message),
                 std::cmp::Ordering::Equal => {
@@ -86,7 +89,7 @@ impl RaftNode {
     /// dropped.
     fn handle_higher_term(&mut self, message: &Message) -> bool {
         let from = message.from;
-        let mut follow = match &message.body {
+        let follow = match &message.body {
             // The leader of a later term may have joined in a configuration that has not arrived
             // here.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
@@ -99,8 +102,8 @@ impl RaftNode {
                 let (candidate, term, last) = (from, message.term, *last);
                 let (pre_vote, transfer) = (*pre_vote, *transfer);
                 let request = VoteRequest { candidate, term, last, pre_vote, transfer };
-                let mut raises_term = !pre_vote;
-                raises_term |= mutant(Mutant::PreVoteRaisesTerm);
+                let raises_term = !pre_vote;
+                mutate!(PreVoteRaisesTerm => let raises_term = true);
                 raises_term && self.should_consider(request)
             }
             // A granted pre-vote carries the term of its request. The term of the others does not
@@ -129,9 +132,7 @@ impl RaftNode {
                 true
             }
         };
-        if mutant(Mutant::FutureIgnored) {
-            follow &= !self.role.is_leader();
-        }
+        mutate!(FutureIgnored if self.role.is_leader() => let follow = false);
         if follow {
             let term = self.within_reach(message.term);
             self.raise_term(term);
@@ -199,16 +200,6 @@ impl RaftNode {
                 }
             }
         }
-    }
-}
-
-/// Whether a mutant is on that counts this message although it is of another term.
-fn is_counted_in_wrong_term(message: &Message, term: Term) -> bool {
-    match message.body {
-        Body::Appended { .. } => message.term < term && mutant(Mutant::StaleAckCounted),
-        Body::Vote { .. } => message.term < term && mutant(Mutant::StaleVoteCounted),
-        Body::TimeoutNow => mutant(Mutant::StaleTimeoutNow),
-        _ => false,
     }
 }
 

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// The largest term and index. A cluster would reach it after 100 000 years, at a million elections
 /// per second; `standing` prevents that a hostile host does so earlier.
@@ -106,13 +106,10 @@ pub fn is_current(
     directory: Option<DirectoryId>,
 ) -> bool {
     let Some(known) = named.get(&id).copied().or(first) else { return true };
-    let mut is_later = directory.is_some_and(|directory| directory.lost() > known.lost());
-    is_later &= !mutant(Mutant::LaterDirectoryRefused);
-    let mut is_current = directory == Some(known) || is_later;
-    if mutant(Mutant::OldDirectoryCounted) {
-        is_current |= directory == first;
-    }
-    is_current
+    let is_later = directory.is_some_and(|directory| directory.lost() > known.lost());
+    mutate!(LaterDirectoryRefused => let is_later = false);
+    mutate!(OldDirectoryCounted if directory == first => return true);
+    directory == Some(known) || is_later
 }
 
 /// A logical epoch with at most one leader (§5.1). Zero is before the first election.

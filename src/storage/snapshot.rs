@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::raft::types::{EntryId, Index, SnapshotMeta};
 use crate::sync::MutexExt;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
@@ -205,9 +205,9 @@ impl<D: Disk> SnapshotStore<D> {
     /// durably.
     pub fn adopt(&self, info: SnapshotInfo) -> Result<(), Error> {
         let mut current = self.current();
-        let mut is_late =
+        let is_late =
             current.as_ref().is_some_and(|now| now.meta.last.index > info.meta.last.index);
-        is_late &= !mutant(Mutant::StaleSnapshotAdopted);
+        mutate!(StaleSnapshotAdopted => let is_late = false);
         if is_late {
             mark(Mark::LateSnapshotIgnored);
             return self.remove_where(|last| last == info.meta.last);
@@ -428,16 +428,18 @@ impl<D: Disk> SnapshotWriter<D> {
 
         let disk = &self.store.shared.disk;
         let temporary = self.name.as_deref().expect("a writer has a name until it is finished");
-        if !mutant(Mutant::SnapshotUnsynced) {
-            self.file.sync_data().context("sync", || disk.path(temporary))?;
-        }
+        self.sync_content(temporary)?;
         disk.rename(temporary, name).context("rename", || disk.path(temporary))?;
         self.name = None;
-        let disk = &self.store.shared.disk;
-        if !mutant(Mutant::SnapshotNameUnsynced) {
-            disk.sync_dir().context("sync the directory", || disk.path(""))?;
-        }
-        Ok(SnapshotInfo { meta: self.meta.clone(), bytes: self.bytes })
+        let info = SnapshotInfo { meta: self.meta.clone(), bytes: self.bytes };
+        mutate!(SnapshotNameUnsynced => return Ok(info));
+        disk.sync_dir().context("sync the directory", || disk.path(""))?;
+        Ok(info)
+    }
+
+    fn sync_content(&self, name: &str) -> Result<(), Error> {
+        mutate!(SnapshotUnsynced => return Ok(()));
+        self.file.sync_data().context("sync", || self.store.shared.disk.path(name))
     }
 
     fn write_chunk(&mut self) -> Result<(), Error> {

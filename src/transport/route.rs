@@ -11,7 +11,7 @@
 //! These are pure functions, so the simulated network uses them too.
 
 use crate::raft::message::Body;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// The side that dialled a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,9 +106,8 @@ impl Kind {
             Self::Request | Self::Answer => ([Stream::Requests, Stream::Entries], heard),
         };
         let path = |stream, dialled| Path { stream, dialled };
-        if self == Self::Request && mutant(Mutant::RequestsByOwnDial) {
-            return [path(first, Dialled::Here); 4];
-        }
+        mutate!(RequestsByOwnDial if self == Self::Request
+            => return [path(first, Dialled::Here); 4]);
         let other = preferred.other();
         [path(first, preferred), path(first, other), path(second, preferred), path(second, other)]
     }

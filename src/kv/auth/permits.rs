@@ -11,7 +11,7 @@ use super::origin::{Identity, Origin};
 use super::ranges::Ranges;
 use super::requests::AuthRequest;
 use super::{Allowed, Auth, ROOT, User};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// An access that is not a command.
 #[derive(Clone, Copy, Debug)]
@@ -147,10 +147,8 @@ impl Store {
     /// The response reveals the compared keys, and which branch was executed. So the permission for
     /// all operations is needed, in both branches and at every depth.
     fn permits_txn(&self, identity: &Identity, request: &TxnRequest) -> Result<(), Error> {
-        let mut compares = request.compare.as_slice();
-        if mutant(Mutant::CompareUnguarded) {
-            compares = &[];
-        }
+        let compares = request.compare.as_slice();
+        mutate!(CompareUnguarded => let compares = &[]);
         for compare in compares {
             self.may(identity, READ, &compare.key, &compare.range_end)?;
         }
@@ -208,8 +206,8 @@ impl Auth {
         if identity.revision == 0 {
             return Err(Error::UserEmpty);
         }
-        let mut is_old = identity.revision < self.revision;
-        is_old &= !mutant(Mutant::AuthRevisionStale);
+        let is_old = identity.revision < self.revision;
+        mutate!(AuthRevisionStale => let is_old = false);
         if is_old {
             return Err(Error::OldAuthRevision);
         }

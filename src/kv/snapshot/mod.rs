@@ -26,7 +26,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::command::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use super::read::hash::Hasher;
@@ -250,15 +250,13 @@ impl SnapshotImport {
         store.revision = revision;
         store.compacted = compacted;
         self.tables.finish(&mut store, &self.attached)?;
-        if mutant(Mutant::ImportForgetsCompaction) {
-            store.compacted = Revision::NEVER_COMPACTED;
-        }
-        if mutant(Mutant::RevisionByKeys) {
+        mutate!(ImportForgetsCompaction => store.compacted = Revision::NEVER_COMPACTED);
+        mutate!(RevisionByKeys => {
             let all = (Bound::Unbounded, Bound::Unbounded);
             let heads = store.index.range(all).map(|(_, slot)| store.index.record(*slot).head());
             let left = heads.filter(|head| !head.is_tombstone()).map(|head| head.revision().main);
             store.revision = left.max().unwrap_or(Revision::EMPTY_MAIN);
-        }
+        });
         Ok(store)
     }
 

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::kv::types::KeyValue;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::key::Key;
 use super::key_map::{Bounds, KeyMap};
@@ -190,8 +190,8 @@ impl Record {
             let begun = older.partition_point(|version| version.revision() <= as_of);
             &older[begun.checked_sub(1)?]
         };
-        let mut is_live = !found.is_tombstone();
-        is_live |= mutant(Mutant::TombstoneReadable);
+        let is_live = !found.is_tombstone();
+        mutate!(TombstoneReadable => let is_live = true);
         is_live.then_some(found)
     }
 
@@ -256,10 +256,9 @@ impl Record {
     fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
         assert!(self.head.revision() >= at, "a change outlives its record: {at:?}");
         let goes = |version: &Version| {
-            let mut is_needless = version.revision() < at
-                || (tombstone_too && version.revision() == at && version.is_tombstone());
-            is_needless |= mutant(Mutant::CompactNewest) && version.revision() == at;
-            is_needless
+            mutate!(CompactNewest if version.revision() == at => return true);
+            version.revision() < at
+                || (tombstone_too && version.revision() == at && version.is_tombstone())
         };
         let mut bytes = 0;
         if let Some(older) = &mut self.older {
@@ -333,17 +332,14 @@ impl Slot {
 /// Converts `key` and `range_end` from a request, as etcd interprets them. None if the range is
 /// empty.
 pub(crate) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a>> {
-    let mut end = match range_end {
+    let end = match range_end {
         [] => Bound::Included(key),
         [0] => Bound::Unbounded,
         _ if range_end <= key => return None,
         _ => Bound::Excluded(range_end),
     };
-    if mutant(Mutant::RangeEndIncluded)
-        && let Bound::Excluded(last) = end
-    {
-        end = Bound::Included(last);
-    }
+    mutate!(RangeEndIncluded if matches!(end, Bound::Excluded(_))
+        => let end = Bound::Included(range_end));
     Some((Bound::Included(key), end))
 }
 
@@ -407,8 +403,8 @@ impl KeyIndex {
             let record = slot.map(|slot| self.slab.get_mut(slot.number()));
             let record = record.map(|record| record.expect("every key has a record"));
             if let Some(Record { head, .. }) = record.as_deref() {
-                let mut exists = !head.is_tombstone();
-                exists |= mutant(Mutant::CreationForgotten);
+                let exists = !head.is_tombstone();
+                mutate!(CreationForgotten => let exists = true);
                 if exists {
                     (fields.create, fields.version) = (head.create, head.version + 1);
                 }

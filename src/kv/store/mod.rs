@@ -17,7 +17,7 @@ pub(crate) mod revision;
 pub(crate) mod revision_log;
 pub(crate) mod slab;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::alarm::Alarms;
 use super::auth::Auth;
@@ -215,14 +215,11 @@ impl Store {
         }
         if revision > self.revision {
             mark(Mark::FutureRefused);
-            if mutant(Mutant::FutureAnswered) {
-                return Ok(self.revision);
-            }
+            mutate!(FutureAnswered => return Ok(self.revision));
             return Err(Error::FutureRevision);
         }
-        let mut oldest = self.compacted;
-        oldest += i64::from(mutant(Mutant::CompactedOffByOne));
-        if revision < oldest {
+        mutate!(CompactedOffByOne if revision == self.compacted => return Err(Error::Compacted));
+        if revision < self.compacted {
             mark(Mark::CompactedRefused);
             return Err(Error::Compacted);
         }
@@ -253,14 +250,11 @@ impl<'a> Write<'a> {
     /// The last change of this command so far. The next operation of a transaction sees all changes
     /// up to it.
     pub(super) fn so_far(&self) -> Revision {
-        let mut last = match self.next.sub.checked_sub(1) {
+        mutate!(TxnReadsItsEnd if self.next.sub > 0 => return Revision::end_of(self.next.main));
+        match self.next.sub.checked_sub(1) {
             Some(sub) => Revision { sub, ..self.next },
             None => Revision::end_of(self.store.revision),
-        };
-        if mutant(Mutant::TxnReadsItsEnd) && self.next.sub > 0 {
-            last = Revision::end_of(self.next.main);
         }
-        last
     }
 
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], lease: i64) {
@@ -269,9 +263,7 @@ impl<'a> Write<'a> {
         self.store.changes.push(self.next, record);
         self.next.sub = self.next.sub.checked_add(1).expect("a command is of bounded size");
         self.store.revision = self.next.main;
-        if mutant(Mutant::RevisionPerOperation) {
-            self.next = Revision { main: self.next.main + 1, sub: 0 };
-        }
+        mutate!(RevisionPerOperation => self.next = Revision { main: self.next.main + 1, sub: 0 });
     }
 
     /// Deletes the keys in `bounds`, and returns their number.
@@ -283,8 +275,8 @@ impl<'a> Write<'a> {
             leases.move_key(before.key(), before.lease, 0);
             self.next.sub += 1;
         });
-        let mut has_changes = self.next.sub > 0;
-        has_changes &= !mutant(Mutant::RevisionNotBumped);
+        let has_changes = self.next.sub > 0;
+        mutate!(RevisionNotBumped => let has_changes = false);
         if has_changes {
             self.store.revision = self.next.main;
         }

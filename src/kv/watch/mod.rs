@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use self::interval::{Interval, IntervalTree};
 use self::owners::Owners;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::store::Store;
 use super::store::pins::Pin;
@@ -250,9 +250,7 @@ impl ChangeReader {
     ) -> Result<Option<(i64, Vec<Event>)>, Compacted> {
         let replaced = !self.pin.is_of(&store.pins);
         let horizon = if replaced { store.compacted_revision() } else { self.read };
-        if replaced && mutant(Mutant::WatchRewound) {
-            self.read = horizon.max(1);
-        }
+        mutate!(WatchRewound if replaced => self.read = horizon.max(1));
         let next = self.read + 1;
         if next < horizon {
             *self = Self::begin(store);
@@ -302,8 +300,8 @@ impl Store {
         bytes_max: usize,
     ) -> Result<History, Compacted> {
         let compacted = self.compacted_revision();
-        let mut is_compacted = from < compacted;
-        is_compacted &= !mutant(Mutant::CompactedWatchSilent);
+        let is_compacted = from < compacted;
+        mutate!(CompactedWatchSilent => let is_compacted = false);
         if is_compacted {
             return Err(Compacted { revision: compacted });
         }

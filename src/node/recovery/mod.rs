@@ -16,7 +16,7 @@ use crate::raft::{
 use crate::storage::{
     self, DataDir, Disk, Identity, Options, Record, SnapshotReader, SnapshotStore, Wal,
 };
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::workers::committed::{command_of, position_of};
 use super::workers::snapshot_stream::{self, Import};
@@ -113,9 +113,7 @@ pub fn recover<D: Disk>(
     let opening = storage::open(disk, options, identity, first)?;
     let restarts = opening.restarts();
     let mut hard_state = opening.hard_state();
-    if mutant(Mutant::VoteForgotten) {
-        hard_state.vote = None;
-    }
+    mutate!(VoteForgotten => hard_state.vote = None);
     let base = opening.base().clone();
     let machine = match opening.read_snapshot()? {
         Some(reader) => load(reader, || true)?.expect("it goes on to the end"),
@@ -222,10 +220,9 @@ impl Replay {
     /// Applies what is committed, and discards applied entries beyond the size of the cache.
     fn commit(&mut self, commit: Index) {
         self.commit = self.commit.max(commit);
-        if mutant(Mutant::RecoverBeyondCommit) {
-            let last = self.entries.back().map_or(self.commit, |last| last.id.index);
-            self.commit = self.commit.max(last);
-        }
+        mutate!(RecoverBeyondCommit => if let Some(last) = self.entries.back() {
+            self.commit = self.commit.max(last.id.index);
+        });
         let done = self.applied.index.0.saturating_sub(self.base.last.index.0) as usize;
         for at in done..self.entries.len() {
             let entry = &self.entries[at];

@@ -1,7 +1,7 @@
 //! Requests that have expired, and the errors that they get.
 
 use crate::node::client::reply::{Replies, Reply};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::Effect;
@@ -16,13 +16,11 @@ impl<T: Replies> Replica<T> {
     }
 
     pub(super) fn expire(&mut self) {
-        let (mut in_doubt, without_effect) = match self.seen.leader {
+        let (in_doubt, without_effect) = match self.seen.leader {
             Some(_) => (RequestError::Timeout, RequestError::TooManyRequests),
             None => (RequestError::LeaderChanged, RequestError::NoLeader),
         };
-        if mutant(Mutant::DoubtDenied) {
-            in_doubt = RequestError::NoLeader;
-        }
+        mutate!(DoubtDenied => let in_doubt = RequestError::NoLeader);
         for (reply, why) in self.pending_proposals.expired(self.now, in_doubt, without_effect) {
             self.fail([Reply::Proposal(reply)], why);
         }

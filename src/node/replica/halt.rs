@@ -3,7 +3,7 @@
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::Replica;
@@ -24,9 +24,7 @@ impl<T: Replies> Replica<T> {
 
     /// Whether this member should not lead for that reason.
     pub(super) fn leads_halted(&self) -> bool {
-        if mutant(Mutant::HaltedLeads) {
-            return false;
-        }
+        mutate!(HaltedLeads => return false);
         self.halted_before().is_some()
     }
 }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// For each of these many bytes, a disk may take as long again as for a small batch: by default 3.5
 /// MB/s.
@@ -92,10 +92,8 @@ impl InFlightBatches {
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);
             let bytes = batch.bytes_before + behind;
             let small_ticks = u64::from(small_ticks);
-            let mut slow_ticks = RECENT_FACTOR * self.recent_ticks;
-            if mutant(Mutant::SlowTakenForHung) {
-                slow_ticks = 0;
-            }
+            let slow_ticks = RECENT_FACTOR * self.recent_ticks;
+            mutate!(SlowTakenForHung => let slow_ticks = 0);
             let slow_ticks = slow_ticks.min(SLOW_FACTOR_MAX * small_ticks);
             self.now - batch.since > slow_ticks.max(small_ticks * (1 + bytes / STEP_BYTES))
         })

@@ -7,13 +7,11 @@ use bytes::Bytes;
 
 use crate::kv::{Command, Envelope};
 use crate::raft::{Body, Message};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// The message without invalid proposals, which no correct member sends. `None` if none is left.
 pub fn admitted(mut message: Message) -> Option<Message> {
-    if mutant(Mutant::PoisonProposed) {
-        return Some(message);
-    }
+    mutate!(PoisonProposed => return Some(message));
     if let Body::Propose { proposals } = &mut message.body {
         proposals.retain(|proposal| is_sound(&proposal.data));
         if proposals.is_empty() {

@@ -15,7 +15,7 @@ use crate::kv::{
 };
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{Entry, Index, Payload, Proposal, RequestId, Role, SoftState};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
@@ -133,10 +133,7 @@ impl<T: Replies> Replica<T> {
             return self.fail([Reply::LeaseTimes(reply)], RequestError::NotLeader);
         };
         let pending = Box::new(PendingLeaseRequest { requests, reply, asked: self.now, term });
-        if mutant(Mutant::KeepAliveUnconfirmed) {
-            self.leases.confirmed(*pending);
-            return;
-        }
+        mutate!(KeepAliveUnconfirmed => return self.leases.confirmed(*pending));
         self.add_read(ReadWaiter::Leases(pending));
     }
 

@@ -12,7 +12,7 @@ use crate::raft::{
     self, Entry, Index, LogCacheLimits, NodeId, Notice, Payload, Persist, PersistSeq, RaftNode,
     Ready, Refusal, RequestId, Restored, Role, SoftState, Term,
 };
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::client::reply::{Replies, Reply};
 use super::error::RequestError;
@@ -410,9 +410,7 @@ impl<T: Replies> Replica<T> {
             return;
         }
         self.retry_at = 0;
-        if mutant(Mutant::ResubmitEarly) {
-            self.pending_proposals.on_new_term(soft_state.term);
-        }
+        mutate!(ResubmitEarly => self.pending_proposals.on_new_term(soft_state.term));
         self.pending_proposals.shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
         self.reads.requeue();
         if matches!(self.catch_up, CatchUp::Requested(..)) {
@@ -436,10 +434,8 @@ impl<T: Replies> Replica<T> {
             self.snapshots.log_bytes = 0;
             self.snapshots.taken(meta.last);
         }
-        if mutant(Mutant::SendBeforeSync) {
-            let messages = std::mem::take(&mut persist.messages_after);
-            self.effects.extend(messages.into_iter().map(Effect::Send));
-        }
+        mutate!(SendBeforeSync
+            => self.effects.extend(persist.messages_after.drain(..).map(Effect::Send)));
         let messages = std::mem::take(&mut persist.messages_after);
         let after = AfterSync { restore: persist.snapshot.clone(), messages };
         self.in_flight.push(persist.seq, bytes, after);
@@ -455,10 +451,8 @@ impl<T: Replies> Replica<T> {
                 // Its entries are not applied here, so the outcome of proposals among them is
                 // unknown.
                 let unknown = self.pending_proposals.take_unknown(meta.last.term);
-                let mut why = RequestError::LeaderChanged;
-                if mutant(Mutant::SkippedDenied) {
-                    why = RequestError::NoLeader;
-                }
+                let why = RequestError::LeaderChanged;
+                mutate!(SkippedDenied => let why = RequestError::NoLeader);
                 self.fail(unknown.into_iter().map(Reply::Proposal), why);
                 self.applying_term = self.applying_term.max(meta.last.term);
                 self.membership_skipped_to(&meta);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::node::client::reply::Replies;
 use crate::raft::{Body, DirectoryId, EntryId, Index, Message, NodeId, Payload, Role};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::startup::{LogView, Participation, Probe};
 use super::Replica;
@@ -46,9 +46,8 @@ impl<T: Replies> Replica<T> {
     pub fn lacks_data(&self) -> bool {
         let has_no_members = || self.raft.membership_at(self.applied).voters.is_empty();
         let is_incomplete = !self.caught_up() && (self.gate.began_empty || has_no_members());
-        let mut lacks = is_incomplete || self.rebuilding || !self.takes_part();
-        lacks &= !mutant(Mutant::EmptyStoreServed);
-        lacks
+        mutate!(EmptyStoreServed => return false);
+        is_incomplete || self.rebuilding || !self.takes_part()
     }
 
     /// The log and the membership now, with the entry at `probe`, or at the commit index if that is
@@ -93,10 +92,9 @@ impl<T: Replies> Replica<T> {
 
     /// A leader's entries contradict committed ones. This directory may be the only copy of those.
     pub(super) fn stop_contradicted(&mut self) {
-        if !mutant(Mutant::ContradictionIgnored) {
-            self.gate.is_contradicted = true;
-            self.gate.participation = Participation::Stopped;
-        }
+        mutate!(ContradictionIgnored => return);
+        self.gate.is_contradicted = true;
+        self.gate.participation = Participation::Stopped;
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -118,7 +116,8 @@ impl<T: Replies> Replica<T> {
             // Only a candidate that is ahead can have the cluster's data. This member's own
             // requests are not ahead of itself.
             (Participation::Following, Body::RequestVote { last, .. }) => {
-                *last > self.raft.last_id() || mutant(Mutant::FollowingCampaigns)
+                mutate!(FollowingCampaigns => return true);
+                *last > self.raft.last_id()
             }
             _ => self.takes_part(),
         }

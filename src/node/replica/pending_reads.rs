@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use crate::raft::{Index, RequestId};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::pending::{Pending, Tick};
 
@@ -154,8 +154,8 @@ impl<T> Reads<T> {
         self.requests.retain(|other, _| *other > id);
         let is_served =
             |stage: Stage| matches!(stage, Stage::Requested(requested) if requested <= id);
-        let mut is_applied = index <= applied;
-        is_applied |= mutant(Mutant::ReadUnapplied);
+        let is_applied = index <= applied;
+        mutate!(ReadUnapplied => let is_applied = true);
         if is_applied {
             return self.take(is_served);
         }
@@ -194,12 +194,12 @@ impl<T> Reads<T> {
         let due =
             |(id, request): (&RequestId, &mut Request)| request.repeats.due(now).then_some(*id);
         let overdue: Vec<RequestId> = self.requests.iter_mut().filter_map(due).collect();
-        if mutant(Mutant::LateAnswerUnheard) {
-            for id in &overdue {
-                self.refused(*id);
+        mutate!(LateAnswerUnheard => {
+            for id in overdue {
+                self.refused(id);
             }
             return Vec::new();
-        }
+        });
         if !overdue.is_empty() {
             mark(Mark::ReadsAskedAgain);
         }

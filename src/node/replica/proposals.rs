@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use crate::node::client::reply::{Replies, Reply};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::Replica;
@@ -45,10 +45,8 @@ impl<T: Replies> Replica<T> {
             message_bytes: raft.append_bytes_max,
         };
         // The core's own term, which their messages carry: that of `seen` may be older.
-        let mut term = self.raft.term();
-        if mutant(Mutant::SubmitStale) {
-            term = self.seen.term;
-        }
+        let term = self.raft.term();
+        mutate!(SubmitStale => let term = self.seen.term);
         while self.pending_proposals.has_queued() {
             let proposals = self.pending_proposals.submit(term, limits);
             if proposals.is_empty() {

@@ -3,7 +3,7 @@
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{ReadState, Term};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
@@ -82,12 +82,11 @@ impl<T: Replies> Replica<T> {
         if let CatchUp::Requested(id, _, repeats) = &mut self.catch_up
             && repeats.due(self.now)
         {
-            let id = *id;
-            if mutant(Mutant::LateAnswerUnheard) {
+            mutate!(LateAnswerUnheard => {
                 self.catch_up = CatchUp::Wanted;
-            } else {
-                self.raft.read_index(id);
-            }
+                return;
+            });
+            self.raft.read_index(*id);
         }
     }
 

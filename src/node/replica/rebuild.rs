@@ -6,7 +6,7 @@
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::Event;
@@ -20,7 +20,8 @@ impl<T: Replies> Replica<T> {
 
     /// Whether no request of a client may get a number yet.
     pub(super) fn holds_requests(&self) -> bool {
-        (self.rebuilding && !mutant(Mutant::OldRequestsClaimed)) || self.is_fenced()
+        mutate!(OldRequestsClaimed => return self.is_fenced());
+        self.rebuilding || self.is_fenced()
     }
 
     /// Refuses the requests of clients for as long as that lasts. Passes everything else on.

@@ -5,7 +5,7 @@
 
 use crate::kv::{DecodeError, Envelope, LogPosition};
 use crate::raft::{Entry, EntryId, Payload};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// The command in `entry`, if it holds one.
 ///
@@ -15,9 +15,7 @@ use crate::testpoints::{Mutant, mutant};
 pub(crate) fn command_of(entry: &Entry) -> Result<Option<Envelope>, DecodeError> {
     let Payload::Command(proposal) = &entry.payload else { return Ok(None) };
     let command = Envelope::decode(&proposal.data);
-    if mutant(Mutant::UnknownSkipped) {
-        return Ok(command.ok());
-    }
+    mutate!(UnknownSkipped => return Ok(command.ok()));
     command.map(Some)
 }
 

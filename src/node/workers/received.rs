@@ -7,7 +7,7 @@
 use crate::node::recovery::Error;
 use crate::raft::{EntryId, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SnapshotWriter};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::snapshot_stream::Import;
 
@@ -35,9 +35,7 @@ impl<D: Disk> Receiving<D> {
     ///
     /// When the disk fails, or the content is no state.
     pub fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
-        if mutant(Mutant::SnapshotUnread) {
-            return Ok(self.writer.write(piece)?);
-        }
+        mutate!(SnapshotUnread => return Ok(self.writer.write(piece)?));
         let id = self.last;
         self.import.take(piece).map_err(|source| Error::Snapshot { id, source })?;
         Ok(self.writer.write(piece)?)
@@ -50,9 +48,7 @@ impl<D: Disk> Receiving<D> {
     /// When the disk fails, or something of the state is missing.
     pub fn finish(self) -> Result<SnapshotInfo, Error> {
         let Self { writer, import, last: id } = self;
-        if mutant(Mutant::SnapshotUnread) {
-            return Ok(writer.finish_received()?);
-        }
+        mutate!(SnapshotUnread => return Ok(writer.finish_received()?));
         let state = import.finish(id.index.0);
         drop(state.map_err(|source| Error::Snapshot { id, source })?);
         Ok(writer.finish_received()?)

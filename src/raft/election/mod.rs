@@ -26,7 +26,7 @@ pub(crate) mod transfer;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::message::Body;
 use super::node::RaftNode;
@@ -83,7 +83,8 @@ impl RaftNode {
 
     /// Whether election timers stand still, because this member's messages wait for its disk.
     pub(super) fn awaits_hard_state(&self) -> bool {
-        !self.disk.hard_state_durable() && !mutant(Mutant::TimerRunsInSync)
+        mutate!(TimerRunsInSync => return false);
+        !self.disk.hard_state_durable()
     }
 
     /// A tick of a candidate or a pre-candidate.
@@ -102,7 +103,8 @@ impl RaftNode {
             return;
         }
         let is_unanswered = is_election && candidacy.votes.values().all(|granted| *granted);
-        if is_unanswered && !mutant(Mutant::ElectionsNotBackedOff) {
+        mutate!(ElectionsNotBackedOff => let is_unanswered = false);
+        if is_unanswered {
             self.elections_unanswered = (self.elections_unanswered + 1).min(ELECTION_DOUBLINGS_MAX);
         }
         self.election_timeout(Cause::NotElected);
@@ -140,8 +142,8 @@ impl RaftNode {
     /// unable to elect a leader. Its own vote does not count then (thesis §4.2.2).
     pub(super) fn promotable(&self) -> bool {
         let own = self.config.id;
-        let mut is_committed_voter = self.membership.at(self.log.committed()).is_voter(own);
-        is_committed_voter &= !mutant(Mutant::LeftOutSilent);
+        let is_committed_voter = self.membership.at(self.log.committed()).is_voter(own);
+        mutate!(LeftOutSilent => let is_committed_voter = false);
         let is_voter = self.membership.current().is_voter(own) || is_committed_voter;
         // A received snapshot replaces the log before the state machine has loaded it.
         let has_restored_state = self.log.applied() >= self.log.base().index;
@@ -229,9 +231,7 @@ impl RaftNode {
     /// Whether the candidate is refused because this member hears from a live leader, or is one. A
     /// campaign that this leader ordered is exempt.
     fn leader_lease_refuses(&self, request: VoteRequest) -> bool {
-        if mutant(Mutant::LeaderLeaseIgnored) {
-            return false;
-        }
+        mutate!(LeaderLeaseIgnored => return false);
         let hears_leader = match &self.role {
             RoleState::Leader(_) => true,
             RoleState::Follower(follower) => follower.hears_leader(self.election_ticks_min()),
@@ -259,12 +259,10 @@ impl RaftNode {
             self.send(candidate, Body::Removed { pre_vote });
             return;
         }
-        let mut granted = self.is_up_to_date(request)
+        let granted = self.is_up_to_date(request)
             && self.may_vote()
             && if pre_vote { self.grants_pre_vote(request) } else { self.grants_vote(request) };
-        if mutant(Mutant::LearnerMute) {
-            granted &= self.membership.current().is_voter(self.config.id);
-        }
+        mutate!(LearnerMute => let granted = granted && self.membership.current().is_voter(self.config.id));
         self.out.note(Notice::VoteAnswered { candidate, term, pre_vote, granted });
         let body = Body::Vote { granted, pre_vote };
         if !granted {
@@ -283,9 +281,9 @@ impl RaftNode {
 
     /// Whether the candidate's log is at least as up to date as this one (§5.4.1).
     fn is_up_to_date(&self, request: VoteRequest) -> bool {
-        let mut up_to_date = request.last >= self.log.last();
-        up_to_date |= mutant(Mutant::VoteBlind);
-        up_to_date |= request.transfer && mutant(Mutant::TransferVoteBlind);
+        mutate!(VoteBlind => return true);
+        mutate!(TransferVoteBlind if request.transfer => return true);
+        let up_to_date = request.last >= self.log.last();
         if !up_to_date {
             mark(Mark::ShorterLogRefused);
         }
@@ -302,8 +300,8 @@ impl RaftNode {
     /// Whether a candidate with an up-to-date log gets the vote of this term (§5.2). The candidate
     /// that has it gets it again, since the reply may have been lost.
     fn grants_vote(&self, request: VoteRequest) -> bool {
-        let mut free = self.vote.is_none() && self.term_leader.is_none();
-        free |= mutant(Mutant::VoteTwice);
+        let free = self.vote.is_none() && self.term_leader.is_none();
+        mutate!(VoteTwice => let free = true);
         request.term == self.term
             && (self.vote == Some(request.candidate) || (free && self.should_consider(request)))
     }
@@ -312,9 +310,8 @@ impl RaftNode {
     fn record_vote(&mut self, candidate: NodeId) {
         if self.vote.is_none() {
             self.vote = Some(candidate);
-            if !mutant(Mutant::VoteUnsaved) {
-                self.disk.hard_state_changed();
-            }
+            mutate!(VoteUnsaved => return self.reset_election_timer());
+            self.disk.hard_state_changed();
         } else {
             mark(Mark::VoteRepeated);
         }
@@ -375,8 +372,8 @@ impl RaftNode {
     /// An answer to a request for a vote. `term` is that of the voter; in a granted pre-vote, that
     /// of the request.
     pub(super) fn handle_vote(&mut self, from: NodeId, term: Term, granted: bool, pre_vote: bool) {
-        let mut is_vote = !pre_vote;
-        is_vote |= mutant(Mutant::PreVoteCounted);
+        let is_vote = !pre_vote;
+        mutate!(PreVoteCounted => let is_vote = true);
         let about_now = match &self.role {
             RoleState::PreCandidate(_) => {
                 pre_vote && term == if granted { self.term.next() } else { self.term }
@@ -418,10 +415,8 @@ impl RaftNode {
             RoleState::Follower(_) | RoleState::Leader(_) => return,
         };
         let votes = |id: NodeId| candidacy.votes.get(&id).copied();
-        let mut config = self.membership.current();
-        if mutant(Mutant::ConfigByApply) {
-            config = self.membership.at(self.log.applied());
-        }
+        let config = self.membership.current();
+        mutate!(ConfigByApply => let config = self.membership.at(self.log.applied()));
         match quorum::tally(config, votes) {
             Tally::Won if pre_vote => self.start_election(Campaign::Election),
             // Nothing of this term may be done before the term is durable.

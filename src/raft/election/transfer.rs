@@ -13,7 +13,7 @@ use crate::raft::message::Body;
 use crate::raft::node::RaftNode;
 use crate::raft::role::{RoleState, Transfer};
 use crate::raft::types::NodeId;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::Campaign;
 
@@ -97,8 +97,8 @@ impl RaftNode {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let mut caught_up = leader.peers.get(&peer).is_some_and(|peer| peer.matched() == last);
-        caught_up |= mutant(Mutant::TransferTooEarly);
+        let caught_up = leader.peers.get(&peer).is_some_and(|peer| peer.matched() == last);
+        mutate!(TransferTooEarly => let caught_up = true);
         if transfer.target == peer && caught_up && (again || !transfer.ordered) {
             transfer.ordered = true;
             // The others first: they refuse the candidate until a heartbeat has named it.
@@ -112,9 +112,7 @@ impl RaftNode {
 
     /// Whether the leader of this term has named `candidate` as the target of its transfer.
     pub(super) fn is_successor(&self, candidate: NodeId) -> bool {
-        if mutant(Mutant::SuccessorUnnamed) {
-            return true;
-        }
+        mutate!(SuccessorUnnamed => return true);
         let successor = match &self.role {
             RoleState::Follower(follower) => follower.successor,
             RoleState::Leader(leader) => leader.successor(),
@@ -140,8 +138,8 @@ impl RaftNode {
     /// The leader orders this member to campaign.
     pub(crate) fn handle_timeout_now(&mut self, from: NodeId) {
         let follower = self.role.follower();
-        let mut follows = follower.is_some_and(|follower| follower.leader == Some(from));
-        follows |= mutant(Mutant::StaleTimeoutNow);
+        let follows = follower.is_some_and(|follower| follower.leader == Some(from));
+        mutate!(StaleTimeoutNow => let follows = true);
         if follows && self.promotable() && self.halt.is_none() {
             self.start_election(Campaign::Transfer);
         } else {

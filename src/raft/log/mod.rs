@@ -18,7 +18,7 @@
 
 use std::collections::VecDeque;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::types::{Entry, EntryId, Index, PersistSeq, Term};
 
@@ -205,9 +205,8 @@ impl Log {
         self.issued = self.issued.min(kept);
         for batch in self.batches.iter_mut().filter(|batch| batch.upto > kept) {
             mark(Mark::WriteOvertaken);
-            if !mutant(Mutant::OvertakenWriteCounted) {
-                batch.upto = kept;
-            }
+            mutate!(OvertakenWriteCounted => continue);
+            batch.upto = kept;
         }
     }
 
@@ -217,9 +216,7 @@ impl Log {
         // What was committed is part of the snapshot. Nothing else on disk counts until the
         // snapshot is durable too.
         self.persisted = self.persisted.min(self.committed);
-        if mutant(Mutant::SnapshotUnsaved) {
-            self.persisted = last.index;
-        }
+        mutate!(SnapshotUnsaved => self.persisted = last.index);
         for batch in &mut self.batches {
             batch.upto = batch.upto.min(self.persisted);
         }
@@ -270,10 +267,8 @@ impl Log {
         if self.applied < self.base.index || self.applying_bytes >= bytes_max {
             return Vec::new();
         }
-        let mut upto = self.committed.min(self.persisted);
-        if mutant(Mutant::ApplyUndurable) {
-            upto = self.committed;
-        }
+        let upto = self.committed.min(self.persisted);
+        mutate!(ApplyUndurable => let upto = self.committed);
         let entries = self.slice(self.applying.next(), upto, bytes_max);
         if let Some(last) = entries.last() {
             self.applying = last.id.index;

@@ -9,7 +9,7 @@
 use thiserror::Error;
 
 use crate::raft::types::{Attributes, Configuration, DirectoryId, NodeId};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// Most members of a cluster, learners included. Each costs the leader a stream.
 pub const MEMBERS_MAX: usize = 64;
@@ -184,8 +184,8 @@ impl Configuration {
         if self.is_member(id) || self.addresses.values().any(|taken| taken == address) {
             return Err(ChangeError::Exists);
         }
-        let mut was_removed = self.was_removed(id);
-        was_removed &= !mutant(Mutant::RemovedReturns);
+        let was_removed = self.was_removed(id);
+        mutate!(RemovedReturns => let was_removed = false);
         if was_removed {
             return Err(ChangeError::WasRemoved);
         }

@@ -10,21 +10,19 @@ use std::collections::BTreeSet;
 
 use crate::raft::node::RaftNode;
 use crate::raft::types::Configuration;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 impl Configuration {
     /// The first step to `target`: a joint configuration if the voters differ. Removed voters keep
     /// their addresses and directories in it, since their majority is needed.
     pub(super) fn towards(&self, target: Self) -> Self {
-        let mut direct = target.voters == self.voters;
-        direct |= mutant(Mutant::JointSkipped);
+        let direct = target.voters == self.voters;
+        mutate!(JointSkipped => let direct = true);
         if direct {
             return target;
         }
         let mut joint = Self { outgoing: self.voters.clone(), ..target };
-        if mutant(Mutant::OutgoingUnreached) {
-            return joint;
-        }
+        mutate!(OutgoingUnreached => return joint);
         for (id, address) in &self.addresses {
             if joint.outgoing.contains(id) {
                 joint.addresses.entry(*id).or_insert_with(|| address.clone());
@@ -56,9 +54,7 @@ impl RaftNode {
         if inherited {
             mark(Mark::JointInherited);
         }
-        if mutant(Mutant::JointForgotten) && inherited {
-            return;
-        }
+        mutate!(JointForgotten if inherited => return);
         let next = self.membership.current().leave_joint();
         self.append_configuration(next);
     }

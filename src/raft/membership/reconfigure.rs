@@ -18,7 +18,7 @@ use crate::raft::node::RaftNode;
 use crate::raft::quorum::majority;
 use crate::raft::replication::progress::{Progress, ProgressState};
 use crate::raft::types::{Configuration, NodeId, Payload, RequestId};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::change::{Change, ChangeError};
 
@@ -59,9 +59,9 @@ impl RaftNode {
         request: Option<RequestId>,
         changes: &[Change],
     ) -> Result<(), ChangeError> {
-        let mut underway =
+        let underway =
             self.membership.current().is_joint() || self.membership.since() > self.log.committed();
-        underway &= !mutant(Mutant::ChangesAtOnce);
+        mutate!(ChangesAtOnce => let underway = false);
         if underway {
             mark(Mark::SecondChangeRefused);
             return Err(ChangeError::InProgress);
@@ -114,8 +114,8 @@ impl RaftNode {
         }
         let there = |voter: NodeId| self.is_reached(voter, target, moves(&voter));
         let in_touch = voters().filter(|voter| self.in_touch(*voter) && there(*voter)).count();
-        let mut enough = in_touch >= majority(target.voters.len());
-        enough |= mutant(Mutant::QuorumGivenUp);
+        let enough = in_touch >= majority(target.voters.len());
+        mutate!(QuorumGivenUp => let enough = true);
         if !enough {
             return Err(ChangeError::NoQuorum);
         }
@@ -126,9 +126,7 @@ impl RaftNode {
     /// member's operator configured instead. If this change `moves` it, it must have been reached
     /// at the new address already.
     fn is_reached(&self, voter: NodeId, config: &Configuration, moves: bool) -> bool {
-        if mutant(Mutant::MovedCounted) {
-            return true;
-        }
+        mutate!(MovedCounted => return true);
         if voter == self.config.id {
             return true;
         }
@@ -193,8 +191,8 @@ impl RaftNode {
     /// Takes the next step of a committed change, also of one that an earlier leader began.
     pub(crate) fn advance_change(&mut self) {
         let Some(leader) = self.role.leader() else { return };
-        let mut settled = self.membership.since() <= self.log.committed();
-        settled |= mutant(Mutant::JointLeftEarly);
+        let settled = self.membership.since() <= self.log.committed();
+        mutate!(JointLeftEarly => let settled = true);
         if !settled || self.log.term_at(self.log.committed()) != Some(self.term) {
             return;
         }

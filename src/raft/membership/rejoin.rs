@@ -21,17 +21,16 @@
 
 use crate::raft::node::RaftNode;
 use crate::raft::types::{Configuration, DirectoryId, NodeId};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 impl RaftNode {
     /// Whether this member may vote and campaign: it has what its votes must account for.
     pub fn may_vote(&self) -> bool {
-        let mut may_vote = match self.membership.current().directories.get(&self.config.id) {
+        mutate!(RejoinedVotesEarly => return true);
+        match self.membership.current().directories.get(&self.config.id) {
             Some(directory) => *directory == self.config.directory_id,
             None => !self.rejoined,
-        };
-        may_vote |= mutant(Mutant::RejoinedVotesEarly);
-        may_vote
+        }
     }
 
     /// Whether any member whose data directory is replaced between `present` and `target` was heard

@@ -14,7 +14,7 @@
 
 pub(crate) mod pending_reads;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::message::{Body, Refusal};
 use super::node::RaftNode;
@@ -70,16 +70,15 @@ impl RaftNode {
     fn is_confirmed_by(&self, follower: NodeId) -> bool {
         let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
         let agrees = |voter| voter == self.config.id || voter == follower;
-        let mut is_quorum = quorum::is_quorum(self.membership.current(), agrees);
-        is_quorum |= mutant(Mutant::ReadConfirmedByMinority);
+        let is_quorum = quorum::is_quorum(self.membership.current(), agrees);
+        mutate!(ReadConfirmedByMinority => let is_quorum = true);
         serves && is_quorum && self.has_own_commit()
     }
 
     /// §8, thesis §6.4: without a commit of this term, the commit index may be out of date.
     fn has_own_commit(&self) -> bool {
-        let mut own_commit = self.log.term_at(self.log.committed()) == Some(self.term);
-        own_commit |= mutant(Mutant::ReadBeforeCommit);
-        own_commit
+        mutate!(ReadBeforeCommit => return true);
+        self.log.term_at(self.log.committed()) == Some(self.term)
     }
 
     /// The leader's reply. It is valid however late it comes: the leader confirmed that it leads
@@ -117,12 +116,10 @@ impl RaftNode {
         let Some(leader) = self.role.leader_mut() else { return };
         let own_round = leader.reads.round();
         let id = self.config.id;
-        let mut confirmed = quorum::reached(self.membership.current(), |voter| {
+        let confirmed = quorum::reached(self.membership.current(), |voter| {
             if voter == id { own_round } else { leader.round_confirmed(voter) }
         });
-        if mutant(Mutant::ReadUnconfirmed) {
-            confirmed = Some(own_round);
-        }
+        mutate!(ReadUnconfirmed => let confirmed = Some(own_round));
         let Some(confirmed) = confirmed else { return };
         for (id, index) in leader.reads.confirmed(confirmed) {
             self.release_read(id, index);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::raft::types::{Index, RequestId};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 #[cfg(feature = "sim")]
 use crate::raft::testing::state_encoding::StateEncoder;
@@ -69,11 +69,9 @@ impl ReadRounds {
     /// Adds `id` to the next round.
     pub fn add(&mut self, id: RequestId) {
         self.queue.push(id);
-        if mutant(Mutant::ReadJoinsRound)
-            && let Some(round) = self.current.back_mut()
-        {
+        mutate!(ReadJoinsRound => if let Some(round) = self.current.back_mut() {
             round.reads.append(&mut self.queue);
-        }
+        });
     }
 
     /// Starts a round if reads wait and the latest is over, or takes long.
@@ -83,9 +81,7 @@ impl ReadRounds {
             return None;
         }
         self.round += 1;
-        if mutant(Mutant::ReadRoundReused) {
-            self.round = 1;
-        }
+        mutate!(ReadRoundReused => self.round = 1);
         let reads = std::mem::take(&mut self.queue);
         self.current.push_back(Round { number: self.round, ticks: 0, index: committed, reads });
         Some(self.round)

@@ -9,7 +9,7 @@
 use crate::raft::node::RaftNode;
 use crate::raft::quorum;
 use crate::raft::types::{Configuration, Index, NodeId, Payload};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::progress::Progress;
 
@@ -18,26 +18,24 @@ impl RaftNode {
     pub(crate) fn advance_commit(&mut self) {
         let Some(leader) = self.role.leader() else { return };
         let (id, config) = (self.config.id, self.membership.current());
-        let mut persisted = self.log.persisted();
-        if mutant(Mutant::CountUndurable) {
-            persisted = self.log.last().index;
-        }
+        let persisted = self.log.persisted();
+        mutate!(CountUndurable => let persisted = self.log.last().index);
         let matched = |voter: NodeId| {
             if voter == id {
                 return persisted;
             }
             leader.peers.get(&voter).map_or(Index(0), Progress::matched)
         };
-        let mut held = quorum::reached(config, matched);
-        if mutant(Mutant::RemovedCounted) && !config.is_voter(id) {
+        let held = quorum::reached(config, matched);
+        mutate!(RemovedCounted if !config.is_voter(id) => let held = {
             let with_leader = Configuration::of_voters(config.voters.iter().copied().chain([id]));
-            held = quorum::reached(&with_leader, matched);
-        }
+            quorum::reached(&with_leader, matched)
+        });
         let Some(index) = held.filter(|index| *index > self.log.committed()) else {
             return;
         };
-        let mut own_term = self.log.term_at(index) == Some(self.term);
-        own_term |= mutant(Mutant::CommitOldTerm);
+        let own_term = self.log.term_at(index) == Some(self.term);
+        mutate!(CommitOldTerm => let own_term = true);
         if !own_term {
             mark(Mark::OldTermWithheld);
             return;

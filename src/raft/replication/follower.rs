@@ -10,7 +10,7 @@ use crate::raft::node::RaftNode;
 use crate::raft::notice::{Cause, Notice};
 use crate::raft::role::{Follower, RoleState};
 use crate::raft::types::{Entry, EntryId, Index, NodeId};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 impl RaftNode {
     /// Follows `leader`, or none yet, in the present term.
@@ -111,24 +111,21 @@ impl RaftNode {
     /// Makes the log continue with `entries`, of which it may hold some already. Only a conflict
     /// truncates it: a late message may contain less than the log holds.
     fn splice(&mut self, mut entries: Vec<Entry>) {
-        let mut held = self.log.count_held(&entries);
-        if mutant(Mutant::CutMatching) {
-            held = 0;
-        }
+        let held = self.log.count_held(&entries);
+        mutate!(CutMatching => let held = 0);
         let new = entries.split_off(held);
         let Some(first) = new.first() else { return };
         let from = first.id.index;
         if from <= self.log.last().index {
             mark(Mark::ConflictTruncate);
             self.log.truncate(from);
-            if !mutant(Mutant::ConfigOutlivesCut) {
-                self.membership.truncate(from);
-            }
             if let Some(follower) = self.role.follower_mut() {
                 follower.confirmed = follower.confirmed.min(from.prev());
                 follower.pending_ack =
                     follower.pending_ack.map(|pending_ack| pending_ack.min(from.prev()));
             }
+            mutate!(ConfigOutlivesCut => let from = Index(u64::MAX));
+            self.membership.truncate(from);
         }
         for entry in new {
             self.membership.append(&entry);
@@ -150,10 +147,8 @@ impl RaftNode {
         let (Some(leader), Some(pending_ack)) = (follower.leader, follower.pending_ack) else {
             return;
         };
-        let mut last = pending_ack.min(persisted);
-        if mutant(Mutant::AckUndurable) {
-            last = pending_ack;
-        }
+        let last = pending_ack.min(persisted);
+        mutate!(AckUndurable => let last = pending_ack);
         let in_full = last == pending_ack;
         if in_full {
             follower.pending_ack = None;

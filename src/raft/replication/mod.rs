@@ -15,7 +15,7 @@ pub(crate) mod progress;
 pub(crate) mod proposal;
 pub(crate) mod snapshot;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::config::Config;
 use super::log::Log;
@@ -39,9 +39,8 @@ impl RaftNode {
         self.enter(RoleState::Leader(leader));
         // §5.4.2, §8: entries of earlier terms are committed with this one.
         let noop = self.next_entry(Payload::Noop);
-        if !mutant(Mutant::NoopForgotten) {
-            self.log.append(noop);
-        }
+        mutate!(NoopForgotten => return);
+        self.log.append(noop);
     }
 
     /// A tick of a leader.
@@ -96,10 +95,8 @@ impl RaftNode {
         let Some(progress) = leader.peers.get_mut(&peer) else {
             return;
         };
-        let mut commit = progress.matched().min(self.log.committed());
-        if mutant(Mutant::HeartbeatCommitsAll) {
-            commit = self.log.committed();
-        }
+        let commit = progress.matched().min(self.log.committed());
+        mutate!(HeartbeatCommitsAll => let commit = self.log.committed());
         progress.commit_sent = progress.commit_sent.max(commit);
         let round = leader.reads.round();
         let successor = leader.successor();

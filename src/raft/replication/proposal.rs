@@ -10,7 +10,7 @@
 use crate::raft::message::{Body, Refusal};
 use crate::raft::node::RaftNode;
 use crate::raft::types::{Entry, EntryId, NodeId, Payload, Proposal, RequestId};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 /// What the leader decides itself may take this much more room than what clients propose, as a part
 /// of that: however much they write, leases end in time.
@@ -80,8 +80,8 @@ impl RaftNode {
         let Some(leader) = self.role.leader() else {
             return Some((all(proposals), Refusal::NotLeader));
         };
-        let mut transferring = leader.transfer.is_some();
-        transferring &= !mutant(Mutant::ProposeInTransfer);
+        let transferring = leader.transfer.is_some();
+        mutate!(ProposeInTransfer => let transferring = false);
         if transferring {
             mark(Mark::ProposalInTransfer);
             return Some((all(proposals), Refusal::Transferring));

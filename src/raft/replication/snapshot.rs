@@ -10,7 +10,7 @@
 use crate::raft::message::Body;
 use crate::raft::node::RaftNode;
 use crate::raft::types::{Index, NodeId, SnapshotMeta};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::progress::{Progress, ProgressState};
 
@@ -79,10 +79,10 @@ impl RaftNode {
     /// A complete snapshot has arrived.
     pub(crate) fn handle_install_snapshot(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
-        let mut stale = last.index <= self.log.committed();
-        stale &= !mutant(Mutant::StaleSnapshot);
-        let mut held = self.log.holds(last);
-        held &= !mutant(Mutant::SnapshotCutsLog);
+        let stale = last.index <= self.log.committed();
+        mutate!(StaleSnapshot => let stale = false);
+        let held = self.log.holds(last);
+        mutate!(SnapshotCutsLog => let held = false);
         if stale {
             mark(Mark::StaleSnapshotIgnored);
             // Everything in it is committed here already.
@@ -95,9 +95,8 @@ impl RaftNode {
         } else {
             mark(Mark::SnapshotReplacesLog);
             self.log.restore(last);
-            if !mutant(Mutant::SnapshotKeepsMembership) {
-                self.membership.restore(meta.config);
-            }
+            mutate!(SnapshotKeepsMembership => return self.set_pending_ack(last.index));
+            self.membership.restore(meta.config);
             self.set_pending_ack(last.index);
         }
     }

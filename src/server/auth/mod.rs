@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use crate::kv::{self, Access, Command, Envelope, Identity, KeySet, Origin, Store};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::{ConnectionId, Error, Server};
 
@@ -106,9 +106,7 @@ pub struct WatchOwner {
 impl WatchOwner {
     /// Checks that the user may read `keys` now.
     pub(super) fn check(&self, store: &Store, keys: &KeySet) -> Result<(), kv::Error> {
-        if mutant(Mutant::WatchOutlivesPermission) {
-            return Ok(());
-        }
+        mutate!(WatchOutlivesPermission => return Ok(()));
         let of = |user: &Arc<str>| Identity {
             user: Arc::clone(user),
             // The current revision: a change ends the watch only if it removes the permission.

@@ -11,7 +11,7 @@ use std::task::Waker;
 use crate::kv::{self, ChangeReader, Event, KeySetIndex, Store};
 use crate::node::Handle;
 use crate::raft::Term;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::batch::{Batch, Match};
 use super::queue::{Item, NoRoom, Queue};
@@ -189,11 +189,10 @@ impl Synced {
     /// Sends a stream a progress notification for all of its `watches`, if all are synced and none
     /// begins at a later revision. Takes the same time for any number of them.
     pub(super) fn tell_progress(&mut self, stream: u64, watches: usize, source: &Source) {
-        if mutant(Mutant::ProgressEarly) {
+        mutate!(ProgressEarly => {
             let revision = source.handle.with_store(Store::revision);
-            self.tell_progress_to(stream, watches, revision);
-            return;
-        }
+            return self.tell_progress_to(stream, watches, revision);
+        });
         // One step, however much is new: others have to have their turn.
         self.step(source);
         if let Some(told) = self.changes.as_ref().map(ChangeReader::revision) {
@@ -291,10 +290,8 @@ impl Synced {
             self.leave_to_history(&watcher, revision, delivery);
         }
         let events: Vec<_> = events.into_iter().map(SharedEvent::new).collect();
-        let (sent, mut refused) = self.distribute(revision, &events, delivery);
-        if mutant(Mutant::FullQueueSkips) {
-            refused.clear();
-        }
+        let (sent, refused) = self.distribute(revision, &events, delivery);
+        mutate!(FullQueueSkips => return sent);
         for (watcher, why) in refused {
             match why {
                 NoRoom::Full => self.fall_behind(&watcher, revision, None),
@@ -322,8 +319,8 @@ impl Synced {
         let mut latest: Option<Batch<'_>> = None;
         for group in wanted.chunk_by(|one, other| one.0 == other.0) {
             let watcher = group[0].0;
-            let mut is_early = revision < watcher.next();
-            is_early &= !mutant(Mutant::FutureWatchTold);
+            let is_early = revision < watcher.next();
+            mutate!(FutureWatchTold => let is_early = false);
             if is_early {
                 continue;
             }

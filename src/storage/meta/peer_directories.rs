@@ -18,7 +18,7 @@ use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, NodeId, Term, is_current};
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::small_file;
 
@@ -144,9 +144,7 @@ impl<D: Disk> PeerDirectories<D> {
         let Claim { id, directory, is_member, is_proven } = *claim;
         let first = self.content.recorded.get(&id).copied();
         let known = [self.named.get(&id).copied(), first, self.later.get(&id).copied()];
-        if mutant(Mutant::DirectoryUnchecked) && first.is_some() {
-            return Ok(ClaimCheck::Current);
-        }
+        mutate!(DirectoryUnchecked if first.is_some() => return Ok(ClaimCheck::Current));
         let is_vacant = directory.is_some_and(DirectoryId::is_vacant);
         if is_vacant || !is_current(&self.named, first, id, directory) {
             return Ok(ClaimCheck::Other);
@@ -154,9 +152,8 @@ impl<D: Disk> PeerDirectories<D> {
         if directory.is_some() && known.contains(&directory) {
             return Ok(ClaimCheck::Current);
         }
-        let mut is_true = is_proven;
-        is_true |= mutant(Mutant::FirstClaimBelieved);
-        if !is_true {
+        mutate!(FirstClaimBelieved => let is_proven = true);
+        if !is_proven {
             return Ok(if is_member { ClaimCheck::Unproven } else { ClaimCheck::Unknown });
         }
         if let Some(directory) = directory {
@@ -171,9 +168,8 @@ impl<D: Disk> PeerDirectories<D> {
             self.later.insert(id, directory);
             return Ok(());
         }
-        let mut is_recorded = is_member;
-        is_recorded |= mutant(Mutant::AnyCallerRecorded);
-        if !is_recorded {
+        mutate!(AnyCallerRecorded => let is_member = true);
+        if !is_member {
             return Ok(());
         }
         self.content.recorded.insert(id, directory);

@@ -5,7 +5,7 @@
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::small_file;
 
@@ -17,9 +17,7 @@ const FILE_BYTES_MAX: usize = 256;
 /// Counts this start, and returns its number: 1 for the first.
 pub(crate) fn count<D: Disk>(disk: &D) -> Result<u64, Error> {
     let this = read(disk)? + 1;
-    if mutant(Mutant::OpeningUncounted) {
-        return Ok(this);
-    }
+    mutate!(OpeningUncounted => return Ok(this));
     small_file::replace(disk, FILE, &render(FILE, this))?;
     Ok(this)
 }

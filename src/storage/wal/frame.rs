@@ -15,7 +15,7 @@
 
 use bytes::Bytes;
 
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 /// What the disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
@@ -147,8 +147,8 @@ pub(super) fn open_body(header: &Header, stored: &[u8]) -> Body {
         return Body::Valid(Bytes::from(body));
     }
     // The part in the header's sector was written with it; only later sectors can be missing.
-    let mut torn = later_sectors(header.place.offset_bytes, stored).any(is_blank);
-    torn |= mutant(Mutant::DamageTakenForTear);
+    let torn = later_sectors(header.place.offset_bytes, stored).any(is_blank);
+    mutate!(DamageTakenForTear => let torn = true);
     if torn { Body::Torn } else { Body::Damaged }
 }
 

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::raft::types::{Entry, EntryId, HardState, Index, SnapshotMeta};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Error};
@@ -194,10 +194,8 @@ impl<D: Disk> Wal<D> {
         assert!(base.last.index <= self.state.last.index, "a snapshot covers what was logged");
         self.guarded(|wal| {
             let covered = wal.sealed.iter().filter(|sealed| sealed.last <= base.last.index);
-            let mut keep_from = covered.map(|sealed| sealed.number + 1).max();
-            if mutant(Mutant::ReleaseTooMuch) {
-                keep_from = wal.sealed.back().map(|sealed| sealed.number + 1);
-            }
+            let keep_from = covered.map(|sealed| sealed.number + 1).max();
+            mutate!(ReleaseTooMuch => let keep_from = wal.sealed.back().map(|sealed| sealed.number + 1));
             let keep_from = keep_from.unwrap_or(0).max(wal.state.keep_from);
             wal.begin_group();
             record::put_release(&mut wal.buffer, base, keep_from);
@@ -473,14 +471,12 @@ impl<D: Disk> Wal<D> {
         if !self.is_dirty() {
             return Ok(());
         }
-        if mutant(Mutant::WalSyncSkipped) {
+        mutate!(WalSyncSkipped => {
             self.active.durable_bytes = self.active.place.offset_bytes;
             return Ok(());
-        }
-        let mut synced = self.active.file.sync_data();
-        if mutant(Mutant::SyncRetried) && synced.is_err() {
-            synced = self.active.file.sync_data();
-        }
+        });
+        let synced = self.active.file.sync_data();
+        mutate!(SyncRetried if synced.is_err() => let synced = self.active.file.sync_data());
         synced.context("sync", || self.path())?;
         self.active.syncs = self.active.syncs.map(|syncs| syncs + 1);
         self.active.durable_bytes = self.active.place.offset_bytes;
@@ -539,10 +535,7 @@ pub(super) fn begin_segment<D: Disk>(
 ) -> Result<Active<D>, Error> {
     assert_eq!(place.offset_bytes, 0, "a segment begins at its beginning");
     let name = segment::name(place.segment);
-    disk.rename(&spare.name, &name).context("rename", || disk.path(&spare.name))?;
-    if !mutant(Mutant::SegmentNameUnsynced) {
-        disk.sync_dir().context("sync the directory", || disk.path(""))?;
-    }
+    rename_durably(disk, &spare.name, &name)?;
     let mut group = start_group(&Start { segment_bytes: spare.bytes, ..start });
     let link = frame::seal(&mut group, place, 0);
     assert!(group.len() as u64 <= spare.bytes, "a segment has room for its beginning");
@@ -558,6 +551,12 @@ pub(super) fn begin_segment<D: Disk>(
         syncs: Some(0),
         predecessor: None,
     })
+}
+
+fn rename_durably<D: Disk>(disk: &D, from: &str, to: &str) -> Result<(), Error> {
+    disk.rename(from, to).context("rename", || disk.path(from))?;
+    mutate!(SegmentNameUnsynced => return Ok(()));
+    disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
 /// The first group of a segment, not yet sealed.

@@ -15,7 +15,7 @@ use crate::raft::types::{Entry, EntryId, HardState, Index, SnapshotMeta};
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error};
 use crate::storage::identity::Identity;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::frame::Place;
 use super::options::Options;
@@ -180,18 +180,18 @@ impl<D: Disk> Recovery<D> {
         let file_bytes = self.starts[self.starts.len() - 1].segment_bytes;
         let file = self.disk.open(&name, Access::Write).context("open", path)?;
         let end_bytes = self.end.offset_bytes;
-        let mut torn = self.torn;
+        let torn = self.torn;
         if torn {
             mark(Mark::TornTailCut);
         }
-        torn &= !mutant(Mutant::TailNotBlanked);
+        mutate!(TailNotBlanked => let torn = false);
         if torn {
             // An old group must never be read behind new ones.
             spare::blank(&file, end_bytes, file_bytes).context("zero", path)?;
         }
-        if !mutant(Mutant::FoundNotRewritten) {
-            rewrite(&file, self.marked_bytes, end_bytes).context("rewrite", path)?;
-        }
+        let unsynced_from = self.marked_bytes;
+        mutate!(FoundNotRewritten => let unsynced_from = end_bytes);
+        rewrite(&file, unsynced_from, end_bytes).context("rewrite", path)?;
         file.sync_data().context("sync", path)?;
 
         let mut spares = SpareSegments {

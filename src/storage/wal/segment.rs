@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::frame::{self, ALIGN_BYTES, Body, HEADER_BYTES, Header, HeaderBytes, Place, VERSION};
 use super::record::{self, LogRecord};
@@ -180,9 +180,7 @@ impl<D: Disk> GroupReader<D> {
         if at == 0 {
             expected.previous = header.place.previous;
         }
-        if mutant(Mutant::ChainUnchecked) {
-            expected.previous = header.place.previous;
-        }
+        mutate!(ChainUnchecked => expected.previous = header.place.previous);
         if header.place != expected {
             return Err(self.corrupt(at, displaced(header.place, expected)));
         }
@@ -220,7 +218,7 @@ impl<D: Disk> GroupReader<D> {
             remains = true;
             let block_end = at + bytes as u64;
             while at + HEADER_BYTES as u64 <= block_end {
-                let mut proves_more = match self.header_at(at)? {
+                let proves_more = match self.header_at(at)? {
                     HeaderBytes::Valid(header) => {
                         header.place.segment == self.place.segment
                             && header.place.offset_bytes == at
@@ -228,7 +226,7 @@ impl<D: Disk> GroupReader<D> {
                     }
                     HeaderBytes::Blank | HeaderBytes::Future(_) | HeaderBytes::Damaged => false,
                 };
-                proves_more &= !mutant(Mutant::MarkerIgnored);
+                mutate!(MarkerIgnored => let proves_more = false);
                 if proves_more {
                     let what = format!("the group at byte {at} proves that more was durable");
                     return Err(self.corrupt(end, what));

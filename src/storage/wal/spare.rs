@@ -9,7 +9,7 @@
 
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error, is_full};
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 /// One write of zeros. Linux caches a file in pieces as large as the writes that made them, and
 /// every later write and sync walks through all blocks of its piece.
@@ -86,9 +86,7 @@ impl<D: Disk> SpareJob<D> {
         }
         let access = if reuse { Access::Write } else { Access::Create };
         let file = disk.open(&name, access).context("open", path)?;
-        if mutant(Mutant::SpareNotZeroed) && reuse {
-            return Ok(SpareSegment { name, file, bytes });
-        }
+        mutate!(SpareNotZeroed if reuse => return Ok(SpareSegment { name, file, bytes }));
         let zeroed = match zeros {
             Zeros::Written => blank(&file, 0, bytes),
             Zeros::Allocated => allocate(&file, bytes),

@@ -18,7 +18,7 @@ use crate::raft::types::{
     Entry, EntryId, Index, NUMBER_MAX, NodeId, Payload, Proposal, RequestId, SnapshotMeta, Term,
 };
 use crate::raft::{CHANGES_MAX, ChangeError, MEMBERS_MAX};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::{Introduction, PeerRejection, metadata};
 
@@ -246,13 +246,13 @@ fn lane(hello: &wire::Hello) -> Result<Lane, Error> {
 /// table of peers shows that.
 pub fn sender(cluster: u64, me: NodeId, route: Option<&wire::Route>) -> Result<NodeId, Error> {
     let route = route.ok_or(Error::Missing("route"))?;
-    let mut is_ours = route.cluster == cluster;
-    is_ours |= mutant(Mutant::ClusterUnchecked);
+    let is_ours = route.cluster == cluster;
+    mutate!(ClusterUnchecked => let is_ours = true);
     if !is_ours {
         return Err(Error::OtherCluster { theirs: route.cluster, ours: cluster });
     }
-    let mut is_for_me = route.to == me.get();
-    is_for_me |= mutant(Mutant::TargetUnchecked);
+    let is_for_me = route.to == me.get();
+    mutate!(TargetUnchecked => let is_for_me = true);
     if !is_for_me {
         return Err(Error::Misaddressed { to: route.to, me });
     }
@@ -278,8 +278,8 @@ impl Decoder {
     /// Checks the route of a frame.
     pub fn admit(&self, route: Option<&wire::Route>) -> Result<(), Error> {
         let from = sender(self.cluster, self.me, route)?;
-        let mut is_peer = from == self.peer;
-        is_peer |= mutant(Mutant::SenderUnchecked);
+        let is_peer = from == self.peer;
+        mutate!(SenderUnchecked => let is_peer = true);
         if is_peer { Ok(()) } else { Err(Error::Impostor { from: from.get(), opener: self.peer }) }
     }
 

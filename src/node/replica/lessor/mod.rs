@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseState};
 use crate::raft::Term;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::pending::Tick;
 
@@ -204,14 +204,10 @@ impl Lessor {
                 mark(Mark::CheckpointUsed);
                 left_s = lease.checkpoint_s;
             }
-            if mutant(Mutant::CheckpointIgnored) {
-                left_s = lease.ttl_s;
-            }
+            mutate!(CheckpointIgnored => left_s = lease.ttl_s);
             let left = self.config.ticks(left_s.unsigned_abs());
-            let mut expires = now.saturating_add(left).saturating_add(extension);
-            if mutant(Mutant::LeaseNotExtended) {
-                expires = lease.expires;
-            }
+            let expires = now.saturating_add(left).saturating_add(extension);
+            mutate!(LeaseNotExtended => let expires = lease.expires);
             lease.expires = expires;
             (lease.noted, lease.stage) = (now, Stage::Live);
             lease.checkpointed = lease.checkpoint_s != 0;
@@ -355,9 +351,7 @@ impl Lessor {
     /// The core refused an expiry: it is proposed again.
     pub fn expiry_refused(&mut self, id: LeaseId, now: Tick) {
         mark(Mark::ExpiryRefused);
-        if mutant(Mutant::ExpiryForgotten) {
-            return;
-        }
+        mutate!(ExpiryForgotten => return);
         let Some(lease) = self.leases.get_mut(&id) else { return };
         if lease.stage == Stage::Expiring(None) {
             lease.stage = Stage::Expiring(Some(now + RETRY_TICKS));

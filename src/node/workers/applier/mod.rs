@@ -32,7 +32,7 @@ use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::storage::{Disk, SnapshotStore};
 use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::metrics::Metrics;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::committed::{command_of, position_of};
 use super::snapshotter;
@@ -190,10 +190,10 @@ impl<D: Disk> Applier<D> {
         let reader = self.snapshots.take_received();
         let reader = reader.expect("a snapshot counts before it is restored");
         assert!(reader.info().meta == *meta, "snapshots are restored as they were received");
-        if mutant(Mutant::RestoreSkipped) {
+        mutate!(RestoreSkipped => {
             (self.applied, self.config) = (meta.last, meta.config.clone());
             return Ok(());
-        }
+        });
         let Some(restored) = recovery::load(reader, goes_on)? else { return Ok(()) };
         let mut machine = self.machine.write_locked();
         let replaced = machine.replace(restored);
@@ -220,9 +220,7 @@ impl<D: Disk> Applier<D> {
     /// A snapshot of the state as of now, to be written.
     pub fn snapshot(&self) -> snapshotter::Job {
         let mut meta = SnapshotMeta { last: self.applied, config: self.config.clone() };
-        if mutant(Mutant::SnapshotMislabelled) {
-            meta.last.index = meta.last.index.prev().max(Index(1));
-        }
+        mutate!(SnapshotMislabelled => meta.last.index = meta.last.index.prev().max(Index(1)));
         snapshotter::Job { meta, cursor: SnapshotCursor::new(self.lock().store()) }
     }
 

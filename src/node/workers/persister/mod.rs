@@ -25,7 +25,7 @@ use crate::raft::{Entry, EntryId, Persist, PersistSeq, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SpareJob, SpareSegment, Wal};
 use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
-use crate::testpoints::{Mark, Mutant, mark, mutant};
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk_space::DiskSpace;
 
@@ -250,9 +250,7 @@ impl<D: Disk> Persister<D> {
         match self.write(&persist) {
             Err(error) if error.may_be_tried_again() => {
                 mark(Mark::WriteHeld);
-                if mutant(Mutant::HeldWriteCounted) {
-                    self.group.written = Some(persist.seq);
-                }
+                mutate!(HeldWriteCounted => self.group.written = Some(persist.seq));
                 self.held.push_front(persist);
                 Ok(())
             }
@@ -266,9 +264,9 @@ impl<D: Disk> Persister<D> {
             Some(meta) => Some(self.snapshots.claim(meta)?),
             None => None,
         };
-        if mutant(Mutant::AdoptEarly) {
-            received.iter().try_for_each(|early| self.snapshots.adopt(early.clone()))?;
-        }
+        mutate!(AdoptEarly => if let Some(early) = &received {
+            self.snapshots.adopt(early.clone())?;
+        });
         self.wal.append(*hard_state, snapshot.as_ref(), entries)?;
         self.group.bytes += entries.iter().map(Entry::size_bytes).sum::<usize>();
         self.group.received.extend(received);
