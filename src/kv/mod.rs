@@ -81,6 +81,7 @@ pub use auth::{
 };
 pub use command::Command;
 pub use command::codec::DecodeError;
+pub(crate) use command::validate::TXN_OPS_CEILING;
 pub use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
 pub use command::write_request::WriteRequest;
 pub use error::Error;

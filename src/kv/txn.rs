@@ -70,7 +70,7 @@ pub(super) enum Step<'a> {
 
 /// Evaluates the comparisons and checks the operations. The returned plan cannot fail.
 pub(super) fn plan<'a>(store: &Store, request: &'a TxnRequest) -> Result<Plan<'a>, Error> {
-    request.validate()?;
+    request.validate_within(super::TXN_OPS_CEILING)?;
     let plan = choose(store, request);
     let checked = check(store, &plan);
     mutate!(TxnUnchecked => let checked = Ok(()));

@@ -82,7 +82,7 @@ impl Server {
         request: TxnRequest,
         consistency: Consistency,
     ) -> Result<Outcome<TxnResponse<Found>>, Error> {
-        request.validate()?;
+        request.validate_within(self.txn_ops_max)?;
         if !request.is_read_only() {
             return self.write(caller, request).await;
         }

@@ -78,6 +78,9 @@ pub struct Server {
     tokens: Arc<Tokens>,
     passwords: Passwords,
     hashes: maintenance::KeptHashes,
+    txn_ops_max: usize,
+    /// Set once the user `root` exists, if this member was configured to create it.
+    root_created: Option<Arc<tokio::sync::SetOnce<()>>>,
 }
 
 /// Identifies an open connection.
@@ -122,7 +125,15 @@ impl Server {
             tokens: Arc::new(Tokens::signed(TOKEN_TTL)),
             passwords: Passwords::unattended(),
             hashes: maintenance::KeptHashes::default(),
+            txn_ops_max: crate::kv::TXN_OPS_MAX,
+            root_created: None,
         }
+    }
+
+    /// Sets the maximum number of operations in a transaction.
+    #[must_use]
+    pub(crate) fn with_txn_ops_max(self, txn_ops_max: usize) -> Self {
+        Self { txn_ops_max, ..self }
     }
 
     /// Sets the time between progress notifications of a watch.
@@ -179,6 +190,7 @@ impl Server {
     ///
     /// [`Error::Request`] if the read index fails.
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Error> {
+        self.wait_for_root().await?;
         self.refuse_when_halted()?;
         match consistency {
             Consistency::Serializable => self.refuse_without_data()?,

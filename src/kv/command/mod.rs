@@ -20,7 +20,7 @@ use super::types::{
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
-use validate::TXN_DEPTH_MAX;
+use validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
 
 /// The size that a lease counts for the quota, as in etcd.
 const LEASE_COST_BYTES: u64 = 64;
@@ -66,7 +66,7 @@ impl Command {
                 put_delete(out, request);
             }
             Self::Txn(request) => {
-                out.push(3);
+                out.push(txn_kind(request));
                 put_txn(out, request, TXN_DEPTH_MAX);
             }
             Self::Compact(request) => {
@@ -109,7 +109,10 @@ impl Command {
         Ok(match reader.u8("command")? {
             1 => Self::Put(read_put(reader)?),
             2 => Self::DeleteRange(read_delete(reader)?),
-            3 => Self::Txn(read_txn(reader, TXN_DEPTH_MAX)?),
+            kind @ (3 | 13) => match read_txn(reader, TXN_DEPTH_MAX)? {
+                request if txn_kind(&request) == kind => Self::Txn(request),
+                _ => return Err(DecodeError::Kind { what: "command", kind }),
+            },
             4 => Self::Compact(CompactionRequest { revision: reader.i64("revision")? }),
             5 => Self::LeaseGrant(LeaseGrantRequest {
                 id: LeaseId(reader.i64("lease")?),
@@ -194,6 +197,22 @@ impl Command {
             Self::Auth(_) => 128,
         }
     }
+}
+
+/// A transaction beyond the default limit has a kind of its own. Release 0.1.0 would reject it when
+/// it applies it, and diverge; before an unknown kind it halts instead.
+fn txn_kind(request: &TxnRequest) -> u8 {
+    if txn_ops(request) <= TXN_OPS_MAX { 3 } else { 13 }
+}
+
+/// The lowest limit of operations that `request` passes.
+fn txn_ops(request: &TxnRequest) -> usize {
+    let inner = request.success.iter().chain(&request.failure).map(|op| match op {
+        RequestOp::Txn(inner) => txn_ops(inner),
+        RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_) => 0,
+    });
+    let own = request.compare.len().max(request.success.len()).max(request.failure.len());
+    own + inner.max().unwrap_or(0)
 }
 
 /// [`Command::size_hint`] for a transaction. A buffer that has to grow after a large value copies

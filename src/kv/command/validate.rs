@@ -14,6 +14,10 @@ use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, 
 /// outer transaction also count for a nested one.
 pub const TXN_OPS_MAX: usize = 128;
 
+/// The highest limit that an operator may set instead of [`TXN_OPS_MAX`]. Apply checks only this
+/// one, since members with different settings must agree.
+pub(crate) const TXN_OPS_CEILING: usize = 32 << 10;
+
 /// The largest depth of nested transactions that the log may contain, including the outermost. It
 /// is low enough for recursion. The gRPC decoder has a lower limit for those of clients.
 pub const TXN_DEPTH_MAX: usize = 64;
@@ -60,7 +64,12 @@ impl DeleteRangeRequest {
 impl TxnRequest {
     /// Validates both branches, at every depth.
     pub fn validate(&self) -> Result<(), Error> {
-        check_txn(self, TXN_OPS_MAX, TXN_DEPTH_MAX)?;
+        self.validate_within(TXN_OPS_MAX)
+    }
+
+    /// Like [`validate`](Self::validate), with another limit of operations.
+    pub(crate) fn validate_within(&self, ops_max: usize) -> Result<(), Error> {
+        check_txn(self, ops_max, TXN_DEPTH_MAX)?;
         // After `check_txn`, whose limits keep this cheap.
         check_keys(&self.success)?;
         check_keys(&self.failure)?;

@@ -4,7 +4,7 @@
 //! change, but the last change at the snapshot's revision may have been a deletion, which leaves no
 //! key. Then a deletion of a key that does not exist is added there.
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ pub type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 #[derive(Debug)]
 pub struct LiveSnapshot {
     head: Option<Vec<u8>>,
-    keys: btree_map::IntoIter<Bytes, (u32, KeyValue)>,
+    keys: std::vec::IntoIter<(u32, KeyValue)>,
     sections: VecDeque<Section>,
     hasher: Hasher,
     versions: u64,
@@ -65,9 +65,22 @@ impl LiveSnapshot {
             keys.insert(key.into(), (0, gone));
         }
         let compacted = if written { revision } else { Revision::NEVER_COMPACTED };
-        Ok(Self {
+        let versions = keys.into_iter().map(|(key, (sub, kv))| (sub, KeyValue { key, ..kv }));
+        Ok(Self::with_history(revision, compacted, versions.collect(), leases, auth))
+    }
+
+    /// A snapshot with the history after `compacted`. `versions` are ordered by key and then by
+    /// age, each with its position within its revision. A deletion has version 0.
+    pub(crate) fn with_history(
+        revision: i64,
+        compacted: i64,
+        versions: Vec<(u32, KeyValue)>,
+        leases: &BTreeMap<LeaseId, LeaseState>,
+        auth: &Auth,
+    ) -> Self {
+        Self {
             head: Some(snapshot::head(revision, compacted)),
-            keys: keys.into_iter(),
+            keys: versions.into_iter(),
             sections: [sections::leases(leases.values().copied())]
                 .into_iter()
                 .chain(sections::auth(auth))
@@ -76,7 +89,7 @@ impl LiveSnapshot {
             versions: 0,
             scratch: Vec::new(),
             done: false,
-        })
+        }
     }
 
     /// The next chunk, or none after the last. It is hardly longer than `bytes_max`, unless a
@@ -87,7 +100,7 @@ impl LiveSnapshot {
         }
         let mut out = Vec::new();
         while out.len() < bytes_max
-            && let Some((key, (sub, kv))) = self.keys.next()
+            && let Some((sub, kv)) = self.keys.next()
         {
             if out.is_empty() {
                 out.push(snapshot::VERSIONS);
@@ -98,7 +111,7 @@ impl LiveSnapshot {
                 version: kv.version,
                 lease: kv.lease,
             };
-            let version = Version::new(&key, &kv.value, &fields, &mut self.scratch);
+            let version = Version::new(&kv.key, &kv.value, &fields, &mut self.scratch);
             snapshot::put_version(&mut out, &version);
             self.hasher.add(&version);
             self.versions += 1;

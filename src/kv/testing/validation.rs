@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::kv::{
-    Command, DeleteRangeRequest, Error, PutRequest, RequestOp, TXN_DEPTH_MAX, TXN_OPS_MAX,
+    Command, DeleteRangeRequest, Error, PutRequest, RequestOp, TXN_DEPTH_MAX, TXN_OPS_CEILING,
     TxnRequest,
 };
 
@@ -36,7 +36,7 @@ pub fn validate(command: &Command) -> Result<(), Error> {
 
 /// Validates a transaction, at every depth.
 pub fn validate_txn(txn: &TxnRequest) -> Result<(), Error> {
-    validate_sizes(txn, TXN_OPS_MAX, TXN_DEPTH_MAX)?;
+    validate_sizes(txn, TXN_OPS_CEILING, TXN_DEPTH_MAX)?;
     Written::by(&txn.success)?;
     Written::by(&txn.failure)?;
     Ok(())

@@ -253,6 +253,22 @@ fn a_transaction_has_128_operations_a_level_and_the_inner_what_the_outer_leaves(
 }
 
 #[test]
+fn txn_beyond_the_default_limit_is_applied_and_has_its_own_kind() {
+    let gets = |count| txn(vec![op_get("a"); count]);
+    assert_eq!(gets(200).validate_within(200), Ok(()));
+    assert_eq!(gets(201).validate_within(200), Err(Error::TooManyOps));
+    assert_eq!(Node::new().txn(gets(200)).unwrap().responses.len(), 200);
+    assert_eq!(Node::new().txn(gets(crate::kv::TXN_OPS_CEILING + 1)), Err(Error::TooManyOps));
+    let nested = |count| txn(vec![RequestOp::Txn(gets(count))]);
+    for (request, kind) in [(gets(128), 3), (gets(129), 13), (nested(127), 3), (nested(128), 13)] {
+        let envelope = crate::kv::Envelope::from(crate::kv::Command::Txn(request));
+        let bytes = envelope.encode();
+        assert_eq!(bytes[1], kind);
+        assert_eq!(crate::kv::Envelope::decode(&bytes), Ok(envelope));
+    }
+}
+
+#[test]
 fn nesting_is_bounded() {
     let nested = |depth: usize| {
         let mut request = TxnRequest::default();

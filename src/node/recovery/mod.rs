@@ -81,8 +81,16 @@ impl<D: Disk> Recovered<D> {
         &mut self,
         produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
     ) -> Result<(), E> {
-        assert!(self.is_blank(), "what a member has is never replaced");
-        let last = EntryId { term: Term(1), index: Index(1) };
+        self.begin_at(EntryId { term: Term(1), index: Index(1) }, produce)
+    }
+
+    /// Like [`begin_with`](Self::begin_with), for a snapshot that ends at `last`.
+    pub(crate) fn begin_at<E: From<storage::Error>>(
+        &mut self,
+        last: EntryId,
+        produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        assert!(self.is_blank(), "existing data is never replaced");
         let meta = SnapshotMeta { last, config: self.config.clone() };
         let mut writer = self.snapshots.create(&meta)?;
         produce(&mut |chunk| {

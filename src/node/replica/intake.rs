@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Command, Envelope};
+use crate::kv::{Command, Envelope, TXN_OPS_CEILING};
 use crate::raft::{Body, Message};
 use crate::testpoints::mutate;
 
@@ -26,7 +26,7 @@ fn is_sound(data: &Bytes) -> bool {
     match Envelope::decode(data).map(|envelope| envelope.command) {
         Ok(Command::Put(request)) => request.validate().is_ok(),
         Ok(Command::DeleteRange(request)) => request.validate().is_ok(),
-        Ok(Command::Txn(request)) => request.validate().is_ok(),
+        Ok(Command::Txn(request)) => request.validate_within(TXN_OPS_CEILING).is_ok(),
         Ok(Command::LeaseGrant(request)) => request.validate().is_ok(),
         Ok(
             Command::Compact(_)

@@ -15,6 +15,7 @@ mod jwt;
 mod jwt_keys;
 mod passwords;
 mod renewals;
+mod root;
 mod signed_tokens;
 mod tokens;
 mod turns;
@@ -179,6 +180,9 @@ impl Server {
         caller: &Caller,
         command: Command,
     ) -> Result<Envelope, Error> {
+        if !matches!(caller.credentials, Credentials::Member) {
+            self.wait_for_root().await?;
+        }
         let mut envelope = Envelope::from(command);
         if matches!(caller.credentials, Credentials::Member) {
             // Whatever the state of authentication: it may be on when the command is applied.
@@ -224,6 +228,9 @@ impl Server {
         caller: &Caller,
         check: impl Fn(&Store, &mut Origin) -> Result<(), kv::Error>,
     ) -> Result<Origin, Error> {
+        if !matches!(caller.credentials, Credentials::Member) {
+            self.wait_for_root().await?;
+        }
         if self.handle.auth().revision().is_none() {
             return Ok(Origin::default());
         }

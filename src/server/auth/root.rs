@@ -1,0 +1,92 @@
+//! Turns authentication on in a new cluster, before any client is served.
+//!
+//! Every member proposes the same steps, and a step that another member took is no error. Clients
+//! wait meanwhile, so the store stays new until the last step, also across restarts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tracing::{debug, info, warn};
+
+use crate::kv::{self, AuthRequest, AuthResponse, ROOT, Store};
+use crate::node::RequestError;
+
+use super::super::{Error, Outcome, Server};
+use super::Caller;
+
+/// The auth revision after the user, the role and the grant. Turning authentication off raises it,
+/// so a cluster in which an operator did that is never new again.
+const PREPARED_REVISION: u64 = 4;
+const CLIENT_WAIT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+impl Server {
+    /// Holds clients back until [`create_root`](Self::create_root) has returned.
+    #[must_use]
+    pub(crate) fn awaiting_root(self) -> Self {
+        Self { root_created: Some(Arc::new(SetOnce::new())), ..self }
+    }
+
+    /// Creates the user `root` and turns authentication on, unless the cluster has been used.
+    pub(crate) async fn create_root(self, password: String) {
+        while self.handle.with_store(is_new) {
+            match self.enable_with_root(&password).await {
+                Ok(()) => break,
+                Err(error) => debug!(?error, "authentication is not on yet"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        if self.handle.auth().revision().is_none() {
+            warn!(
+                "authentication is off, and the root password has no effect: it counts only in a \
+                 new cluster. `etcdctl auth enable` turns authentication on"
+            );
+        }
+        if let Some(created) = &self.root_created {
+            // This is the only place that sets it.
+            let _ = created.set(());
+        }
+    }
+
+    async fn enable_with_root(&self, password: &str) -> Result<(), Error> {
+        // An empty member of a used cluster has a new store until it has caught up.
+        self.handle.read_index().await?;
+        if !self.handle.with_store(is_new) {
+            return Ok(());
+        }
+        let (member, root) = (Caller::member(), || ROOT.to_owned());
+        unless_done(self.user_add(&member, root(), Some(password.to_owned())).await)?;
+        unless_done(self.administer(&member, AuthRequest::RoleAdd { name: root() }).await)?;
+        self.administer(&member, AuthRequest::UserGrantRole { name: root(), role: root() }).await?;
+        self.auth_enable(&member).await?;
+        info!("authentication is on, with the user root");
+        Ok(())
+    }
+
+    /// Waits until clients may be served. The error makes them try another member.
+    pub(in super::super) async fn wait_for_root(&self) -> Result<(), Error> {
+        let Some(created) = self.root_created.as_ref().filter(|created| !created.initialized())
+        else {
+            return Ok(());
+        };
+        self.require_leader()?;
+        // Boxed, so that the future of every request stays small.
+        let waited = Box::pin(tokio::time::timeout(CLIENT_WAIT, created.wait())).await;
+        waited.map(drop).map_err(|_| RequestError::NoLeader.into())
+    }
+}
+
+/// Whether the store has nothing but the steps that lead to authentication.
+fn is_new(store: &Store) -> bool {
+    let auth = store.auth();
+    let is_empty = store.revision() == 1 && store.lease_count() == 0;
+    is_empty && !auth.is_enabled() && auth.revision() <= PREPARED_REVISION
+}
+
+fn unless_done(step: Result<Outcome<AuthResponse>, Error>) -> Result<(), Error> {
+    match step {
+        Ok(_) | Err(Error::Kv(kv::Error::UserExists | kv::Error::RoleExists)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
