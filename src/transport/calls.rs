@@ -5,10 +5,7 @@
 //! itself. A request or its reply may be lost, so the request is repeated under the same number
 //! until the reply arrives.
 //!
-//! A member of an earlier release closes a stream on which an unknown frame arrives. So each member
-//! announces in the metadata of its streams that it supports these frames. One that does not is
-//! called with `raft.v1.Leader` instead.
-//!
+
 //! **Reports** for the status page, **times of entries** for traces and **requests for leadership**
 //! are always gRPC calls. These are few, so all of them share one connection to each member, which
 //! is separate from the lanes and dialled when it is first needed.
@@ -30,7 +27,7 @@ use super::route::Kind;
 use super::{Delivery, Inbox, PeerCounts, dial, metadata};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
-use crate::proto::raft::leader_client::LeaderClient;
+
 use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
@@ -108,30 +105,14 @@ impl PeerCalls {
         questions: Vec<wire::LeaseQuestion>,
     ) -> Result<Vec<wire::LeaseTime>, Status> {
         let peer = self.peer(leader)?;
-        if peer.pending_calls.supports_lease_stream() {
-            return self.lease_times_on_stream(&peer, questions).await;
-        }
-        let mut client = LeaderClient::new(self.channel(&peer)?);
-        let route = Some(self.0.route(leader));
-        let request = wire::LeaseTimesRequest { route, questions };
-        let request = metadata::signed(request, &self.0.config);
-        Ok(client.lease_times(request).await?.into_inner().times)
-    }
 
-    /// Sends a lease request on any open stream, and repeats it until the reply arrives.
-    async fn lease_times_on_stream(
-        &self,
-        peer: &Peer,
-        questions: Vec<wire::LeaseQuestion>,
-    ) -> Result<Vec<wire::LeaseTime>, Status> {
         let (id, mut reply) = peer.pending_calls.register();
         let request = wire::AskLeaseTimes { id, questions };
         let body = Some(forward_request::Body::AskLeaseTimes(request));
         let frame = wire::ForwardRequest { route: Some(self.0.route(peer.id)), term: 0, body };
         let size = frame.encoded_len();
         let mut patience = PATIENCE;
-        // The peer may restart with an earlier release meanwhile.
-        while peer.pending_calls.supports_lease_stream() {
+        loop {
             let sent = peer.put(Kind::Request, Frame::Forward(frame.clone()), size);
             if sent == Err(Dropped::Closed) {
                 break;
@@ -142,7 +123,7 @@ impl PeerCalls {
                 Err(_) => patience *= 2,
             }
         }
-        Err(Status::unavailable("no connection stands"))
+        Err(Status::unavailable("not connected to the leader"))
     }
 
     /// Gets the report of `member`, with the samples of its load after `samples_after_ms`:

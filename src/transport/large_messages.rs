@@ -19,9 +19,6 @@ use tonic::service::{LayerExt, Layered};
 use tonic::transport::Channel;
 use tower::util::{MapRequest, MapRequestLayer, MapResponse};
 
-use super::server::Service;
-use crate::proto::raft::raft_server::RaftServer;
-
 /// The head of a message of gRPC: one byte for compression, and four for the length.
 const HEAD_BYTES: usize = 5;
 
@@ -31,15 +28,14 @@ const LARGE_BYTES: usize = 4 << 10;
 type OnRequest = fn(Request<Body>) -> Request<Body>;
 type OnResponse = fn(Response<Body>) -> Response<Body>;
 
-/// The service of the peer port.
-pub type PeerServer<I, S> =
-    Layered<MapRequest<RaftServer<Service<I, S>>, OnRequest>, RaftServer<Service<I, S>>>;
+/// The service `S` of the peer port.
+pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 
 /// A connection that this member has dialled.
 pub type PeerChannel = MapResponse<Channel, OnResponse>;
 
 /// Passes requests on to `server` in this way.
-pub fn to_server<I, S>(server: RaftServer<Service<I, S>>) -> PeerServer<I, S> {
+pub fn to_server<S>(server: S) -> PeerServer<S> {
     let on_request: OnRequest = |request| request.map(head_first);
     MapRequestLayer::new(on_request).named_layer(server)
 }

@@ -69,13 +69,9 @@ pub fn answered<T>(message: T, config: &Config, names_directory: bool) -> Respon
     response
 }
 
+/// Release 0.1.0 sends lease requests on the streams only to a member that announces this.
 fn announce_leases(metadata: &mut MetadataMap) {
     metadata.insert(ANSWERS_LEASES, MetadataValue::from_static("1"));
-}
-
-/// Whether the sender takes lease requests on its streams.
-pub fn answers_leases(metadata: &MetadataMap) -> bool {
-    metadata.contains_key(ANSWERS_LEASES)
 }
 
 /// Adds a directory id, unless it is zero.

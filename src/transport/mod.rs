@@ -359,7 +359,7 @@ pub fn start<I: Inbox, S: Snapshots>(
     inbox: I,
     snapshots: S,
     spawn: Spawn,
-) -> (Transport, PeerServer<I, S>) {
+) -> (Transport, PeerServer<RaftServer<Service<I, S>>>) {
     let frame_bytes_max = config.frame_bytes_max;
     let peers = Arc::new(Peers::new(config));
     let service = Service::new(Arc::clone(&peers), inbox.clone(), snapshots.clone());

@@ -1,14 +1,11 @@
 //! The calls outside of Raft between this member and one peer that have no reply yet.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 
-use super::metadata;
 use crate::proto::raft as wire;
 use crate::sync::MutexExt;
 
@@ -21,8 +18,6 @@ type Waiting = BTreeMap<u64, oneshot::Sender<Vec<wire::LeaseTime>>>;
 /// The calls between this member and one peer that are not answered yet.
 #[derive(Debug)]
 pub struct PendingCalls {
-    /// The peer has announced that it takes lease requests on its streams.
-    lease_stream: AtomicBool,
     /// Requests to the peer.
     waiting: Mutex<Waiting>,
     /// Limits the requests of the peer.
@@ -34,7 +29,6 @@ pub struct PendingCalls {
 impl Default for PendingCalls {
     fn default() -> Self {
         Self {
-            lease_stream: AtomicBool::new(false),
             waiting: Mutex::default(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
             channel: OnceLock::new(),
@@ -43,17 +37,6 @@ impl Default for PendingCalls {
 }
 
 impl PendingCalls {
-    /// Reads what the peer announces in the metadata of a stream. To be called before the stream
-    /// counts as open.
-    pub fn read_announcement(&self, metadata: &MetadataMap) {
-        self.lease_stream.store(metadata::answers_leases(metadata), Ordering::Release);
-    }
-
-    /// Whether the peer takes lease requests on its streams.
-    pub fn supports_lease_stream(&self) -> bool {
-        self.lease_stream.load(Ordering::Acquire)
-    }
-
     /// Registers a request; gives its number, and where the reply will arrive.
     pub fn register(&self) -> (u64, oneshot::Receiver<Vec<wire::LeaseTime>>) {
         let (sender, reply) = oneshot::channel();
@@ -87,23 +70,5 @@ impl PendingCalls {
     /// Ends all calls: nothing more arrives from the peer.
     pub fn close(&self) {
         self.waiting.locked().clear();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::types::NodeId;
-    use crate::transport::Config;
-
-    #[test]
-    fn a_peer_gets_lease_requests_on_streams_while_it_announces_support() {
-        let calls = PendingCalls::default();
-        assert!(!calls.supports_lease_stream());
-        let config = Config::new(1, NodeId::new(1).unwrap());
-        calls.read_announcement(metadata::signed((), &config).metadata());
-        assert!(calls.supports_lease_stream());
-        calls.read_announcement(&MetadataMap::new());
-        assert!(!calls.supports_lease_stream(), "it was replaced by an earlier release");
     }
 }

@@ -81,7 +81,6 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
             Err(error @ decode::Error::NotMet { .. }) => return Err(self.not_met(&peer, error)),
             Err(error) => return Err(refused(error)),
         }
-        peer.pending_calls.read_announcement(metadata);
         let decoder = Decoder { cluster: self.peers.config.cluster, me, peer: from };
         let mut learns_ours = check.may_learn_ours();
         learns_ours |= metadata::names_ours(metadata, &self.peers.config);

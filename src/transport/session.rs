@@ -27,15 +27,18 @@ use crate::raft::types::DirectoryId;
 
 use super::decode::{Decoder, Error, Lane};
 use super::detour::Streamed;
-use super::dial::{self, Backoff, explain};
+use super::dial::{self, explain};
 use super::encode::{self, Call};
 use super::large_messages::PeerChannel;
 use super::log::{ADDRESS_HINT, CLUSTER_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
 use super::peers::{Inputs, Peer, Peers};
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, Work, metadata, snapshot};
+use crate::net::backoff::Backoff;
 
-/// Most calls at a time. For one more, the oldest is cancelled.
+/// A connection that lasted this long resets the backoff.
+const STABLE_CONNECTION: Duration = Duration::from_secs(1);
+/// Maximum number of concurrent calls. One more cancels the oldest.
 const CALLS_UNDER_WAY_MAX: usize = 16;
 /// How long the bulk lane waits after its connection broke, to see whether the control connection
 /// breaks too.
@@ -231,7 +234,6 @@ impl<I: Inbox> Outbound<I> {
         metadata: &MetadataMap,
         known: Option<DirectoryId>,
     ) -> Result<(), String> {
-        self.peer.pending_calls.read_announcement(metadata);
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
         // A directory that the call named would name itself: see `metadata`.
@@ -476,7 +478,7 @@ struct Pauses<'a> {
 
 impl<'a> Pauses<'a> {
     fn new(peers: &'a Peers, peer: &'a Peer, lane: Lane) -> Self {
-        let backoff = Backoff::new(&peers.config);
+        let backoff = Backoff::new(peers.config.redial_min, peers.config.redial_max);
         let dialled = Instant::now();
         Self {
             peers,
@@ -508,7 +510,9 @@ impl<'a> Pauses<'a> {
                 self.stopped_at = (why == CLOSED).then(Instant::now);
                 self.said = None;
                 self.unmet_since = None;
-                self.backoff.after(lived);
+                if lived >= STABLE_CONNECTION {
+                    self.backoff.reset();
+                }
             }
         }
         let (peer, lane) = (self.peer, self.lane);

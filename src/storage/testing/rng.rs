@@ -11,11 +11,7 @@ impl Rng {
     }
 
     pub(in crate::storage) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^ (word >> 31)
+        crate::storage::wal::frame::split_mix(&mut self.0)
     }
 
     /// A number below `bound`, which is not 0.

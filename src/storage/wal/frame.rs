@@ -221,15 +221,19 @@ fn is_nearly_blank(part: &[u8]) -> bool {
 fn apply_mask(bytes: &mut [u8], mask: u32) {
     let mut state = u64::from(mask);
     for chunk in bytes.chunks_mut(8) {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = state;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^= word >> 31;
-        for (byte, key) in chunk.iter_mut().zip(word.to_le_bytes()) {
+        for (byte, key) in chunk.iter_mut().zip(split_mix(&mut state).to_le_bytes()) {
             *byte ^= key;
         }
     }
+}
+
+/// The next number of `SplitMix64`. Part of the format, so it cannot come from a library.
+pub(in crate::storage) fn split_mix(state: &mut u64) -> u64 {
+    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mut word = *state;
+    word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    word ^ (word >> 31)
 }
 
 fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
