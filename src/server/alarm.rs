@@ -18,10 +18,6 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Server {
     /// Raises or clears an alarm.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn alarm(
         &self,
         caller: &Caller,
@@ -31,10 +27,6 @@ impl Server {
     }
 
     /// All active alarms, including those that were acknowledged before the call.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`] if the read index fails.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, Error> {
         self.wait_for(Consistency::Linearizable).await?;
         Ok(self.known_alarms())

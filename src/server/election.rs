@@ -90,10 +90,6 @@ impl Server {
     }
 
     /// Ends the leadership of a client. Has no effect if it does not lead any more.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn resign(
         &self,
         caller: &Caller,

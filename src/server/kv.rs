@@ -43,10 +43,6 @@ impl Server {
     }
 
     /// Writes a key.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; so for each write below.
     pub async fn put(
         &self,
         caller: &Caller,
@@ -57,10 +53,6 @@ impl Server {
     }
 
     /// Deletes keys.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn delete_range(
         &self,
         caller: &Caller,
@@ -72,10 +64,6 @@ impl Server {
 
     /// Executes a transaction. `consistency` applies to read-only transactions. Others are always
     /// linearizable.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn txn(
         &self,
         caller: &Caller,
@@ -95,10 +83,6 @@ impl Server {
 
     /// Compacts the history. If `physical`, also waits until this member has freed its memory. A
     /// reader may still need some history, so the wait is bounded, and its end is no error.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn compact(
         &self,
         caller: &Caller,

@@ -39,10 +39,6 @@ impl Server {
     }
 
     /// Releases a lock. `key` is the one that [`Self::lock`] has returned.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn unlock(
         &self,
         caller: &Caller,

@@ -108,20 +108,12 @@ impl Membership {
     }
 
     /// The members, after a read index.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`] if the read index fails.
     pub async fn list_linearizable(&self) -> Result<Vec<Member>, Error> {
         self.handle.read_index().await?;
         Ok(self.list())
     }
 
     /// Adds a member at `address`, and returns its new id.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; so for each change below.
     pub async fn add(&self, address: &HostPort, role: TargetRole) -> Result<NodeId, Error> {
         let mut tries = 0;
         loop {
@@ -145,28 +137,16 @@ impl Membership {
     }
 
     /// Removes a member.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn remove(&self, id: NodeId) -> Result<(), Error> {
         self.change(Change::Remove(id)).await
     }
 
     /// Changes the address of a member.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn update_address(&self, id: NodeId, address: &HostPort) -> Result<(), Error> {
         self.change(Change::UpdateAddress { id, address: address.to_string() }).await
     }
 
     /// Promotes a learner that has caught up to a voter.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
         self.change(Change::Promote(id)).await
     }
@@ -175,10 +155,6 @@ impl Membership {
     /// A caller that did not receive the response can repeat the request. If `id` is a member at
     /// another address, the request is rejected: the caller cannot prove that it is that member,
     /// and changing the address would disconnect a healthy one.
-    ///
-    /// # Errors
-    ///
-    /// [`NotRegistered`].
     pub async fn register(
         &self,
         id: NodeId,
@@ -209,10 +185,6 @@ impl Membership {
     }
 
     /// Checks that `id` is a member, and at `address`.
-    ///
-    /// # Errors
-    ///
-    /// [`NotRegistered`].
     pub async fn check_address(&self, id: NodeId, address: &HostPort) -> Result<(), NotRegistered> {
         self.handle.read_index().await?;
         match self.list().into_iter().find(|member| member.id == id) {

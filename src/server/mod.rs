@@ -185,10 +185,6 @@ impl Server {
     }
 
     /// Waits until this member may answer a read of that consistency.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`] if the read index fails.
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Error> {
         self.wait_for_root().await?;
         self.refuse_when_halted()?;
@@ -202,10 +198,6 @@ impl Server {
 
     /// Rejects serializable reads and watches while the state machine is halted, since their data
     /// would become ever more stale.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`] with [`ApplyHalted`](RequestError::ApplyHalted).
     pub fn refuse_when_halted(&self) -> Result<(), Error> {
         match self.handle.status().halted_before {
             Some(_) => Err(RequestError::ApplyHalted.into()),
@@ -220,19 +212,11 @@ impl Server {
     }
 
     /// Rejects a request that learners do not serve, if this member is a learner.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Learner`].
     pub fn refuse_at_learner(&self) -> Result<(), Error> {
         if self.handle.status().learner { Err(Error::Learner) } else { Ok(()) }
     }
 
     /// Rejects a request that requires a leader, if this member knows none.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`] with [`NoLeader`](RequestError::NoLeader).
     pub fn require_leader(&self) -> Result<(), Error> {
         match self.handle.status().leader {
             Some(_) => Ok(()),

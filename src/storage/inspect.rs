@@ -279,10 +279,6 @@ impl SnapshotReport {
 }
 
 /// Reads all of a data directory.
-///
-/// # Errors
-///
-/// If the directory itself cannot be read.
 pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     let mut names = disk.list().context("list", || disk.path(""))?;
     names.sort_unstable();

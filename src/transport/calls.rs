@@ -95,10 +95,6 @@ impl PeerCalls {
     }
 
     /// Asks `leader` how long leases still live. Waits as long as there is a connection to it.
-    ///
-    /// # Errors
-    ///
-    /// The error that `leader` gives, or that there is no connection to it.
     pub async fn lease_times(
         &self,
         leader: NodeId,
@@ -128,10 +124,6 @@ impl PeerCalls {
 
     /// Gets the report of `member`, with the samples of its load after `samples_after_ms`:
     /// milliseconds since 1970, by its clock.
-    ///
-    /// # Errors
-    ///
-    /// The error that `member` gives, or that there is no connection to it.
     pub async fn report(
         &self,
         member: NodeId,
@@ -163,10 +155,6 @@ impl PeerCalls {
     }
 
     /// Asks `leader` to transfer its leadership to this member, and waits until it has.
-    ///
-    /// # Errors
-    ///
-    /// The error that `leader` gives, or that there is no connection to it.
     pub async fn request_leadership(&self, leader: NodeId) -> Result<(), Status> {
         let peer = self.peer(leader)?;
         let mut client = LeadershipClient::new(self.channel(&peer)?);

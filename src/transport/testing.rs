@@ -7,10 +7,6 @@ use crate::proto::{checked, raft as wire};
 use crate::raft::message::Message;
 
 /// Encodes `message`, lets `meddle` change the bytes, and decodes them, all as in production.
-///
-/// # Errors
-///
-/// Why the decoder refuses the bytes.
 pub fn carry(
     cluster: u64,
     message: Message,
@@ -21,10 +17,6 @@ pub fn carry(
 }
 
 /// The same, where the receiver may expect a frame of another cluster, sender or target.
-///
-/// # Errors
-///
-/// As [`carry`].
 pub fn carry_to(
     decoder: &Decoder,
     cluster: u64,
@@ -58,10 +50,6 @@ pub fn carry_to(
 
 /// Opens a stream for entries, and then says once more, on the same stream, that it is one for
 /// heartbeats.
-///
-/// # Errors
-///
-/// Why the decoder refuses that.
 pub fn change_lane(decoder: &Decoder) -> Result<(), String> {
     let refused = |error: decode::Error| error.to_string();
     let hello = |lane| {

@@ -49,10 +49,6 @@ const WRITE: Kind = |allowed| &allowed.writes;
 impl Store {
     /// Checks that `identity` has the permission for `access`. While authentication is off,
     /// everything is permitted.
-    ///
-    /// # Errors
-    ///
-    /// The reason why it is rejected.
     pub fn permits(&self, identity: &Identity, access: Access<'_>) -> Result<(), Error> {
         if !self.auth.enabled {
             return Ok(());
@@ -98,10 +94,6 @@ impl Store {
 
     /// Checks that a command may be applied. This check is decisive: permissions may have changed
     /// since the command was proposed.
-    ///
-    /// # Errors
-    ///
-    /// The reason why it is rejected.
     pub fn permits_command(&self, origin: &Origin, command: &Command) -> Result<(), Error> {
         if !self.auth.enabled {
             return Ok(());

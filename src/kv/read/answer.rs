@@ -43,10 +43,6 @@ impl Answer {
     }
 
     /// Reads the whole answer in one step. `store` is the one to which the command was applied.
-    ///
-    /// # Errors
-    ///
-    /// [`AnswerLost`].
     pub fn read(self, store: &Store) -> Result<Response, AnswerLost> {
         match self {
             Self::Ready(response) => Ok(response.listed()),
@@ -74,10 +70,6 @@ pub struct AnswerScan {
 
 impl AnswerScan {
     /// Reads up to `keys_max` more keys. True if none are left.
-    ///
-    /// # Errors
-    ///
-    /// [`AnswerLost`].
     pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<bool, AnswerLost> {
         if !self.ranges.are_of(store) {
             return Err(AnswerLost);

@@ -164,10 +164,6 @@ pub fn recover<D: Disk>(
 
 /// Loads the state machine from a snapshot. After each piece this calls `goes_on`, which may pause.
 /// If that returns false, the result is `None`.
-///
-/// # Errors
-///
-/// [`Error::Storage`] or [`Error::Snapshot`].
 pub fn load<D: Disk>(
     mut reader: SnapshotReader<D>,
     mut goes_on: impl FnMut() -> bool,

@@ -20,10 +20,6 @@ pub struct Receiving<D: Disk> {
 
 impl<D: Disk> Receiving<D> {
     /// Begins the file of the snapshot `meta`.
-    ///
-    /// # Errors
-    ///
-    /// When the disk fails.
     pub fn begin(store: &SnapshotStore<D>, meta: &SnapshotMeta) -> Result<Self, storage::Error> {
         let writer = store.create(meta)?;
         Ok(Self { writer, import: Import::default(), last: meta.last })

@@ -65,10 +65,6 @@ impl Import {
     }
 
     /// The machine, once all pieces are taken, as of log index `applied`.
-    ///
-    /// # Errors
-    ///
-    /// When something is missing.
     pub fn finish(self, applied: u64) -> Result<Machine, kv::SnapshotError> {
         if !self.pending.is_empty() {
             return Err(kv::SnapshotError::Invalid("it ends within a chunk"));

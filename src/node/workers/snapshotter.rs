@@ -66,10 +66,6 @@ impl<D: Disk> Saving<D> {
 
     /// Completes the file and makes it durable, so that the log writer may refer to it. Returns its
     /// length.
-    ///
-    /// # Errors
-    ///
-    /// As [`begin`](Self::begin).
     pub fn finish(self) -> Result<u64, Error> {
         Ok(self.writer.finish()?.bytes)
     }

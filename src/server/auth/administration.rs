@@ -33,10 +33,6 @@ pub enum Password {
 impl Server {
     /// Changes users and roles by an [`AuthRequest`], or reads them by an
     /// [`AuthRead`](crate::kv::AuthRead), which determines the type of the answer.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; so for each operation below.
     pub async fn administer<A>(
         &self,
         caller: &Caller,
@@ -46,20 +42,12 @@ impl Server {
     }
 
     /// Turns authentication on.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn auth_enable(&self, caller: &Caller) -> Result<Outcome<AuthResponse>, Error> {
         let secret = Bytes::copy_from_slice(&rand::random::<[u8; SECRET_BYTES]>());
         self.administer(caller, AuthRequest::Enable { secret }).await
     }
 
     /// Adds a user. One without a password can only authenticate with its certificate.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn user_add(
         &self,
         caller: &Caller,
@@ -75,10 +63,6 @@ impl Server {
     }
 
     /// Changes the password of a user.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn user_change_password(
         &self,
         caller: &Caller,

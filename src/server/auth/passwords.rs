@@ -57,10 +57,6 @@ impl Passwords {
 
     /// Whether the `password` that `client` has sent matches `hash`. Without a hash it takes as
     /// long, so that the time does not reveal which users exist.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TooManyPasswords`].
     pub(super) async fn verify(
         &self,
         client: Option<IpAddr>,

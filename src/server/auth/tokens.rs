@@ -25,10 +25,6 @@ impl Tokens {
     }
 
     /// JSON Web Tokens, configured by `options`.
-    ///
-    /// # Errors
-    ///
-    /// [`JwtError`].
     pub fn jwt(options: &JwtOptions) -> Result<Self, JwtError> {
         Jwt::new(options).map(|jwt| Self::Jwt(Box::new(jwt)))
     }

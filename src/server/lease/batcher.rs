@@ -64,20 +64,12 @@ pub struct LeaseAnswer(oneshot::Receiver<Result<Option<LeaseTime>, RequestError>
 
 impl LeaseAnswer {
     /// Waits for the reply. None if the lease does not exist.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`].
     pub async fn received(mut self) -> Result<Option<LeaseTime>, Error> {
         self.receive().await
     }
 
     /// The same by reference, to wait for one of several replies. Must not be called again after it
     /// has returned.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Request`].
     pub async fn receive(&mut self) -> Result<Option<LeaseTime>, Error> {
         let answer = (&mut self.0).await.unwrap_or(Err(RequestError::Stopped));
         Ok(answer?)

@@ -59,10 +59,6 @@ impl Server {
     }
 
     /// Grants a lease. If `id` is [`LeaseId::NONE`], a random id is chosen.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`]; so for each operation below.
     pub async fn lease_grant(
         &self,
         caller: &Caller,
@@ -88,10 +84,6 @@ impl Server {
     }
 
     /// Revokes a lease and deletes its keys.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn lease_revoke(
         &self,
         caller: &Caller,
@@ -101,10 +93,6 @@ impl Server {
     }
 
     /// Keeps a lease alive. The returned answer resolves to its remaining time.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn lease_keep_alive(
         &self,
         caller: &Caller,
@@ -115,10 +103,6 @@ impl Server {
     }
 
     /// Returns the remaining time of a lease and, if requested, its keys.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn lease_time_to_live(
         &self,
         caller: &Caller,
@@ -142,10 +126,6 @@ impl Server {
 
     /// Returns the revision of the store, and the ids of all leases in the order in which they
     /// expire. As in etcd, this needs the permission to read the keys of all leases.
-    ///
-    /// # Errors
-    ///
-    /// [`Error`].
     pub async fn lease_list(&self, caller: &Caller) -> Result<Outcome<(i64, Vec<LeaseId>)>, Error> {
         self.wait_for(Consistency::Linearizable).await?;
         let mut permit = self.authorize(caller, Access::Anything).await?;

@@ -448,10 +448,6 @@ impl WatchStream {
 
     /// Adds up `size` over all events of the revision whose first part was returned last. `size`
     /// gets an event, and whether the response includes the previous state of the key.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::HistoryLost`].
     pub async fn measure(&mut self, size: fn(&Event, bool) -> u64) -> Result<u64, Error> {
         let Some(parts) = &self.parts else { return Ok(0) };
         let (mut reader, watcher) = (parts.restarted(), Arc::clone(&parts.watcher));

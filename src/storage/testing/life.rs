@@ -59,10 +59,6 @@ impl Life {
     }
 
     /// The state that was written, if `found` is one that may be recovered now.
-    ///
-    /// # Errors
-    ///
-    /// What was lost.
     pub fn accept(&self, found: &Model) -> Result<&Model, String> {
         let fitting = self.history.iter().rposition(|state| found.matches(state));
         if let Some(at) = fitting.filter(|at| *at >= self.floor) {

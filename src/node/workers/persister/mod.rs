@@ -222,10 +222,6 @@ impl<D: Disk> Persister<D> {
 
     /// Writes batches that waited for free space, if there may be some by now. To be called after
     /// [`take`](Self::take).
-    ///
-    /// # Errors
-    ///
-    /// As [`take`](Self::take).
     pub fn take_held(&mut self) -> Result<(), storage::Error> {
         if std::mem::take(&mut self.retry_held) {
             while let Some(next) = self.held.pop_front() {
@@ -277,10 +273,6 @@ impl<D: Disk> Persister<D> {
     }
 
     /// Makes everything since the last call durable. Returns the last batch, to be reported.
-    ///
-    /// # Errors
-    ///
-    /// As [`take`](Self::take).
     pub fn sync(&mut self) -> Result<Option<PersistSeq>, storage::Error> {
         (self.group.jobs, self.group.bytes) = (0, 0);
         let Some(seq) = self.group.written.take() else { return Ok(None) };
@@ -292,10 +284,6 @@ impl<D: Disk> Persister<D> {
     }
 
     /// Discards the log up to the next finished snapshot. Returns that, to be reported.
-    ///
-    /// # Errors
-    ///
-    /// As [`take`](Self::take).
     pub fn release(&mut self) -> Result<Option<SnapshotMeta>, storage::Error> {
         let Some(meta) = self.group.released.pop_front() else { return Ok(None) };
         let written = match self.snapshots.finished(&meta) {
@@ -316,10 +304,6 @@ impl<D: Disk> Persister<D> {
     }
 
     /// Marks the log as durable, when nothing waits.
-    ///
-    /// # Errors
-    ///
-    /// As [`take`](Self::take).
     pub fn write_durability_marker(&mut self) -> Result<(), storage::Error> {
         self.wal.write_durability_marker()
     }
