@@ -4,7 +4,7 @@
 //! Marks show whether a run reached the paths for which it was written; a mutant that survives
 //! shows a gap in the tests. Both are local to a thread, so that parallel runs do not interfere.
 //! They exist only with the feature `sim` *and* the profile `dev`: in a production build [`mark`]
-//! does nothing and [`mutant`] is the constant `false`.
+//! does nothing and every [`mutate!`] is dead code, since [`mutant`] is the constant `false`.
 
 /// Whether the instruments are in this build.
 pub const ENABLED: bool = cfg!(testpoints);
@@ -28,12 +28,12 @@ macro_rules! instruments {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// What it stands for.
+            /// Its description.
             pub fn what(self) -> &'static str {
                 match self { $(Self::$name => $what,)* }
             }
 
-            /// The one of that name.
+            /// The instrument with this name.
             pub fn named(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|one| one.name() == name)
             }
@@ -42,7 +42,7 @@ macro_rules! instruments {
 }
 
 instruments! {
-    /// A rare path that a run should meet.
+    /// A rare path that a run should reach.
     Mark {
         // The core.
         CandidateRefusedByLease = "a member with a live leader refused a candidate",

@@ -13,7 +13,7 @@ use super::command::Command;
 use super::error::Error;
 use super::types::{Alarm, AlarmAction, AlarmKind, AlarmRequest};
 
-/// The largest number of active alarms. Clients can raise alarms for members that do not exist.
+/// The maximum number of active alarms. Clients can raise alarms for members that do not exist.
 pub const ALARMS_MAX: usize = 1024;
 
 /// The active alarms.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::alarm::Alarms;
 use super::types::{Alarm, AlarmKind, HashCheckRequest, HashReportRequest};
 
-/// The largest number of members in one check.
+/// The maximum number of members in one check.
 pub(super) const CHECKED_MEMBERS_MAX: usize = 128;
 
 /// A check in progress, and its reports.
@@ -45,7 +45,7 @@ impl HashCheck {
         }
         self.reports.entry(request.member).or_insert(request.hash);
         for member in self.odd() {
-            // An error: there are too many alarms, which then include these.
+            // This fails only if there are too many alarms, which then include these.
             alarms.insert(Alarm { member, kind: AlarmKind::Corrupt }, true);
         }
     }

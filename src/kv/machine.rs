@@ -96,7 +96,7 @@ impl Machine {
 
     /// Replaces the state of this machine by `other`, and returns the old state. Each
     /// [`AuthSwitch`] and the [`StoreFigures`] of this machine stay valid.
-    #[must_use = "to free a large store takes a while"]
+    #[must_use = "freeing a large store is slow: drop it outside the lock"]
     pub fn replace(&mut self, other: Self) -> Self {
         let replaced = std::mem::replace(self, other);
         self.auth = replaced.auth.clone();
@@ -137,7 +137,8 @@ impl Machine {
         self.apply_and_answer_within(at, &command.into(), AT_ONCE_KEYS)
     }
 
-    /// The same, but reads up to `keys_max` keys of the answer at once.
+    /// Like [`apply_and_answer`](Self::apply_and_answer), but reads up to `keys_max` keys of the
+    /// answer at once.
     pub(super) fn apply_and_answer_within(
         &mut self,
         at: LogPosition,

@@ -60,7 +60,7 @@ mod auth;
 mod corruption;
 mod store;
 
-// What reads and commands do with it.
+// Reads and commands.
 mod compaction;
 mod lease;
 mod read;

@@ -61,7 +61,7 @@ pub struct RangeRequest {
     /// The end of the range, exclusive. If it is empty, the range is only `key`. If it is one zero
     /// byte, the range has no end.
     pub range_end: Bytes,
-    /// The largest number of keys to return. 0 or less means no limit.
+    /// The maximum number of keys to return. 0 or less means no limit.
     pub limit: i64,
     /// The revision to read. 0 or less means the current one.
     pub revision: i64,

@@ -55,7 +55,7 @@ impl Ticker {
     pub fn due(&mut self) -> u32 {
         let ticks = self.due_of(self.burst_max);
         let now = Instant::now();
-        // Those beyond the burst are dropped.
+        // Ticks beyond the burst are dropped.
         if self.next <= now {
             self.next = now + self.tick;
         }
@@ -103,8 +103,8 @@ pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Times of this process as times since 1970. All of them by one reading of both clocks, so that
-/// what happened during something else did so by the converted times, too.
+/// Converts instants to Unix time. All conversions use one reading of both clocks, so that nested
+/// intervals stay nested.
 #[derive(Clone, Copy, Debug)]
 pub struct UnixClock {
     read_at: Instant,
@@ -118,7 +118,7 @@ impl UnixClock {
         Self { read_at: Instant::now(), unix_ns: since_epoch.as_nanos() as u64 }
     }
 
-    /// `at` in nanoseconds since 1970. It is past: nothing is later than the reading.
+    /// `at` in nanoseconds since 1970. No result is later than the reading of the clocks.
     pub fn unix_ns(self, at: Instant) -> u64 {
         let ago = self.read_at.saturating_duration_since(at);
         self.unix_ns.saturating_sub(ago.as_nanos() as u64)
@@ -137,7 +137,7 @@ mod tests {
 
     /// With a heartbeat interval of seconds, nothing else wakes an idle leader.
     #[test]
-    fn a_driver_with_nothing_to_do_still_shows_that_it_lives() {
+    fn idle_driver_still_feeds_the_watchdog() {
         let ticker = Ticker::new(Duration::from_millis(5), 1);
         assert_eq!(ticker.sleepable(9), 9);
         assert!(ticker.sleepable(1000) * ticker.length() < WATCHDOG_TIMEOUT);

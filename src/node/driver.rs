@@ -37,7 +37,7 @@ use super::status::{MatchIndexes, Status};
 use super::workers::disk_space::DiskSpace;
 use super::workers::{applier, persister};
 
-/// Most events of one source in one iteration. Bounds how long the others wait.
+/// Maximum number of events from one source in one iteration. Bounds how long the others wait.
 const BURST_MAX: usize = 256;
 
 /// Sends messages to the peers.
@@ -54,7 +54,7 @@ pub trait PeerSender {
 pub struct Inboxes {
     /// Reports of the log writer, the state machine and the snapshotter.
     pub completions: mpsc::Receiver<Event<ReplyChannels>>,
-    /// What the transport received, and which peers it reached or lost.
+    /// Received messages, and reports of peers that were reached or lost.
     pub peers: mpsc::Receiver<Event<ReplyChannels>>,
     /// Requests that come through [`Handle`](super::Handle).
     pub clients: mpsc::Receiver<Event<ReplyChannels>>,
@@ -89,7 +89,7 @@ pub struct Identity {
     pub name: Arc<str>,
 }
 
-/// What the event loop is made of, apart from its [`PeerSender`].
+/// The parts of the event loop, apart from its [`PeerSender`].
 pub struct DriverParts<D: Disk> {
     /// The identity of this member.
     pub identity: Identity,
@@ -111,11 +111,11 @@ pub struct DriverParts<D: Disk> {
     pub metrics: Arc<Metrics>,
     /// The free space on the disk.
     pub disk_space: DiskSpace,
-    /// Where changes of leaders are noted.
+    /// Records leader changes.
     pub timeline: Timeline,
-    /// Where it is noted when entries are written and applied.
+    /// Records when entries are written and applied.
     pub entry_times: EntryTimes,
-    /// Where small writes are noted.
+    /// Records small writes, for the pacing of large ones.
     pub large_writes: LargeWrites,
     /// A leader whose quorum contact is older than this many ticks is not confirmed.
     pub confirm_ticks: u32,
@@ -197,7 +197,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                     None => return,
                 },
             };
-            // Slept through on purpose: they count like any others, and before what has come since.
+            // Ticks that were slept through count like any others, and precede the new events.
             let slept = self.ticker.due_of(idle_ticks);
             (0..slept).for_each(|_| self.replica.handle(Event::Tick));
             if let Some(event) = first {
@@ -228,8 +228,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Checks what no event reports. Ticks that were slept through lead here too: a follower that
-    /// receives entries all the time may have no others.
+    /// Polls the state that no event reports. Ticks that were slept through lead here too: a
+    /// follower that receives entries all the time may have no others.
     fn check_periodically(&mut self) {
         let (least, longest) = self.replica.election_ticks();
         let seconds = self.timeouts.report(least, longest);
@@ -243,7 +243,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     /// The core resets the index of a follower when the connection to it breaks. The latest one is
-    /// kept here, so that the status shows how far a follower was that is gone.
+    /// kept here, so that the status shows how far a disconnected follower had come.
     fn update_match_indexes(&mut self) {
         let known = &self.match_indexes;
         let latest = |(id, index): (NodeId, Index)| {
@@ -364,16 +364,16 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             self.metrics.leader_changes.inc();
         }
         self.reporter.transition(before, now, Instant::now());
-        // What is known is of an earlier term.
+        // The known indexes are of an earlier term.
         self.match_indexes = MatchIndexes::default();
-        // Seen by the next report; the full status follows at the end of the turn.
+        // Seen by the next report; the full status follows at the end of the iteration.
         self.status.send_modify(|status| {
             let status = Arc::make_mut(status);
             (status.role, status.term, status.leader) = (now.role, now.term, now.leader);
         });
     }
 
-    /// Reports how lately there was a leader, and when a new one commits.
+    /// Reports the last contact with a leader, and the first commit of a new one.
     fn report_contact(&mut self, ticked: bool) {
         let (raft, seen) = (self.replica.raft(), self.replica.seen());
         let leads = seen.role == Role::Leader;
@@ -405,7 +405,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
         match (self.status.borrow().disk_stalled, next.disk_stalled) {
             (false, true) => warn!("the disk has stalled: a write takes longer than elections do"),
-            (true, false) => info!("the disk writes again"),
+            (true, false) => info!("the disk has recovered from its stall"),
             (false, false) | (true, true) => {}
         }
         let metrics = &self.metrics;

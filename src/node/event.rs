@@ -40,14 +40,14 @@ pub enum Event<T: Replies> {
     Propose {
         /// The encoded command.
         data: Bytes,
-        /// Leaves with [`Effect::Apply`] or [`Effect::Fail`].
+        /// Returned by [`Effect::Apply`] or [`Effect::Fail`].
         reply: T::Proposal,
     },
-    /// The same for several commands, in order.
+    /// A client proposes several commands, in order.
     ProposeAll(Vec<(Bytes, T::Proposal)>),
     /// A client begins a linearizable read.
     Read {
-        /// Leaves with [`Effect::ReadReady`] or [`Effect::Fail`].
+        /// Returned by [`Effect::ReadReady`] or [`Effect::Fail`].
         reply: T::Done,
     },
     /// Every batch up to `seq` is durable.
@@ -68,7 +68,7 @@ pub enum Event<T: Replies> {
     LeaseTimes {
         /// Which leases.
         requests: Vec<LeaseRequest>,
-        /// Leaves with [`Effect::LeaseTimes`] or [`Effect::Fail`].
+        /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
         reply: T::LeaseTimes,
     },
     /// The state machine has halted before an entry that this version does not understand, until a
@@ -89,9 +89,9 @@ pub enum Event<T: Replies> {
         /// Its last entry and configuration.
         meta: SnapshotMeta,
     },
-    /// A snapshot is wanted now, whether one is due or not.
+    /// Forces a snapshot, whether one is due or not.
     SaveSnapshot,
-    /// The snapshot up to this index could not be read, in order to send it to a peer.
+    /// The snapshot up to this index could not be read for a transfer to a peer.
     SnapshotUnreadable {
         /// Its last index.
         upto: Index,
@@ -111,14 +111,14 @@ pub enum Event<T: Replies> {
     Transfer {
         /// The next leader.
         to: Option<NodeId>,
-        /// Leaves with [`Effect::TransferDone`] or [`Effect::Fail`].
+        /// Returned by [`Effect::TransferDone`] or [`Effect::Fail`].
         reply: T::Done,
     },
     /// An operator changes the membership, in one step.
     Change {
         /// The changes.
         changes: Vec<Change>,
-        /// Leaves with [`Effect::ChangeDone`] or [`Effect::Fail`].
+        /// Returned by [`Effect::ChangeDone`] or [`Effect::Fail`].
         reply: T::Done,
     },
     /// The member is about to stop: it transfers leadership.
@@ -180,7 +180,7 @@ pub enum Effect<T: Replies> {
     Restore(SnapshotMeta),
     /// Remove a received snapshot up to this entry, which the core has ignored.
     RemoveReceived(EntryId),
-    /// Everything a linearizable read must see is applied.
+    /// These reads may proceed: their read index is applied.
     ReadReady(Vec<T::Done>),
     /// The remaining times of leases, in the order of the request. `None`: there is no such lease.
     LeaseTimes(T::LeaseTimes, Vec<Option<LeaseTime>>),

@@ -1,4 +1,4 @@
-//! A [`Handle`] without a node behind it, for tests of what uses one.
+//! A [`Handle`] without a node behind it, for tests of its users.
 
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::raft::NodeId;
 use super::clock::Watchdog;
 use super::{Event, Handle, Limits, Member, ReplyChannels, Status};
 
-/// What a node would hold of a [`Handle::for_tests`].
+/// The node's ends of the channels of a [`Handle::for_tests`].
 #[derive(Debug)]
 pub struct TestEnds {
-    /// Receives what the handle requests. Requests fail once it is dropped.
+    /// Receives the handle's requests. Requests fail once it is dropped.
     pub requests: mpsc::Receiver<Event<ReplyChannels>>,
     /// Publishes the status of the member. The last one stays valid once it is dropped.
     pub status: watch::Sender<Arc<Status>>,
-    /// Needs a beat now and then, or the member counts as hung.
+    /// Needs a regular beat, or the member counts as hung.
     pub watchdog: Watchdog,
 }
 

@@ -18,27 +18,28 @@ pub struct Config {
     pub directory_id: DirectoryId,
     /// The interval between heartbeats.
     pub heartbeat_ticks: u32,
-    /// The shortest election timeout. Candidates are refused for so long after a leader's message.
+    /// The shortest election timeout. Candidates are refused for this long after a leader's
+    /// message.
     pub election_ticks_min: u32,
     /// The longest election timeout. A leader without a quorum steps down after it, and a transfer
     /// ends.
     pub election_ticks_max: u32,
     /// After "connection to the leader lost", wait `1..=` this many ticks before the pre-vote.
     pub leader_lost_delay_ticks_max: u32,
-    /// Most bytes of entries in one `Append`, unless a single entry is larger.
+    /// Maximum bytes of entries in one `Append`, unless a single entry is larger.
     pub append_bytes_max: usize,
-    /// Most `Append`s on their way to one follower.
+    /// Maximum number of `Append`s in flight to one follower.
     pub inflight_messages_max: usize,
-    /// No more entries are sent to a follower while this many bytes of them are on their way.
+    /// No more entries are sent to a follower while this many bytes of them are in flight.
     pub inflight_bytes_max: usize,
-    /// Most bytes of entries that a leader accepts and has not applied. When there are none, any
+    /// Maximum bytes of entries that a leader accepts and has not applied. When there are none, any
     /// proposal is accepted. Counting until the apply, not only until the commit, also slows
     /// clients down when this member's disk or state machine is the bottleneck.
     pub uncommitted_bytes_max: usize,
-    /// Most reads waiting for their index, here and on behalf of followers.
+    /// Maximum number of reads waiting for their index, here and on behalf of followers.
     pub reads_pending_max: usize,
-    /// The state machine is given no more entries while it has this many bytes of them to apply.
-    /// Also the most in one `Ready`, unless a single entry is larger.
+    /// The state machine is given no more entries while it has this many bytes of them to apply. It
+    /// also limits one `Ready`, unless a single entry is larger.
     pub ready_bytes_max: usize,
     /// The addresses of the first members, as far as they are configured. A membership change adds
     /// them to the log.

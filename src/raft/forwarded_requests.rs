@@ -17,19 +17,19 @@ pub struct ForwardedRequests {
     proposals: BTreeMap<NodeId, u64>,
     /// The same for changes of the membership, which are separate messages.
     changes: BTreeMap<NodeId, u64>,
-    /// Whether that is complete. It is not after a restart within the term.
+    /// Whether the record is complete. It is not after a restart within the term.
     complete: bool,
 }
 
 impl ForwardedRequests {
-    /// After a restart. This member may have led the term before, and the record is lost.
+    /// The state after a restart. This member may have led the term before, and the record is lost.
     pub fn after_restart() -> Self {
         let complete = false;
         mutate!(RefusesForgotten => let complete = true);
         Self { proposals: BTreeMap::new(), changes: BTreeMap::new(), complete }
     }
 
-    /// In a new term.
+    /// The state in a new term.
     pub fn in_new_term() -> Self {
         Self { complete: true, ..Self::after_restart() }
     }
@@ -39,7 +39,7 @@ impl ForwardedRequests {
         self.complete
     }
 
-    /// A member counts its requests from the beginning again.
+    /// Forgets a member whose request numbers restart.
     pub fn forget(&mut self, origin: NodeId) {
         self.proposals.remove(&origin);
         self.changes.remove(&origin);
@@ -53,7 +53,7 @@ impl ForwardedRequests {
         fresh
     }
 
-    /// Removes from `proposals` what was handled already, and records the rest.
+    /// Removes the proposals that were handled already, and records the rest.
     pub fn fresh_proposals(
         &mut self,
         origin: NodeId,

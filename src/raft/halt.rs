@@ -17,7 +17,7 @@ use crate::testpoints::mutate;
 use super::node::{Halt, RaftNode};
 use super::types::{Entry, Index};
 
-/// Campaigns that are skipped in a row before this member campaigns.
+/// The number of consecutive campaigns that a halted member skips.
 const CAMPAIGNS_SKIPPED_MAX: u32 = 4;
 
 impl RaftNode {
@@ -47,14 +47,14 @@ impl RaftNode {
         skips
     }
 
-    /// A message of a leader has arrived: the next election is another one.
+    /// A leader was heard, so the count restarts for the next election.
     pub(super) fn reset_skipped_campaigns(&mut self) {
         if let Some(halt) = &mut self.halt {
             halt.campaigns_skipped = 0;
         }
     }
 
-    /// How many of these entries there is room for.
+    /// How many of these entries fit within the limit of unapplied bytes.
     pub(super) fn room_for(&self, entries: &[Entry]) -> usize {
         if self.halt.is_none() {
             return entries.len();

@@ -41,7 +41,7 @@ impl RaftNode {
         if at_rest { to_heartbeat.min(to_silence).saturating_sub(1) } else { 0 }
     }
 
-    /// Whether a follower has everything, or does not answer.
+    /// Whether a follower is up to date, or unreachable.
     fn rests(&self, progress: &Progress) -> bool {
         match progress.state() {
             ProgressState::Replicate(_) => {

@@ -79,14 +79,14 @@ pub enum Body {
     },
     /// A snapshot (§7). Its content was transferred separately, and is complete and verified.
     InstallSnapshot {
-        /// What it stands for.
+        /// The metadata of the snapshot.
         meta: Box<SnapshotMeta>,
     },
     /// The leader orders the receiver to campaign at once (thesis §3.10).
     TimeoutNow,
     /// A follower forwards proposals to the leader of `term`.
     Propose {
-        /// In order of arrival; sequences strictly increase.
+        /// In order of arrival. Sequences strictly increase.
         proposals: Vec<Proposal>,
     },
     /// A follower forwards changes of the membership to the leader of `term`.
@@ -105,7 +105,7 @@ pub enum Body {
     ReadIndexReply {
         /// The read.
         id: RequestId,
-        /// What must have been applied.
+        /// The read index.
         index: Index,
     },
     /// Replies to a `RequestVote` of a removed member.
@@ -122,9 +122,9 @@ pub enum Body {
     },
     /// These requests were refused: they will never take effect.
     Refused {
-        /// What was refused.
+        /// The refused requests.
         ids: Vec<RequestId>,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
 }

@@ -36,12 +36,12 @@ use super::rng::Rng;
 use super::role::{Follower, RoleState};
 use super::types::{HardState, Index, NodeId, PersistSeq, RequestId, SnapshotMeta, Term};
 
-/// Messages that may wait for the disk. Correct peers do not cause more in the time of one write;
-/// the rest is dropped, as messages may be.
+/// Maximum number of messages that wait for the disk. Correct peers do not cause more in the time
+/// of one write; the rest is dropped, as messages may be.
 const MESSAGES_WAITING_MAX: usize = 4096;
 
-/// Most bytes of entries in one batch for the disk, unless a single entry is larger. Term and vote
-/// are part of the next batch, and must not wait for tens of megabytes.
+/// Maximum bytes of entries in one batch for the disk, unless a single entry is larger. Term and
+/// vote are part of the next batch, and must not wait for tens of megabytes.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// One member of the cluster, without clock, network, disk or randomness of its own.
@@ -64,9 +64,9 @@ pub struct RaftNode {
     /// The address at which each peer was last reached by a connection of this member, or `None`
     /// if it has not been reached yet. A peer without an entry: the caller does not report that.
     pub(super) reached: BTreeMap<NodeId, Option<String>>,
-    /// Pre-votes in a row that a quorum refused, as far as it matters.
+    /// Consecutive pre-votes that a quorum refused, capped where the backoff stops growing.
     pub(super) pre_votes_refused: u32,
-    /// Elections in a row that timed out before a quorum had answered, as far as it matters.
+    /// Consecutive elections that timed out before a quorum replied, capped likewise.
     pub(super) elections_unanswered: u32,
     pub(super) forwards: ForwardedRequests,
     /// The state machine cannot apply an entry.
@@ -133,7 +133,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Keeps `notice` for the next `Ready`, if there is room.
+    /// Keeps `notice` for the next `Ready`, unless the limit is reached.
     pub(super) fn note(&mut self, notice: Notice) {
         if self.notices.len() < NOTICES_MAX {
             self.notices.push(notice);

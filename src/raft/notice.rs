@@ -6,7 +6,8 @@
 
 use super::types::{EntryId, NodeId, Term};
 
-/// Notices that one `Ready` carries; more are dropped. Peers cause them, so they are bounded.
+/// Maximum number of notices in one `Ready`. More are dropped. Peers cause them, so they are
+/// bounded.
 pub const NOTICES_MAX: usize = 64;
 
 /// One event of an election.

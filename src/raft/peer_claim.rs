@@ -1,4 +1,4 @@
-//! Which member the other side of a connection says it is, and the result of checking that.
+//! The identity that the other side of a connection claims, and the result of checking it.
 //!
 //! `transport` takes the claim from a call, and `storage` checks it against the data directories
 //! that it has recorded. The two do not depend on each other.
@@ -6,7 +6,7 @@
 use crate::raft::types::{DirectoryId, NodeId};
 use crate::testpoints::mutate;
 
-/// What the other side of a connection says that it is, and what supports that.
+/// The identity that the other side of a connection claims, and the evidence for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The id that it uses.
@@ -15,7 +15,7 @@ pub struct Claim {
     pub directory: Option<DirectoryId>,
     /// Whether `id` is a member that this one dials.
     pub is_member: bool,
-    /// Whether something else than the directory shows that it is `id`: a certificate, the secret
+    /// Whether evidence other than the directory shows that it is `id`: a certificate, the secret
     /// of the cluster, or its address.
     pub is_proven: bool,
 }
@@ -23,12 +23,12 @@ pub struct Claim {
 /// The result of checking a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimCheck {
-    /// It is `id`, and speaks from its present data directory.
+    /// It is `id`, with its present data directory.
     Current,
-    /// `id` is not known here, so nothing shows who it is. The core decides what counts.
+    /// `id` is not known here, so the claim cannot be checked. The core decides which messages
+    /// count.
     Unknown,
-    /// `id` is a member. But this one has not met the directory, and nothing else supports the
-    /// claim.
+    /// `id` is a member, but this directory is not recorded, and there is no other evidence.
     Unproven,
     /// Another directory of `id` is known.
     Other,
@@ -38,7 +38,7 @@ pub enum ClaimCheck {
 
 impl ClaimCheck {
     /// Whether the other side may learn the id of this member's own directory. A host that knows it
-    /// can speak as this member.
+    /// can impersonate this member.
     pub fn may_learn_ours(self) -> bool {
         mutate!(DirectoryIdRevealed => return true);
         self == Self::Current

@@ -37,7 +37,7 @@ pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> boo
     reached(config, agrees) == Some(true)
 }
 
-/// How a vote stands.
+/// The state of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tally {
     /// A quorum granted its votes.
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn majorities() {
+    fn majority_is_more_than_half() {
         let table = [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)];
         for (voters_count, needed) in table {
             assert_eq!(majority(voters_count), needed, "of {voters_count}");
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn values_reached() {
+    fn quorum_value_is_reached_by_a_majority() {
         // Match indexes of members 1, 2, 3, 4, 5, 6; absent members have reached 0.
         type Row<'a> = (&'a [u64], &'a [u64], [u64; 6], Option<u64>);
         let table: &[Row<'_>] = &[
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn tallies() {
+    fn tally_is_won_lost_or_pending() {
         const Y: Option<bool> = Some(true);
         const N: Option<bool> = Some(false);
         const O: Option<bool> = None;

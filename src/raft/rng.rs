@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_fixes_the_stream_and_the_salt_parts_it() {
+    fn stream_depends_only_on_seed_and_salt() {
         let stream = |seed, salt| {
             let mut rng = Rng::new(seed, salt);
             [rng.draw(), rng.draw(), rng.draw()]

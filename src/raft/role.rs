@@ -27,7 +27,7 @@ impl RoleState {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    /// The state of a leader, to be changed.
+    /// The state of a leader, mutably.
     pub fn leader_mut(&mut self) -> Option<&mut Leader> {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
@@ -37,7 +37,7 @@ impl RoleState {
         if let Self::Follower(follower) = self { Some(follower) } else { None }
     }
 
-    /// The state of a follower, to be changed.
+    /// The state of a follower, mutably.
     pub fn follower_mut(&mut self) -> Option<&mut Follower> {
         if let Self::Follower(follower) = self { Some(follower) } else { None }
     }
@@ -50,7 +50,7 @@ impl RoleState {
         }
     }
 
-    /// The same, to be changed.
+    /// The campaign under way, mutably.
     pub fn candidacy_mut(&mut self) -> Option<&mut Candidacy> {
         match self {
             Self::PreCandidate(candidacy) | Self::Candidate(candidacy) => Some(candidacy),
@@ -68,12 +68,12 @@ impl RoleState {
         self.follower()?.reachable_leader()
     }
 
-    /// What a leader knows of `peer`.
+    /// The progress of `peer`, on a leader.
     pub fn progress(&self, peer: NodeId) -> Option<&Progress> {
         self.leader()?.peers.get(&peer)
     }
 
-    /// What a leader knows of `peer`, to be changed.
+    /// The progress of `peer`, mutably.
     pub fn progress_mut(&mut self, peer: NodeId) -> Option<&mut Progress> {
         self.leader_mut()?.peers.get_mut(&peer)
     }
@@ -193,7 +193,7 @@ impl Leader {
         due
     }
 
-    /// Accepts a read, if there is room and no transfer is in progress.
+    /// Accepts a read, if the limit allows it and no transfer is in progress.
     pub fn admit_read(&mut self, id: RequestId, pending_max: usize) -> Result<(), Refusal> {
         if self.transfer.is_some() {
             Err(Refusal::Transferring)

@@ -5,15 +5,15 @@
 //! a term of its choice, and without this rule every member would follow it.
 //!
 //! A member that was partitioned may lack the configuration in which the present leader joined, and
-//! must accept that leader all the same (thesis §4.2.2). So the message of an unknown sender is
+//! must accept that leader nevertheless (thesis §4.2.2). So the message of an unknown sender is
 //! dropped, and this member requests the list of members from those that it knows. An id in the
 //! list of a known member is *confirmed*, and has standing from then on. That is not stored on
 //! disk: after a restart the list is requested again. If no member that this one knows exists any
 //! more, the operator has to configure the present ones (`Config::address_overrides`).
 //!
 //! A new node has no configuration. The members to which it sent its join request have standing,
-//! and those that they confirm. Without any such member, all senders have: the node has no data to
-//! lose.
+//! and those that they confirm. Without any such member, all senders have standing: the node has no
+//! data to lose.
 //!
 //! A single message cannot raise the term without bound either: see [`TERM_STEP_MAX`].
 
@@ -32,7 +32,7 @@ pub(super) const TERM_STEP_MAX: u64 = 1 << 36;
 /// A snapshot advances the log by at most this: a million entries per second for eight years.
 const INDEX_STEP_MAX: u64 = 1 << 48;
 
-/// Most ids that are remembered as confirmed.
+/// Maximum number of confirmed ids.
 const CONFIRMED_MAX: usize = 256;
 
 impl RaftNode {
@@ -84,7 +84,7 @@ impl RaftNode {
         }
     }
 
-    /// The list of members is sent to every host.
+    /// Any host may request the list of members.
     pub(super) fn handle_ask_members(&mut self, from: NodeId) {
         let ids = self.membership.current().members().into_iter().collect();
         self.send(from, Body::Members { ids });
@@ -156,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_follows_members_that_it_asked_to_join() {
+    fn new_node_follows_its_join_targets() {
         let mut node = blank(&[1, 2]);
         says(&mut node, 2, 5, beat());
         assert_eq!((node.term(), node.leader()), (Term(5), Some(id(2))));
     }
 
     #[test]
-    fn a_new_node_asks_in_term_0_about_an_unknown_leader() {
+    fn new_node_queries_an_unknown_leader_in_term_0() {
         let mut node = blank(&[1, 2]);
         says(&mut node, 9, 5, beat());
         assert_eq!((node.term(), node.leader()), (Term(0), None));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_asked_once_per_heartbeat_interval_at_most() {
+    fn standing_queries_are_limited_to_one_per_heartbeat() {
         let mut node = blank(&[1]);
         let mut questions = 0;
         for _ in 0..30 {

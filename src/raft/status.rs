@@ -54,7 +54,7 @@ pub struct PeerStatus {
     pub matched: Index,
     /// The next entry to send to it.
     pub next: Index,
-    /// How entries travel to it.
+    /// The replication state.
     pub state: PeerState,
     /// It was heard from within the shortest election timeout.
     pub recent_active: bool,
@@ -62,7 +62,7 @@ pub struct PeerStatus {
     pub ticks_since_contact: u32,
 }
 
-/// How entries travel to a follower.
+/// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PeerState {
     /// One message at a time.
@@ -155,7 +155,7 @@ impl RaftNode {
         self.membership.current()
     }
 
-    /// Where the membership in force stands in the log; 0 if it is as old as the log in memory.
+    /// The index of the membership in force. 0 if it precedes the log in memory.
     pub fn membership_since(&self) -> Index {
         self.membership.since()
     }
@@ -177,7 +177,7 @@ impl RaftNode {
         peers.map(|(id, progress)| (*id, progress.matched()))
     }
 
-    /// All of it at once. Allocates: for reports, not for every message.
+    /// The whole status. It allocates, so it is for reports and not for every message.
     pub fn status(&self) -> Status {
         let (peers, transferring_to, reads_pending) = match &self.role {
             RoleState::Leader(leader) => {

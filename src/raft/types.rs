@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::testpoints::mutate;
 
 /// The largest term and index. A cluster would reach it after 100 000 years, at a million elections
-/// per second; `standing` prevents that a hostile host does so earlier.
+/// per second; `standing` keeps a hostile host from reaching it earlier.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
 /// A member's identity: positive, chosen by the operator, never reused.
@@ -72,15 +72,15 @@ impl DirectoryId {
     }
 
     /// The id with few of its random bits. That is enough to tell two directories apart in nearly
-    /// all cases, and a host that learns it still cannot speak as the member.
+    /// all cases, and a host that learns it still cannot impersonate the member.
     #[must_use]
     pub const fn fingerprint(self) -> Self {
         const MASK: u64 = 0xff;
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & MASK))
     }
 
-    /// The same with 16 random bits, for decisions that must be right more often. The 32 bits that
-    /// it hides are still too many to guess over a network.
+    /// Like [`fingerprint`](Self::fingerprint), with 16 random bits, for decisions that must be
+    /// right more often. The 32 bits that it hides are still too many to guess over a network.
     #[must_use]
     pub const fn digest(self) -> Self {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))
@@ -93,9 +93,9 @@ impl DirectoryId {
     }
 }
 
-/// Whether the member `id` speaks from its present data directory, and not from a lost one, if it
-/// names this `directory`. The present one is that in `named`, the directories in the configuration
-/// in force, or else the `first` one that was met under this id.
+/// Whether `directory` is the present data directory of member `id`, and not a lost one. The
+/// present one is that in `named`, the directories in the configuration in force, or else the
+/// `first` one that was recorded for this id.
 ///
 /// A later directory than the known one counts, too. The cluster counted the lost ones when it took
 /// the member back: the receiver has missed that change, and may need the sender to learn of it.
@@ -211,7 +211,7 @@ pub enum Payload {
 /// One log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Its name.
+    /// Its term and index.
     pub id: EntryId,
     /// Its content.
     pub payload: Payload,
@@ -242,7 +242,7 @@ pub struct HardState {
     pub commit: Index,
 }
 
-/// What a member publishes about itself, for operators and clients.
+/// The attributes that a member publishes for operators and clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Attributes {
     /// Its name.
@@ -266,14 +266,15 @@ pub struct Configuration {
     /// each of them replaces.
     pub promoting: BTreeMap<NodeId, Option<NodeId>>,
     /// Removed members. Their ids are never used again, since delayed messages of theirs may
-    /// arrive. At most [`REMOVED_MAX`](super::membership::change::REMOVED_MAX) of them, the highest.
+    /// arrive. At most [`REMOVED_MAX`](super::membership::change::REMOVED_MAX) of them, the
+    /// highest.
     pub removed: BTreeSet<NodeId>,
     /// Every id up to this one that is not a member's counts as removed. It bounds `removed`.
     pub removed_upto: u64,
     /// The address of each member, the outgoing half included. Without an entry, the configured one
     /// applies.
     pub addresses: BTreeMap<NodeId, String>,
-    /// What each member has published about itself.
+    /// The published attributes of each member.
     pub attributes: BTreeMap<NodeId, Attributes>,
     /// The data directory of each member that lost an earlier one. Without an entry, the first one
     /// that a member had counts.
@@ -288,7 +289,7 @@ impl Configuration {
         Self { voters: voters.into_iter().collect(), ..Self::default() }
     }
 
-    /// Bytes that it counts for.
+    /// The size that counts against limits.
     fn size_bytes(&self) -> usize {
         let sets = [&self.voters, &self.outgoing, &self.learners, &self.removed];
         let ids: usize = sets.iter().map(|set| set.len() * 8).sum();
@@ -325,7 +326,8 @@ impl Configuration {
     }
 }
 
-/// What a snapshot contains: the log up to and including `last`, and the configuration there (§7).
+/// The metadata of a snapshot. It covers the log up to and including `last`, and the configuration
+/// there (§7).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.

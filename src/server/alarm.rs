@@ -59,10 +59,10 @@ impl Server {
             match self.alarm(&Caller::member(), request).await {
                 Ok(_) if action == AlarmAction::Raise => warn!(
                     quota_bytes = self.handle().limits().quota_bytes,
-                    "alarm NOSPACE: the data has come to RAFT_QUOTA_BYTES. Writes are refused \
+                    "alarm NOSPACE: the data has reached RAFT_QUOTA_BYTES. Writes are refused \
                      until keys are deleted and history is compacted"
                 ),
-                Ok(_) => info!(member = alarm.member, kind = ?alarm.kind, "alarm is over"),
+                Ok(_) => info!(member = alarm.member, kind = ?alarm.kind, "alarm cleared"),
                 // It is repeated after the next interval.
                 Err(error) => {
                     warn!(?error, "an alarm cannot be raised or cleared yet");

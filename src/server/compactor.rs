@@ -142,7 +142,7 @@ impl Server {
                 Ok(_) => info!(revision, "compacted automatically"),
                 Err(Error::Kv(kv::Error::Compacted)) => {}
                 Err(error) => {
-                    warn!(revision, ?error, "automatic compaction has failed and is tried again");
+                    warn!(revision, ?error, "automatic compaction failed; retrying");
                     continue;
                 }
             }
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_of_a_period_is_kept() {
+    fn periodic_mode_keeps_one_period_of_history() {
         let compactions = compactions(Retention::Period(Duration::from_hours(2)), 400);
         let expected = [(120, 1), (180, 55), (240, 115), (300, 175), (360, 235)];
         assert_eq!(compactions, expected);
@@ -186,13 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn so_many_revisions_are_kept() {
+    fn revision_mode_keeps_the_configured_revisions() {
         let compactions = compactions(Retention::Revisions(10), 25);
         assert_eq!(compactions, [(10, 1), (15, 6), (20, 11), (25, 16)]);
     }
 
     #[test]
-    fn what_is_not_written_to_is_compacted_once() {
+    fn idle_store_is_compacted_once() {
         let mut schedule = Schedule::new(Retention::Period(Duration::from_hours(1)));
         let mut now = Duration::ZERO;
         let mut compactions = Vec::new();

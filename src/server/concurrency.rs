@@ -32,11 +32,11 @@ use crate::sync::MutexExt;
 use super::watch::{Kinds, WatchRequest, WatchResponse, WatchStream};
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// The largest number of abandoned places that wait for their deletion.
+/// The maximum number of abandoned places that wait for their deletion.
 const ABANDONED_MAX: usize = 4096;
 
-/// How many of them are deleted at the same time. Thousands may be abandoned at once, and the next
-/// owner waits for those before it.
+/// Maximum number of concurrent deletions. Thousands may be abandoned at once, and the next owner
+/// waits for those before it.
 const LEAVING_MAX: usize = 64;
 
 /// The time to live, in seconds, of a lease that is created for a client without one. It is etcd's.
@@ -191,9 +191,9 @@ impl Drop for Waiting {
 }
 
 impl Server {
-    /// Deletes the places of clients that disconnected while they waited for a lock or an election.
+    /// Deletes the keys of clients that disconnected while they waited for a lock or an election.
     /// Never returns.
-    pub async fn give_up_places(self) {
+    pub async fn delete_abandoned_keys(self) {
         let mut leaving = FuturesUnordered::new();
         loop {
             while leaving.len() < LEAVING_MAX
@@ -212,8 +212,16 @@ impl Server {
 
     async fn give_up(&self, claim: Claim) {
         if let Err(error) = self.write(&Caller::member(), claim.withdrawal()).await {
-            debug!(?error, "a place in a queue of owners is left to the end of its lease");
+            debug!(
+                ?error,
+                "the key of an abandoned lock or election call stays until its lease expires"
+            );
         }
+    }
+
+    #[doc(hidden)]
+    pub async fn give_up_places(self) {
+        self.delete_abandoned_keys().await;
     }
 
     /// Guards the place of `claim` while its client waits.
@@ -395,7 +403,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_a_place_names_its_lease_as_etcd_does() {
+    fn waiter_key_contains_its_lease_as_in_etcd() {
         let prefix = prefix(b"n");
         assert_eq!(place_key(&prefix, 0x4d), "n/4d");
         assert_eq!(place_key(&prefix, -5), "n/-5");
@@ -403,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_behind_all_that_begin_with_it() {
+    fn prefix_end_follows_all_keys_with_the_prefix() {
         assert_eq!(prefix_end(b"a/"), "a0");
         assert_eq!(prefix_end(b"a\xff\xff"), "b");
         assert_eq!(prefix_end(b"\xff"), "\0");

@@ -39,7 +39,7 @@ impl Server {
                 began = Instant::now();
                 let request = HashCheckRequest { members: self.compared_members(committed) };
                 if let Err(error) = self.write(&Caller::member(), request).await {
-                    warn!(?error, "the members' data cannot be compared now");
+                    warn!(?error, "cannot start the hash check");
                 }
             }
         }
@@ -60,16 +60,16 @@ impl Server {
             Ok(Some(hash)) => hash,
             Ok(None) => return,
             Err(error) => {
-                warn!(check, ?error, "the data cannot be hashed for its comparison");
+                warn!(check, ?error, "cannot compute the hash for the hash check");
                 return;
             }
         };
         let member = self.handle().status().node_id.get();
         let request = HashReportRequest { check, member, hash };
         match self.write(&Caller::member(), request).await {
-            Ok(_) => debug!(check, hash, "reported for the comparison of data"),
+            Ok(_) => debug!(check, hash, "hash reported for the hash check"),
             Err(_) if self.differs() => {}
-            Err(error) => warn!(check, ?error, "a report for the comparison of data was lost"),
+            Err(error) => warn!(check, ?error, "cannot report the hash for the hash check"),
         }
     }
 

@@ -189,8 +189,8 @@ impl Observer {
         let outcome = self.server.range(&self.caller, first, Consistency::Linearizable).await?;
         let RangeResponse { revision, kvs, .. } = outcome.response;
         if let Some(leader) = kvs.to_list().into_iter().next() {
-            // Not from its last change on: that may be compacted, and the watch would fail each
-            // time.
+            // The watch does not start at the key's last change: that may be compacted, and the
+            // watch would fail each time.
             self.watch(concurrency::watching(&leader.key, revision + 1)).await?;
             return Ok(Some((revision, leader)));
         }
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_gives_up_changing_its_value_still_leads() {
+    async fn cancelled_value_update_keeps_leadership() {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
         let campaign = |value: &'static str| server.campaign(&caller, "e".into(), 1, value.into());
@@ -337,12 +337,12 @@ mod tests {
         if is_late {
             assert!(run(&mut member, &mut Box::pin(server.unlock(&caller, "e/1".into()))).await);
         }
-        assert!(!run(&mut member, &mut Box::pin(server.clone().give_up_places())).await);
+        assert!(!run(&mut member, &mut Box::pin(server.clone().delete_abandoned_keys())).await);
         server.handle().with_store(|store| store.lease_keys_above(LeaseId(2), b"").count() == 1)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_was_given_up_leaves_the_key_to_its_repetition() {
+    async fn cancelled_call_leaves_the_key_to_its_retry() {
         assert!(key_survives(&[0], false).await, "the second call waits");
         assert!(key_survives(&[0], true).await, "the second call has won");
         assert!(key_survives(&[1], true).await, "the calls arrived in the other order");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn places_are_given_up_at_the_same_time() {
+    async fn abandoned_keys_are_deleted_concurrently() {
         const PATIENCE: Duration = Duration::from_mins(1);
         let Member { mut requests, server, .. } = Member::new();
         for created in 1..=3 {
@@ -358,7 +358,7 @@ mod tests {
             let place = Place { prefix: "e/".into(), key, created };
             drop(server.waiting(concurrency::Claim { place, written: created }));
         }
-        let mut giving_up = Box::pin(server.give_up_places());
+        let mut giving_up = Box::pin(server.delete_abandoned_keys());
         let mut unanswered = Vec::new();
         while unanswered.len() < 3 {
             tokio::select! {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_value_without_a_lease_leaves_the_key_to_the_one_it_has() {
+    async fn proclaim_without_a_lease_keeps_the_existing_lease() {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
         let campaign = server.campaign(&caller, "e".into(), 1, "one".into());

@@ -17,7 +17,7 @@ pub enum Error {
     TooManyResponses,
     /// The client does not read its response.
     NotTaken,
-    /// A watch was told a part of a revision, and the rest has been compacted since.
+    /// A watch received a part of a revision, and the rest has been compacted since.
     HistoryLost,
     /// The write was applied, but its response is too large or would have to wait too long.
     Unanswered,

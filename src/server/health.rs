@@ -108,7 +108,7 @@ mod tests {
     use crate::raft::Term;
 
     #[test]
-    fn streams_wake_only_for_what_they_wait_for() {
+    fn health_streams_wake_only_for_their_service() {
         let (handle, ends) = Handle::for_tests(Arc::default(), vec![]);
         let monitor = HealthMonitor::new(handle);
         let (mut changes, stopping) = (monitor.changes(), monitor.stopping());

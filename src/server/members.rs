@@ -16,7 +16,7 @@ use crate::raft::{
 
 use super::Error;
 
-/// The largest number of learners that are not promoted automatically, as in etcd.
+/// The maximum number of learners that are not promoted automatically, as in etcd.
 const LEARNERS_MAX: usize = 1;
 
 /// How often a new id is chosen: another member may have assigned the same one at the same time.
@@ -30,8 +30,7 @@ const REGISTER_TRIES: usize = 2;
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Gives the data directory by which a node knows a member, which may be the node itself. `None` if
-/// it has not met that member.
+/// Returns the data directory that a node has recorded for a member, which may be the node itself.
 pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Sync>;
 
 /// The membership of one node's cluster.
@@ -41,12 +40,12 @@ pub struct Membership {
     known_directory: KnownDirectory,
 }
 
-/// What can still be read of a lost data directory. Both are empty if it had no data.
+/// The readable remains of a lost data directory. Both fields are empty if it had no data.
 #[derive(Clone, Debug, Default)]
 pub struct LostDirectory {
     /// The cluster of its data.
     pub cluster: Option<u64>,
-    /// The data directories of the members that its own member had met, as
+    /// The data directories of the members that it had recorded, as
     /// [fingerprints](DirectoryId::fingerprint).
     pub met: BTreeMap<NodeId, DirectoryId>,
 }
@@ -91,7 +90,7 @@ impl Membership {
         Self { handle, known_directory: Arc::new(|_| None) }
     }
 
-    /// The same, which notices members that have lost their data.
+    /// Enables the detection of members that have lost their data.
     #[must_use]
     pub fn with_known_directory(self, known_directory: KnownDirectory) -> Self {
         Self { known_directory, ..self }
@@ -327,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_of_members_that_never_started_is_told_from_one_out_of_touch() {
+    fn unstarted_members_are_distinguished_from_unreachable_ones() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let config = |voters: &[u64]| Configuration::of_voters(voters.iter().copied().map(id));
         let table: [(&[u64], Change, &[u64], bool); 6] = [
@@ -347,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_that_lost_their_data_unnoticed_count_as_emptied() {
+    fn only_unnoticed_data_loss_counts_as_emptied() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let removed = [id(5)].into();
         let config = Configuration { removed, ..Configuration::of_voters([1, 2, 3, 4].map(id)) };
@@ -364,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_never_given_away_twice() {
+    fn member_id_is_never_reused() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let mut config = Configuration::of_voters([id(1), id(3)]);
         assert_eq!(next_id(&config), Some(id(4)));

@@ -12,10 +12,10 @@ use crate::node::Handle;
 use super::response_memory::{Reservation, ResponseMemory, SMALL_BYTES};
 use super::{ConnectionId, Error};
 
-/// Keys looked at under one hold of the store's lock: some tens of microseconds.
+/// Maximum number of keys examined under one hold of the store's lock: some tens of microseconds.
 pub const STEP_KEYS: usize = 512;
 
-/// A read in steps, which collects what it finds.
+/// A read in steps, which collects its results.
 trait Scan: Sized + Send + 'static {
     type Failure: Into<Error>;
     type Collected: Send + 'static;
@@ -23,10 +23,10 @@ trait Scan: Sized + Send + 'static {
     /// Reads some more keys. True if none are left.
     fn step(&mut self, store: &Store) -> Result<bool, Self::Failure>;
 
-    /// The size of what it has found so far.
+    /// The size of the results so far.
     fn held_bytes(&self) -> u64;
 
-    /// Begins to measure what it will hold at the end.
+    /// Begins to measure the final size of the results.
     fn estimate(&self) -> Estimate;
 
     /// Whether `collect` takes long, since it has to sort.
@@ -207,7 +207,7 @@ impl Reader<'_> {
         if estimate.held_bytes() <= SMALL_BYTES {
             return Ok(None);
         }
-        // What it writes itself may be among what it reads.
+        // A transaction may read its own writes.
         let written_bytes = self.handle.limits().request_bytes_max as u64;
         let bytes = (estimate.peak_bytes() + written_bytes).min(self.memory.bytes_max());
         self.memory.reserve(self.client, bytes).await.map(Some)
@@ -260,7 +260,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The same at its end, unless that is more than a response may hold.
+    /// Measures the final size of a scan, unless it exceeds the limit of a response.
     async fn measured(&self, mut estimate: Estimate) -> Result<Estimate, Error> {
         while !self.handle.with_store(|store| estimate.step(store, STEP_KEYS)) {
             self.check(estimate.held_bytes())?;
@@ -287,7 +287,7 @@ fn shrink(reservation: &mut Option<Reservation>, bytes: u64) {
     }
 }
 
-/// A scan that may be dropped at any time. What it has found is then freed in the background.
+/// A scan that may be dropped at any time. Its results are then freed in the background.
 struct Unfinished<'a, S: Scan> {
     scan: Option<S>,
     memory: &'a ResponseMemory,
@@ -332,7 +332,7 @@ mod tests {
     /// One response may take half of it, and an eighth is for medium ones.
     const MEMORY_BYTES: u64 = 8 << 20;
 
-    /// A store, and what it takes to read it.
+    /// A store and its reader.
     struct Node {
         machine: Arc<RwLock<Machine>>,
         handle: Handle,
@@ -353,7 +353,7 @@ mod tests {
             machine.apply_and_answer(LogPosition { term: 1, index }, command).expect("it is valid")
         }
 
-        /// Writes `keys` keys, each with a value of so many bytes.
+        /// Writes `keys` keys with values of the given size.
         fn fill(&self, keys: usize, value_bytes: usize) {
             for number in 0..keys {
                 let (key, value) = (format!("{number:04}").into(), vec![b'v'; value_bytes].into());
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_response_waits_for_no_more_memory_than_it_takes() {
+    async fn response_reserves_only_the_memory_that_it_needs() {
         let node = Node::new();
         node.fill(2000, 1024);
         let reader = node.reader();
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn responses_that_do_not_fit_together_follow_each_other() {
+    async fn responses_over_the_budget_are_serialized() {
         let node = Node::new();
         node.fill(3000, 1024);
         let reader = node.reader();
@@ -419,8 +419,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_outgrows_its_estimate_gets_the_memory_that_it_takes() {
-        // The answer is at hand at once, and is not.
+    async fn answer_larger_than_its_estimate_grows_its_reservation() {
+        // Once with an answer that is complete at once, and once with a pending one.
         for keys in [100, 600] {
             let node = Node::new();
             node.fill(keys, 1024);

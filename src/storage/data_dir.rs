@@ -73,12 +73,12 @@ pub fn open<D: Disk>(
     let recovery = Recovery::open(disk, options, identity, Arc::clone(&lock))?
         .ok_or_else(|| Error::corrupt(directory(), 0, "the log is missing"))?;
     let snapshots = SnapshotStore::open(disk, identity, recovery.base(), lock)?;
-    // Without a start nothing can be deleted.
+    // The reserve makes a start possible on a full disk, so that data can be deleted.
     let restarts = with_reserve(disk, || restart_count::count(disk))?;
     Ok(OpenedDataDir { recovery, snapshots, formed: found.is_none(), restarts })
 }
 
-/// The result of `write`, which takes a few bytes. On a full disk they come from the reserve.
+/// Runs `write`, which needs a few bytes. On a full disk they come from the reserve.
 pub(super) fn with_reserve<D: Disk, T>(
     disk: &D,
     write: impl Fn() -> Result<T, Error>,
@@ -164,7 +164,7 @@ fn writer<D: Disk>(disk: &D) -> Option<Identity> {
 
 /// Whether the directory has data that a member could miss: a snapshot, or more of a log than the
 /// entry with which the first leader begins. A snapshot at index 1 is the backup with which a
-/// cluster begins, and does not count. Takes no lock. What cannot be read counts as data, and
+/// cluster begins, and does not count. Takes no lock. An unreadable file counts as data, and
 /// [`open`] reports it.
 pub fn has_data<D: Disk>(disk: &D) -> bool {
     let Ok(names) = disk.list() else { return true };
@@ -191,9 +191,9 @@ fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
 /// another directory, with the id `own`, in which the member begins again as `rejoined` says. Other
 /// files in it stay.
 ///
-/// The new id is recorded first. Then the files are removed that say whose data these are, and then
-/// the data. If this is interrupted, the next start finds an empty directory, a damaged one, or a
-/// true beginning of the log, which does no harm (see `raft::rejoin`).
+/// The new id is recorded first. Then the files that identify the owner are removed, and then the
+/// data. If this is interrupted, the next start finds an empty directory, a damaged one, or a true
+/// beginning of the log, which does no harm (see `raft::rejoin`).
 pub fn begin_again<D: Disk>(disk: &D, own: DirectoryId, rejoined: Rejoined) -> Result<(), Error> {
     let directory = || disk.path("");
     let lock = disk.lock(LOCK).context("lock", || disk.path(LOCK))?;
@@ -214,8 +214,8 @@ pub fn begin_again<D: Disk>(disk: &D, own: DirectoryId, rejoined: Rejoined) -> R
     Ok(())
 }
 
-/// Whether this module gives that name to a file with data. Others are the operator's, such as
-/// backups, or the file system's own, such as `lost+found`.
+/// Whether `name` is that of one of this module's data files. Other files are the operator's, such
+/// as backups, or the file system's, such as `lost+found`.
 fn is_data(name: &str) -> bool {
     const TEXTS: [&str; 4] =
         [identity_file::FILE, new_cluster::FILE, restart_count::FILE, restored::FILE];
@@ -250,8 +250,8 @@ fn form<D: Disk>(
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
     }
-    // A directory id without an identity is that of a directory whose data are gone. Its peers
-    // would count on them.
+    // A directory id without an identity means that the data are gone, while peers still rely on
+    // them.
     let is_directory_id = |name: &str| name == peer_directories::FILE;
     let begins_again = peer_directories::rejoined(disk)?.is_some();
     let ours = |name: &&String| {

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gets_a_descriptor_of_the_reserve() {
+    fn open_falls_back_to_a_reserved_descriptor() {
         let reserve = reserve(Duration::ZERO);
         let mut seen = Vec::new();
         let opened = reserve.open(|| {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_waits_for_a_descriptor_and_not_for_ever() {
+    fn open_waits_for_a_descriptor_until_a_timeout() {
         let mut tries = 0;
         let opened = reserve(WAIT_MAX).open(|| {
             tries += 1;
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_are_final() {
+    fn other_open_errors_are_not_retried() {
         let mut tries = 0;
         let opened = reserve(WAIT_MAX).open(|| {
             tries += 1;

@@ -52,8 +52,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn sync_dir(&self) -> io::Result<()>;
     /// Locks the directory for this process, by a file `name`; `None` if another process holds it.
     fn lock(&self, name: &str) -> io::Result<Option<Self::Lock>>;
-    /// Lets the system drop what it has cached of the file `name`, so that the next reads are of
-    /// the disk. What is not written back yet stays. This is advice, and may have no effect.
+    /// Drops the file `name` from the page cache, so that the next reads hit the disk. Dirty pages
+    /// stay. This is advice, and may have no effect.
     fn forget_cached(&self, _name: &str) {}
     /// Bytes that may still be written.
     fn free_bytes(&self) -> io::Result<u64>;
@@ -67,8 +67,9 @@ pub trait DiskFile: Send + 'static {
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset_bytes`, extending the file if it must.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
-    /// Has the effect of writing so many zeros at the beginning, but the file system only marks the
-    /// blocks as blank. Fails with [`io::ErrorKind::Unsupported`] if it cannot do that.
+    /// Has the effect of writing the given number of zeros at the beginning, but the file system
+    /// only marks the blocks as blank. Fails with [`io::ErrorKind::Unsupported`] if it cannot do
+    /// that.
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything written so far, and the length, durable.
     fn sync_data(&self) -> io::Result<()>;
@@ -113,9 +114,9 @@ impl RealDisk {
         Ok(Self { root: Arc::new(root), directory, descriptors, removed: None })
     }
 
-    /// The same, which sends the files that it removes to `removed`, still open, while that has
-    /// room. The system frees the blocks of a file when it is closed, which takes up to half a
-    /// second for a gigabyte. So the receiver waits for that, and the log does not.
+    /// Sends removed files to `removed`, still open, unless that channel is full. The system frees
+    /// the blocks of a file when it is closed, which takes up to half a second for a gigabyte. So
+    /// the receiver waits for that, and the log does not.
     #[must_use]
     pub fn with_deferred_freeing(self, removed: SyncSender<File>) -> Self {
         Self { removed: Some(removed), ..self }
@@ -123,7 +124,7 @@ impl RealDisk {
 
     /// Bytes of the whole file system.
     pub fn total_bytes(&self) -> Result<u64, Error> {
-        let space = Space::of(&self.root).context("ask for the size of", || self.path(""))?;
+        let space = Space::of(&self.root).context("get the size of", || self.path(""))?;
         Ok(space.total_bytes)
     }
 }
@@ -154,7 +155,7 @@ impl Disk for RealDisk {
             && let Ok(file) = File::open(&path)
         {
             fs::remove_file(path)?;
-            // If there is no room, it is closed here.
+            // If the channel is full, the file is closed here.
             drop(removed.try_send(file));
             return Ok(());
         }

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use super::identity::Identity;
 
-/// An error of the disk. All of them end the process, with two exceptions: without room for another
-/// segment, writes wait, and a snapshot that cannot be written is abandoned.
+/// An error of the disk. All of them end the process, with two exceptions: without space for
+/// another segment, writes wait, and a snapshot that cannot be written is abandoned.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The operating system refused or failed.
@@ -20,15 +20,15 @@ pub enum Error {
         path: PathBuf,
         /// The operation, as a verb.
         op: &'static str,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// There is no room for another segment of the log. Nothing was written: it may be retried.
+    /// There is no space for another segment of the log. Nothing was written: it may be retried.
     #[error("no room for {}: {source}", path.display())]
     NoRoom {
         /// The file that was to be made.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: io::Error,
     },
     /// Bytes that were durable are not what was written. Never repaired, never served.
@@ -69,7 +69,7 @@ pub enum Error {
         path: PathBuf,
     },
     /// The log failed before. The content of the disk is unknown until the process is restarted.
-    #[error("the log in {} failed before and takes nothing more", path.display())]
+    #[error("the log in {} failed earlier and accepts no more writes", path.display())]
     Poisoned {
         /// The segment that was being written.
         path: PathBuf,

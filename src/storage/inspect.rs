@@ -50,13 +50,13 @@ pub struct SegmentReport {
     pub torn: bool,
     /// Whether the log needs it: others are removed or reused at the next start.
     pub needed: bool,
-    /// What a start would not accept.
+    /// Damage that would prevent a start.
     pub damage: Option<Error>,
     /// The configurations in it that no later entry of it has replaced.
     memberships: Vec<(Index, Configuration)>,
     /// The lowest index in it: this segment replaces earlier entries from there on.
     lowest: Option<Index>,
-    /// How the log stands at its end.
+    /// The state of the log at its end.
     state: Option<LogState>,
     /// The link that its first group names, and the one that the next segment has to name.
     links: (u32, u32),
@@ -73,13 +73,13 @@ pub struct SnapshotReport {
     pub file_bytes: u64,
     /// The member that wrote it.
     pub identity: Option<Identity>,
-    /// What it covers.
+    /// Its last entry and configuration.
     pub meta: Option<SnapshotMeta>,
     /// The length of the state in it, as far as it could be read.
     pub content_bytes: u64,
     /// Whether the log needs it: others are removed at the next start.
     pub needed: bool,
-    /// What a start would not accept.
+    /// Damage that would prevent a start.
     pub damage: Option<Error>,
 }
 
@@ -88,7 +88,7 @@ pub struct SnapshotReport {
 pub struct LogReport {
     /// Term, vote and commit index.
     pub hard_state: HardState,
-    /// What it begins after.
+    /// The snapshot or first configuration after which it begins.
     pub base: SnapshotMeta,
     /// Its last entry.
     pub last: EntryId,
@@ -101,7 +101,7 @@ pub struct LogReport {
 /// A data directory.
 #[derive(Debug, Default)]
 pub struct DirectoryReport {
-    /// Whose it is.
+    /// Its owner.
     pub identity: Option<Identity>,
     /// The cluster that the member formed alone, if it did.
     pub new_cluster: Option<NewCluster>,
@@ -126,7 +126,7 @@ pub struct DirectoryReport {
 }
 
 impl DirectoryReport {
-    /// Everything that a start would not accept.
+    /// All damage that would prevent a start.
     pub fn all_damages(&self) -> impl Iterator<Item = &Error> {
         let segments = self.segments.iter().filter(|segment| segment.needed);
         let segments = segments.filter_map(|segment| segment.damage.as_ref());
@@ -216,12 +216,12 @@ impl SegmentReport {
                 self.previous_end_bytes = start.previous_end_bytes;
                 self.state = Some(LogState::of_start(start));
                 if start.segment_bytes != self.file_bytes {
-                    return Err("the file was of another length");
+                    return Err("the file's length has changed");
                 }
                 return Ok(());
             }
             (_, Some(state)) => state.apply(record, self.number)?,
-            (_, None) => return Err("the segment begins with something else"),
+            (_, None) => return Err("the segment does not begin with a start record"),
         }
         let LogRecord::Entry(entry) = record else { return Ok(()) };
         let index = entry.id.index;
@@ -309,9 +309,9 @@ pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     Ok(report)
 }
 
-/// How the log stands at the end of its newest segment.
+/// The state of the log at the end of its newest segment.
 fn log(segments: &[SegmentReport]) -> Option<LogReport> {
-    // One that was never begun is no part of it.
+    // A segment that was never begun is not part of the log.
     let state = segments.iter().rev().find_map(|segment| segment.state.as_ref())?;
     let LogState { hard_state, base, last, keep_from } = state.clone();
     let mut memberships: Vec<&(Index, Configuration)> = Vec::new();
@@ -324,10 +324,10 @@ fn log(segments: &[SegmentReport]) -> Option<LogReport> {
     Some(LogReport { hard_state, base, last, keep_from, configuration })
 }
 
-/// Damage that no file shows by itself.
+/// Damage that shows only across files.
 fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     let mut found = Vec::new();
-    // What the log needs may be in the part that this program cannot read.
+    // The files that the log needs may be in a format that this program cannot read.
     if report.all_damages().any(|error| matches!(error, Error::Version { .. })) {
         return found;
     }

@@ -2,9 +2,9 @@
 //!
 //! Reading order: [`disk`] is the interface to the file system, which tests simulate; `frame` and
 //! `record` are the format of the log; `segment`, `spare` and `state` its parts; [`Wal`] writes it
-//! and [`Recovery`] reads it; [`SnapshotStore`] keeps the snapshots; what else a member must
-//! remember is in small text files (`small_file`); [`open()`] opens all of them. The formats and
-//! their guarantees are in `docs/wal.md` and `docs/snapshot.md`.
+//! and [`Recovery`] reads it; [`SnapshotStore`] keeps the snapshots; all other durable state is in
+//! small text files (`small_file`); [`open()`] opens all of them. The formats and their guarantees
+//! are in `docs/wal.md` and `docs/snapshot.md`.
 //!
 //! The caller must keep this order:
 //! - a vote, a term, an entry: [`Wal::append`], [`Wal::sync`], *then* messages that reveal it;

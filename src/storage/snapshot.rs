@@ -156,7 +156,11 @@ impl<D: Disk> SnapshotStore<D> {
         let reader = self.reader(&name)?;
         if reader.info.meta != *meta {
             let path = self.shared.disk.path(&name);
-            return Err(Error::corrupt(path, 0, "the snapshot is of another membership"));
+            return Err(Error::corrupt(
+                path,
+                0,
+                "the snapshot's membership differs from the log's",
+            ));
         }
         Ok(reader.info)
     }
@@ -164,7 +168,7 @@ impl<D: Disk> SnapshotStore<D> {
     /// Gives the received snapshot `meta` its final name: the log is about to refer to it.
     pub fn claim(&self, meta: &SnapshotMeta) -> Result<SnapshotInfo, Error> {
         let disk = &self.shared.disk;
-        // If there is none, it has that name since an earlier try, for which the log had no room.
+        // If there is none, an earlier attempt renamed it, and then found the disk full.
         if let Some(received) = self.received_file(meta.last)? {
             let renamed = disk.rename(&received, &file_name(meta.last));
             renamed.context("rename", || disk.path(&received))?;
@@ -407,8 +411,8 @@ impl<D: Disk> SnapshotWriter<D> {
         self.finish_as(&name)
     }
 
-    /// The same for a snapshot that another member sent. It gets its final name from
-    /// [`SnapshotStore::claim`].
+    /// Like [`finish`](Self::finish), for a snapshot that another member sent. It gets its final
+    /// name from [`SnapshotStore::claim`].
     pub fn finish_received(self) -> Result<SnapshotInfo, Error> {
         let temporary = self.name.as_deref().expect("a writer has a name until it is finished");
         let name = temporary.replace(TEMPORARY, RECEIVED);
@@ -464,7 +468,7 @@ impl<D: Disk> SnapshotWriter<D> {
             self.file.sync_data().context("sync", path)?;
             self.synced_bytes = self.bytes;
             let free_bytes = self.store.shared.disk.free_bytes();
-            if free_bytes.context("ask for the room left for", path)? < LEFT_BYTES {
+            if free_bytes.context("get the free space for", path)? < LEFT_BYTES {
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(Error::NoRoom { path: path(), source });
             }
@@ -565,7 +569,7 @@ impl<D: Disk> SnapshotReader<D> {
             return Err(self.corrupt("the totals differ"));
         }
         if self.at_bytes + (CHUNK_HEAD_BYTES + FOOTER_BYTES) as u64 != self.info.bytes {
-            return Err(self.corrupt("the file goes on after its end"));
+            return Err(self.corrupt("the file has trailing bytes"));
         }
         self.ended = true;
         Ok(None)

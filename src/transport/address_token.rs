@@ -1,4 +1,4 @@
-//! Address tokens: how a member without a certificate shows, at the first contact, that it is the
+//! Address tokens: how a member without a certificate proves, at the first contact, that it is the
 //! host at its address.
 //!
 //! Each process has a random token. Its calls contain the token, and it calls only the addresses of
@@ -8,8 +8,8 @@
 //! validates addresses by a token as well (RFC 9000, §8.1).
 //!
 //! A member that is called before it knows the hash refuses the call and dials the caller at once.
-//! After that, each of the two has what it needs. From the first contact on, the directory id
-//! shows who calls (`storage::PeerDirectories`), also after a restart, when tokens are new.
+//! After that, each has the other's hash. From the first contact on, the directory id shows who
+//! calls (`storage::PeerDirectories`), also after a restart, when tokens are new.
 
 use std::fmt;
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_fits_the_hash_in_responses_and_the_hash_is_no_token() {
+    fn token_matches_its_hash_and_the_hash_is_not_a_token() {
         let token = AddressToken::new(7);
         let (mut call, mut response) = (MetadataMap::new(), MetadataMap::new());
         token.add_to(&mut call);

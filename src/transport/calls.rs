@@ -5,7 +5,6 @@
 //! itself. A request or its reply may be lost, so the request is repeated under the same number
 //! until the reply arrives.
 //!
-
 //! **Reports** for the status page, **times of entries** for traces and **requests for leadership**
 //! are always gRPC calls. These are few, so all of them share one connection to each member, which
 //! is separate from the lanes and dialled when it is first needed.
@@ -27,7 +26,6 @@ use super::route::Kind;
 use super::{Delivery, Inbox, PeerCounts, dial, metadata};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
-
 use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
@@ -60,7 +58,7 @@ impl LeaseReply {
         let body = Some(forward_reply::Body::LeaseTimes(answer));
         let frame = wire::ForwardReply { route: Some(self.route), term: 0, body };
         let size = frame.encoded_len();
-        // Lost if no stream is open or has room.
+        // The reply is lost if every stream is closed or full.
         let _ = self.peer.put(Kind::Answer, Frame::ForwardReply(frame), size);
     }
 }
@@ -94,14 +92,13 @@ impl PeerCalls {
         Self(peers)
     }
 
-    /// Asks `leader` how long leases still live. Waits as long as there is a connection to it.
+    /// Requests the remaining time of leases from `leader`. Retries while it is connected.
     pub async fn lease_times(
         &self,
         leader: NodeId,
         questions: Vec<wire::LeaseQuestion>,
     ) -> Result<Vec<wire::LeaseTime>, Status> {
         let peer = self.peer(leader)?;
-
         let (id, mut reply) = peer.pending_calls.register();
         let request = wire::AskLeaseTimes { id, questions };
         let body = Some(forward_request::Body::AskLeaseTimes(request));
@@ -140,8 +137,7 @@ impl PeerCalls {
     ///
     /// # Errors
     ///
-    /// The error that `member` gives, or that there is no connection to it. A member of an earlier
-    /// release does not know the call.
+    /// If the call fails. A member of an earlier release does not know it.
     pub async fn entry_times(
         &self,
         member: NodeId,
@@ -162,8 +158,8 @@ impl PeerCalls {
         client.transfer(metadata::signed(request, &self.0.config)).await.map(drop)
     }
 
-    /// Ends the streams of replies in order, and leaves time to send that. By this the peers tell a
-    /// stop from a crash.
+    /// Closes the reply streams gracefully, and waits for that to be sent. So peers can distinguish
+    /// a stop from a crash.
     pub async fn announce_stop(&self) {
         for peer in self.counts().iter().filter_map(|counts| self.0.peer(counts.id)) {
             peer.beat_replies.close_any();
@@ -171,13 +167,13 @@ impl PeerCalls {
         tokio::time::sleep(STOP_NOTICE).await;
     }
 
-    /// What was sent to each peer so far.
+    /// The traffic counters of each peer.
     pub fn counts(&self) -> Vec<PeerCounts> {
         self.0.peer_counts()
     }
 
     fn peer(&self, id: NodeId) -> Result<Arc<Peer>, Status> {
-        self.0.peer(id).ok_or_else(|| Status::unavailable("it is not known here"))
+        self.0.peer(id).ok_or_else(|| Status::unavailable("unknown member"))
     }
 
     /// The connection for gRPC calls to `peer`, at the address that the lanes dial.

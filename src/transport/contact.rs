@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn only_messages_make_pings_needless() {
+    fn only_messages_suppress_pings() {
         let contact = Contact::default();
         contact.ping_came(SECOND_US);
         assert!(!contact.has_recent_message(SECOND_US));

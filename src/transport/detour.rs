@@ -9,10 +9,10 @@ use crate::proto::raft as wire;
 use crate::proto::raft::detour::Frame as Detoured;
 use crate::raft::message::Message;
 
-/// Most leases in one request. No member asks for more at once.
+/// Maximum number of leases in one request. No member sends more.
 const LEASES_MAX: usize = 4096;
 
-/// Makes `frame` one for a stream of `AppendRequest`; none if no stream can carry it.
+/// Wraps `frame` in an `AppendRequest`. None if no stream can carry it.
 pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
     match frame {
         Frame::Append(frame) | Frame::Heartbeat(frame) => Some(frame),
@@ -23,7 +23,7 @@ pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
     }
 }
 
-/// Makes `frame` one for a stream of `AppendReply`; none if no stream can carry it.
+/// Wraps `frame` in an `AppendReply`. None if no stream can carry it.
 pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
     match frame {
         Frame::AppendReply(frame) | Frame::HeartbeatReply(frame) => Some(frame),
@@ -34,7 +34,7 @@ pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
     }
 }
 
-/// Makes `frame` one for a stream of `ForwardRequest`; none if no stream can carry it.
+/// Wraps `frame` in a `ForwardRequest`. None if no stream can carry it.
 pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
     match frame {
         Frame::Forward(frame) => Some(frame),
@@ -45,7 +45,7 @@ pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
     }
 }
 
-/// Makes `frame` one for a stream of `ForwardReply`; none if no stream can carry it.
+/// Wraps `frame` in a `ForwardReply`. None if no stream can carry it.
 pub fn on_forward_replies(frame: Frame) -> Option<wire::ForwardReply> {
     match frame {
         Frame::ForwardReply(frame) => Some(frame),
@@ -154,7 +154,7 @@ fn detoured(decoder: &Decoder, detour: wire::Detour) -> Result<Received, Error> 
         Detoured::VoteRequest(frame) => decoder.vote_request(&frame),
         Detoured::VoteReply(frame) => decoder.vote_reply(&frame),
         Detoured::TimeoutNow(frame) => decoder.timeout_now(&frame),
-        // These refuse a detour within.
+        // These decoders refuse a nested detour.
         Detoured::Append(frame) => decoder.append_request(*frame),
         Detoured::AppendReply(frame) => decoder.append_reply(&frame),
         Detoured::Forward(frame) => return forward_request(decoder, *frame),

@@ -14,7 +14,7 @@ use crate::raft::types::{
 };
 use crate::raft::{ADDRESS_BYTES_MAX, Change, ChangeError, TargetRole};
 
-/// What a frame adds to the size of its content in a queue.
+/// The overhead that a frame counts for in a queue.
 const FRAME_OVERHEAD_BYTES: usize = 64;
 
 /// An encoded message. The variants say how it travels.
@@ -75,7 +75,7 @@ pub fn size_bytes(message: &Message) -> usize {
     content + FRAME_OVERHEAD_BYTES
 }
 
-/// Makes `message` a frame of `cluster`.
+/// Encodes `message` as a frame of `cluster`.
 pub fn encode(cluster: u64, message: Message) -> Frame {
     let Message { from, to, term, body } = message;
     let envelope = Envelope { route: Some(route(cluster, from, to)), term: term.0 };

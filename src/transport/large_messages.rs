@@ -1,9 +1,9 @@
 //! Passes the bodies of requests and responses on so that tonic copies a large message only once.
 //!
-//! tonic collects messages in a buffer. Once it has read the length of a message, it makes room for
-//! so many further bytes, even if the message is in the buffer already. A large message that
-//! arrives in one piece would thus be copied again, to a buffer of twice its size, and the log in
-//! memory would keep that buffer with the entries. So the head of a large piece, which contains the
+//! tonic collects messages in a buffer. Once it has read the length of a message, it reserves that
+//! many further bytes, even if the message is in the buffer already. A large message that arrives
+//! in one piece would thus be copied again, to a buffer of twice its size, and the log in memory
+//! would keep that buffer with the entries. So the head of a large piece, which contains the
 //! length, is passed on alone, and the rest after it.
 
 use std::mem;
@@ -22,7 +22,7 @@ use tower::util::{MapRequest, MapRequestLayer, MapResponse};
 /// The head of a message of gRPC: one byte for compression, and four for the length.
 const HEAD_BYTES: usize = 5;
 
-/// For a smaller message, tonic's buffer of 8 KiB has room twice.
+/// A smaller message fits twice into tonic's buffer of 8 KiB.
 const LARGE_BYTES: usize = 4 << 10;
 
 type OnRequest = fn(Request<Body>) -> Request<Body>;
@@ -34,13 +34,13 @@ pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 /// A connection that this member has dialled.
 pub type PeerChannel = MapResponse<Channel, OnResponse>;
 
-/// Passes requests on to `server` in this way.
+/// Applies this to the requests of `server`.
 pub fn to_server<S>(server: S) -> PeerServer<S> {
     let on_request: OnRequest = |request| request.map(head_first);
     MapRequestLayer::new(on_request).named_layer(server)
 }
 
-/// Passes responses from `channel` on in this way. Forwarded proposals may come in them.
+/// Applies this to the responses of `channel`, which may contain forwarded proposals.
 pub fn from_channel(channel: Channel) -> PeerChannel {
     let on_response: OnResponse = |response| response.map(head_first);
     MapResponse::new(channel, on_response)
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// Gives messages as they are.
+    /// Returns messages undecoded.
     struct Undecoded;
 
     impl Decoder for Undecoded {
@@ -108,13 +108,13 @@ mod tests {
         }
     }
 
-    /// A message of so many bytes, with its head.
+    /// A message of `bytes`, with its head.
     fn message(bytes: usize) -> Vec<u8> {
         let length = u32::try_from(bytes).expect("short").to_be_bytes();
         [&[0], &length[..], &vec![7_u8; bytes]].concat()
     }
 
-    /// What tonic makes of a body that arrives in these pieces.
+    /// The messages that tonic decodes from a body that arrives in these pieces.
     fn received(pieces: Vec<Bytes>) -> Streaming<Bytes> {
         let pieces = tokio_stream::iter(pieces.into_iter().map(Ok::<_, Infallible>));
         let body = Body::new(axum::body::Body::from_stream(pieces));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_messages_arrive_wherever_they_are_cut() {
+    async fn messages_arrive_whole_however_they_are_split() {
         const LENGTHS: [usize; 6] = [3, 10_000, 0, 5000, 100_000, 1];
         let bytes = Bytes::from(LENGTHS.map(message).concat());
         for piece in [1, 4096, 5000, 10_007, bytes.len()] {

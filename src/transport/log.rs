@@ -15,7 +15,7 @@ use super::decode::Error;
 
 /// The refusal of one sender for one reason is logged this often.
 const REFUSALS_PERIOD: Duration = Duration::from_mins(1);
-/// Each event of one peer's connections is logged so many times in this period.
+/// Each event of one peer's connections is logged at most this many times in this period.
 const CONNECTIONS_BURST: u32 = 3;
 const CONNECTIONS_PERIOD: Duration = Duration::from_secs(10);
 

@@ -26,7 +26,7 @@ use crate::raft::types::DirectoryId;
 use super::Config;
 pub use crate::raft::peer_claim::PeerRejection;
 
-// `instance` is the word of the protocol for a directory id: all releases use it.
+// `instance` is the protocol's name for a directory id, in all releases.
 const DIRECTORY_ID: &str = "raft-instance";
 const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
 const ANSWERS_LEASES: &str = "raft-answers-leases";
@@ -45,7 +45,7 @@ pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     request
 }
 
-/// The same, to a member that is `known` by this data directory; `None` if it was not met.
+/// A call to a member whose data directory is `known`, if one is recorded.
 pub fn signed_to<T>(message: T, config: &Config, known: Option<DirectoryId>) -> Request<T> {
     let mut request = signed(message, config);
     add_directory_id(request.metadata_mut(), RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_id_is_read_as_it_was_sent() {
+    fn directory_id_round_trips() {
         for own in [1, u64::MAX] {
             let config = member(own);
             let response = answered((), &config, true);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_shows_that_it_knows_the_directory_id_of_its_receiver() {
+    fn caller_proves_that_it_knows_the_receivers_directory_id() {
         let (caller, receiver) = (member(7), member(8));
         let knows = |known| names_ours(signed_to((), &caller, known).metadata(), &receiver);
         assert!(knows(Some(DirectoryId(8))));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_for_good_is_told_from_others() {
+    fn permanent_refusal_is_distinguished_from_others() {
         for why in [
             PeerRejection::Removed,
             PeerRejection::OtherDirectory,

@@ -108,9 +108,9 @@ pub mod bare {
     pub use super::encode::{Call, Frame, encode, route, snapshot_header};
 }
 
-/// Most streams at a time on one connection. A peer needs three, and a few for votes.
+/// Maximum number of concurrent streams on one connection. A peer needs three, and a few for votes.
 const STREAMS_MAX: u32 = 256;
-/// How much may be sent before the receiver reads it, per stream and per connection.
+/// The HTTP/2 flow control windows, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Large frames need fewer headers.
@@ -119,17 +119,16 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// The largest frame: an entry with the largest request that can be configured (16 MiB), and what
 /// surrounds it. An entry that fits no frame is never replicated, and nothing after it either.
 const FRAME_BYTES_MAX: usize = (16 << 20) + (64 << 10);
-/// After so many streams that this side had to reset for errors of the other, the connection is
-/// closed.
+/// A connection is closed after this many streams were reset for errors of the peer.
 const ERROR_RESETS_MAX: usize = 1024;
-/// Most streams that the peer has reset and this side has not accepted yet. Cancelled calls cause
-/// them, which are allowed; this limits the memory that they take.
+/// Maximum number of streams that the peer has reset and this side has not accepted yet. Cancelled
+/// calls cause them, which are allowed; this limits the memory that they take.
 const PENDING_RESETS_MAX: usize = 4096;
 /// The time limit for dials, votes and probes, in longest election time-outs, and its maximum.
 const PATIENCE_TIMEOUTS: u32 = 2;
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What the transport reports.
+/// A report of the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// A message from a peer. [`Body::InstallSnapshot`] comes after the content of the snapshot is
@@ -184,7 +183,7 @@ impl Introduction {
     pub const BYTES_MAX: usize = 512;
 }
 
-/// Receives what the transport reports, and answers its questions.
+/// Receives the transport's reports, and verifies its callers.
 pub trait Inbox: Clone + Send + Sync + 'static {
     /// Takes a report. It waits while the queue is full, which slows the peer down.
     fn deliver(&self, delivery: Delivery) -> impl Future<Output = ()> + Send;
@@ -196,8 +195,8 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     /// Only a leader replies.
     fn lease_times(&self, _questions: Vec<LeaseQuestion>, _reply: LeaseReply) {}
 
-    /// Checks who the other side of a connection is. The first data directory of a member is
-    /// recorded, durably when this returns.
+    /// Verifies the identity of the other side of a connection. The first data directory of a
+    /// member is recorded, durably when this returns.
     fn verify_claim(&self, _claim: &Claim) -> ClaimCheck {
         ClaimCheck::Current
     }
@@ -261,7 +260,7 @@ pub struct Config {
     pub me: NodeId,
     /// The id of this member's data directory. Zero means that there is none, and is not sent.
     pub directory_id: u64,
-    /// Shows members that have not met this one that it is the host at its address.
+    /// Proves to members at the first contact that this one is the host at its address.
     pub address_token: AddressToken,
     /// The attributes of this member.
     pub introduction: Introduction,
@@ -298,7 +297,7 @@ pub struct Config {
     /// How fast a snapshot is sent to one peer. It is limited because consensus runs on the same
     /// thread.
     pub snapshot_bytes_per_second: Option<u64>,
-    /// After so long without progress, the transfer of a snapshot ends.
+    /// The transfer of a snapshot is aborted after this long without progress.
     pub snapshot_stall_timeout: Duration,
 }
 
@@ -331,9 +330,14 @@ impl Config {
         }
     }
 
+    #[doc(hidden)]
+    pub fn be_patient(&mut self, election_timeout: Duration) {
+        self.scale_timeouts(election_timeout);
+    }
+
     /// Raises the time limits for dials, votes and probes if the longest election time-out,
     /// `election_timeout`, is long: then round trips are long, and each of these takes several.
-    pub fn be_patient(&mut self, election_timeout: Duration) {
+    pub fn scale_timeouts(&mut self, election_timeout: Duration) {
         let patience = (election_timeout * PATIENCE_TIMEOUTS).min(PATIENCE_MAX);
         self.dial_timeout = self.dial_timeout.max(patience);
         self.vote_timeout = self.vote_timeout.max(patience);
@@ -411,7 +415,7 @@ impl Transport {
     /// being sent, another request adds nothing: both have one outcome.
     pub fn send_snapshot(&self, to: NodeId) {
         if let Some(peer) = self.peers.peer(to) {
-            // Full: one is waiting already, and its outcome will do.
+            // If the queue is full, a request is waiting already, and its outcome serves both.
             let _ = peer.snapshots.try_send(peer.led_term());
         }
     }
@@ -427,7 +431,7 @@ impl Transport {
     /// Makes `peers` the members that are dialled. Lanes to new ones start; the lanes and streams
     /// of those that are no longer listed end. A peer with a new address counts as a new one. An
     /// inbound-only peer that becomes a member keeps its streams, unless any host may have opened
-    /// them: then it opens them again, and shows who it is.
+    /// them: then it opens them again, and proves its identity.
     pub fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         if self.peers.is_closed() {
             return;

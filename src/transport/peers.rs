@@ -34,12 +34,12 @@ use crate::raft::message::Message;
 use crate::raft::types::{NodeId, Term};
 use crate::sync::{MutexExt, RwLockExt};
 
-/// Most vote requests and `TimeoutNow` messages that wait to be sent to a peer.
+/// Maximum number of vote requests and `TimeoutNow` messages that wait to be sent to a peer.
 const CALLS_MAX: usize = 16;
-/// Most vote requests of a peer that wait for their reply.
+/// Maximum number of vote requests of a peer that wait for their reply.
 const VOTE_CALLS_MAX: usize = 16;
 
-/// Most inbound-only peers at one time.
+/// Maximum number of inbound-only peers.
 const INBOUND_ONLY_MAX: usize = 32;
 
 /// All peers, and what their lanes and streams share.
@@ -249,7 +249,7 @@ pub struct Peer {
     followed: AtomicBool,
     /// A control connection was in use, in either direction, since its last loss was reported.
     armed: AtomicBool,
-    /// A host has called in its name, and nothing has shown yet that it was this peer.
+    /// A host has called under its id, without proof so far.
     unproven: AtomicBool,
     /// The hash of its token, as a response from its address contained it.
     token_hash: Mutex<Option<TokenHash>>,
@@ -343,8 +343,8 @@ impl Peer {
         self.addr.get().map(String::as_str)
     }
 
-    /// Makes an inbound-only peer one that is dialled at `addr`, and gives what its lanes need. The
-    /// streams that it has opened stay.
+    /// Makes an inbound-only peer one that is dialled at `addr`, and returns the inputs of its
+    /// lanes. The streams that it has opened stay.
     pub fn begin_dialling(&self, addr: String) -> Inputs {
         let inputs = self.inputs.locked().take();
         self.addr.set(addr).expect("a peer gets an address once");
@@ -372,7 +372,7 @@ impl Peer {
         expected == Some(token.hash())
     }
 
-    /// Notes that a host has called in its name without showing that it is this peer.
+    /// Notes that a host has called under its id without proof.
     pub fn set_unproven(&self) {
         self.unproven.store(true, Ordering::Relaxed);
     }
@@ -485,7 +485,7 @@ impl Peer {
         Term(self.led.load(Ordering::Relaxed))
     }
 
-    /// Registers a vote request of the peer; gives where its reply will arrive.
+    /// Registers a vote request of the peer. Returns the receiver of the reply.
     pub fn expect_vote(&self, term: Term, pre_vote: bool) -> oneshot::Receiver<wire::VoteReply> {
         let (answer, receiver) = oneshot::channel();
         let mut votes = self.votes.locked();

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use crate::proto::raft as wire;
 use crate::sync::MutexExt;
 
-/// Most requests of one peer that wait for their reply. It repeats the others.
+/// Maximum number of pending requests of one peer. It retries the others.
 const WAITING_MAX: usize = 128;
 
 /// The callers that wait for a reply, by the number of their request.
@@ -37,7 +37,7 @@ impl Default for PendingCalls {
 }
 
 impl PendingCalls {
-    /// Registers a request; gives its number, and where the reply will arrive.
+    /// Registers a request. Returns its number and the receiver of the reply.
     pub fn register(&self) -> (u64, oneshot::Receiver<Vec<wire::LeaseTime>>) {
         let (sender, reply) = oneshot::channel();
         // Random, since a reply to a request of this member's previous run may still arrive.
@@ -57,7 +57,7 @@ impl PendingCalls {
         }
     }
 
-    /// Room for one more request of the peer, until it is dropped; none if too many wait.
+    /// A permit for one more request of the peer. None if too many are pending.
     pub fn take_place(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }

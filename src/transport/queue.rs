@@ -17,9 +17,9 @@ use crate::sync::MutexExt;
 /// The limits of a queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// The maximum of frames.
+    /// The maximum number of frames.
     pub frames_max: usize,
-    /// The maximum of bytes. A single frame may exceed it.
+    /// The maximum number of bytes. A single frame may exceed it.
     pub bytes_max: usize,
 }
 
@@ -59,7 +59,8 @@ impl<T> Default for Slot<T> {
 }
 
 impl<T> Slot<T> {
-    /// Opens a new queue, and gives its generation. The previous one is closed, so its stream ends.
+    /// Opens a new queue, and returns its generation. The previous one is closed, so its stream
+    /// ends.
     pub fn open(&self, bounds: Bounds) -> (u64, Frames<T>) {
         let (sender, receiver) = mpsc::channel(bounds.frames_max);
         let waiting_bytes = Arc::new(AtomicUsize::new(0));
@@ -91,7 +92,7 @@ impl<T> Slot<T> {
         current
     }
 
-    /// Closes the queue, if there is one, and says how many frames were put into it.
+    /// Closes the queue, if there is one, and returns how many frames were put into it.
     pub fn close_any(&self) -> u64 {
         self.0.locked().queue.take().map_or(0, |queue| queue.given)
     }
@@ -154,7 +155,7 @@ mod tests {
     const BOUNDS: Bounds = Bounds { frames_max: 4, bytes_max: 100 };
 
     #[tokio::test]
-    async fn a_queue_is_bounded_in_frames_and_in_bytes_and_has_room_again() {
+    async fn queue_is_bounded_in_frames_and_bytes_until_drained() {
         let slot = Slot::default();
         let (_, mut frames) = slot.open(BOUNDS);
         for frame in 0..4 {
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_stream_takes_over_and_the_old_one_ends_without_closing_it() {
+    async fn replaced_stream_ends_without_closing_its_successor() {
         let slot = Slot::default();
         assert_eq!(slot.push(0, 1), Err(Dropped::Closed));
         let (first, mut old) = slot.open(BOUNDS);

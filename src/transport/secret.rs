@@ -50,7 +50,7 @@ impl PeerSecret {
     ///
     /// # Errors
     ///
-    /// What is wrong with `text`, as the end of a sentence about its file.
+    /// The fault of `text`, worded to follow the name of its file.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let accepted: Vec<Vec<u8>> =
@@ -66,7 +66,7 @@ impl PeerSecret {
                 Ok(Self { sent, accepted: accepted.into() })
             }
             Some(_) | None => Err(format!(
-                "holds something else than 1 to {LINES_MAX} lines, each of {BYTES_MIN} to \
+                "must contain 1 to {LINES_MAX} lines, each of {BYTES_MIN} to \
                  {BYTES_MAX} printable ASCII characters without blanks"
             )),
         }
@@ -134,7 +134,7 @@ mod tests {
     const NEW: &str = "a-new-secret-of-the-cluster";
 
     #[test]
-    fn the_first_is_sent_and_all_are_accepted() {
+    fn first_secret_is_sent_and_all_are_accepted() {
         let both = PeerSecret::parse(format!("{NEW}\n{OLD}\n").as_bytes()).unwrap();
         let old = PeerSecret::parse(OLD.as_bytes()).unwrap();
         let sent_by = |secret: &PeerSecret| {

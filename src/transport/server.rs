@@ -41,7 +41,7 @@ pub struct Service<I, S> {
     snapshots: S,
 }
 
-/// Who has opened a stream or made a call.
+/// The peer that opened a stream or made a call.
 struct Caller {
     peer: Arc<Peer>,
     decoder: Decoder,
@@ -55,7 +55,7 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         Self { peers, inbox, snapshots }
     }
 
-    /// Finds out from the first frame, and from the metadata of its call, which peer calls.
+    /// Identifies the calling peer by the first frame and the metadata of its call.
     fn identify(
         &self,
         connection: &PeerConnection,
@@ -87,8 +87,8 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         Ok(Caller { peer, decoder, check, learns_ours })
     }
 
-    /// Refuses a caller that may be a member, and dials the member. The response contains what the
-    /// caller needs to recognise that call.
+    /// Refuses a caller that may be a member, and dials the member. The response contains the hash
+    /// by which the caller recognises that call.
     fn not_met(&self, peer: &Peer, error: decode::Error) -> Status {
         peer.redial_now();
         let mut status = Status::from(error);
@@ -242,7 +242,7 @@ pub(super) async fn vote<I: Inbox>(
     inbox.deliver(Delivery::Message(request)).await;
     match tokio::time::timeout(peers.config.vote_timeout, reply).await {
         Ok(Ok(reply)) => Ok(reply),
-        Ok(Err(_)) | Err(_) => Err(Status::deadline_exceeded("nothing to answer")),
+        Ok(Err(_)) | Err(_) => Err(Status::deadline_exceeded("timed out waiting for the vote")),
     }
 }
 
@@ -271,7 +271,7 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
 async fn first<F>(inbound: &mut Streaming<F>) -> Result<F, Status> {
     match tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await {
         Ok(frame) => frame?.ok_or_else(|| Status::invalid_argument("stream without a first frame")),
-        Err(_) => Err(Status::deadline_exceeded("no first frame in time")),
+        Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first frame")),
     }
 }
 
@@ -283,7 +283,7 @@ fn connection_of(extensions: &Extensions) -> PeerConnection {
     extensions.get::<PeerConnection>().cloned().unwrap_or_default()
 }
 
-/// What a caller says that it is, after its certificate was checked.
+/// The identity that a caller claims, after its certificate was checked.
 fn claim(connection: &PeerConnection, metadata: &MetadataMap, peer: &Peer) -> Claim {
     Claim {
         id: peer.id,
@@ -316,8 +316,8 @@ impl<I: Inbox> Reader<I> {
                 return Err(refused(&self.peers, self.sender, gone));
             }
             if let Some(number) = frame.ping() {
-                // Its loss counts from now on. Before, the peer may give up the stream because
-                // another one of the same session was refused.
+                // From now on a broken stream means a lost peer. Earlier, the peer may abandon the
+                // stream because another one of the same session was refused.
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);

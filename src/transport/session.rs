@@ -43,12 +43,12 @@ const CALLS_UNDER_WAY_MAX: usize = 16;
 /// How long the bulk lane waits after its connection broke, to see whether the control connection
 /// breaks too.
 const BULK_GRACE: Duration = Duration::from_millis(50);
-/// For so long it is no news that a peer has not reached this member yet.
+/// For this long, a peer that has not reached this member yet is not worth a warning.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// For so long it is no news that a peer which has stopped cannot be reached.
+/// For this long, an unreachable peer that has stopped gracefully is not worth a warning.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
-/// Why a stream has ended if the peer ended it in order, as it does when it stops.
+/// The reason when the peer has closed a stream gracefully, as it does when it stops.
 const CLOSED: &str = "closed by the peer";
 
 /// The names and the work of the tasks for the three lanes to `peer`.
@@ -91,7 +91,7 @@ impl From<String> for End {
     }
 }
 
-/// What the lanes to one peer need.
+/// The state shared by the lanes to one peer.
 struct Outbound<I> {
     peers: Arc<Peers>,
     peer: Arc<Peer>,
@@ -223,12 +223,12 @@ impl<I: Inbox> Outbound<I> {
                 }
                 Err(explain(&status).into())
             }
-            Err(_) => Err(format!("no greeting within {patience:?}").into()),
+            Err(_) => Err(format!("no response headers within {patience:?}").into()),
         }
     }
 
-    /// Reads the metadata of a response: what the peer announces, and whether it has the data
-    /// directory that is known for its id. The call named `known`.
+    /// Reads the metadata of a response, and checks that the peer has the data directory that is
+    /// known for its id. The call named `known`.
     fn check_directory(
         &self,
         metadata: &MetadataMap,
@@ -236,7 +236,7 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // A directory that the call named would name itself: see `metadata`.
+        // A peer with the directory that the call named would return its id: see `metadata`.
         let directory = metadata::directory_id(metadata);
         if directory.is_none() && known.is_none() {
             return Ok(());
@@ -250,7 +250,7 @@ impl<I: Inbox> Outbound<I> {
         })
     }
 
-    /// Passes the replies on a stream to the inbox until the stream ends; says why it did.
+    /// Passes the replies on a stream to the inbox until the stream ends. Returns the reason.
     async fn read<F: Streamed>(&self, mut stream: Streaming<F>) -> String {
         loop {
             let frame = match stream.message().await {
@@ -274,7 +274,7 @@ impl<I: Inbox> Outbound<I> {
                 }
                 Err(error) => {
                     self.peers.counters.refused.add();
-                    return format!("refused what the peer said: {error}");
+                    return format!("invalid frame from the peer: {error}");
                 }
             }
         }
@@ -412,7 +412,7 @@ async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) ->
 type Answer = Option<(Message, MetadataMap, Option<DirectoryId>)>;
 type CallUnderWay = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-/// Makes one call, and gives the reply for the core.
+/// Makes one call, and returns the reply for the core.
 async fn make_call(
     mut client: RaftClient<PeerChannel>,
     decoder: Decoder,
@@ -445,7 +445,7 @@ async fn make_call(
     }
 }
 
-/// Waits until one of `calls` ends, removes it, and gives its reply.
+/// Waits until one of `calls` ends, removes it, and returns its reply.
 async fn first_done(calls: &mut Vec<CallUnderWay>) -> Answer {
     poll_fn(|cx| {
         for at in 0..calls.len() {
@@ -459,7 +459,7 @@ async fn first_done(calls: &mut Vec<CallUnderWay>) -> Answer {
     .await
 }
 
-/// The waits between the sessions of one lane, and what is logged about them.
+/// The backoff between the sessions of one lane, and its logging.
 struct Pauses<'a> {
     peers: &'a Peers,
     peer: &'a Peer,
@@ -472,7 +472,7 @@ struct Pauses<'a> {
     /// Why the peer could not be reached, and the hint, as they were last logged. The same line is
     /// logged once.
     said: Option<(String, Option<&'static str>)>,
-    /// When the peer ended the last session, if it did so in order.
+    /// When the peer ended the last session, if it did so gracefully.
     stopped_at: Option<Instant>,
 }
 
@@ -516,7 +516,7 @@ impl<'a> Pauses<'a> {
             }
         }
         let (peer, lane) = (self.peer, self.lane);
-        // Calls in the name of the peer must not cause dials without end.
+        // Calls under the peer's id must not cause unlimited dials.
         let earliest = self.dialled + self.peers.config.redial_min;
         let woken = async move {
             peer.redial(lane).notified().await;

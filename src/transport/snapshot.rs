@@ -24,7 +24,7 @@ use crate::proto::raft::snapshot_frame::Body;
 use crate::raft::message::Message;
 use crate::raft::types::{Index, Term};
 
-/// Most pieces that wait for the socket.
+/// Maximum number of pieces that wait for the socket.
 const PIECES_WAITING_MAX: usize = 2;
 /// The time limit for making a snapshot durable, in time limits for a piece.
 const FINISH_STALLS: u32 = 6;
@@ -83,12 +83,13 @@ impl Outgoing<'_> {
                 let header = snapshot_header(term, &meta);
                 (meta.last.index, self.stream(header, source).await)
             }
-            Ok(None) => (Index(0), Err("there is none".to_owned())),
+            Ok(None) => (Index(0), Err("no snapshot exists".to_owned())),
             Err(error) => (Index(0), Err(error.to_string())),
         }
     }
 
-    /// Sends the header and the content; gives the size once the receiver has stored the snapshot.
+    /// Sends the header and the content. Returns the size once the receiver has stored the
+    /// snapshot.
     async fn stream<R: SnapshotSource>(
         &self,
         header: wire::SnapshotHeader,
@@ -105,14 +106,14 @@ impl Outgoing<'_> {
         let bytes = tokio::select! {
             bytes = &mut feeding => bytes?,
             early = &mut answer => return Err(match early {
-                Ok(_) => "the receiver was done before the end".to_owned(),
+                Ok(_) => "the receiver replied before the end of the snapshot".to_owned(),
                 Err(status) => dial::explain(&status),
             }),
         };
         match timeout(config.snapshot_stall_timeout * FINISH_STALLS, answer).await {
             Ok(Ok(_)) => Ok(bytes),
             Ok(Err(status)) => Err(dial::explain(&status)),
-            Err(_) => Err("the receiver does not finish".to_owned()),
+            Err(_) => Err("timed out waiting for the receiver to store the snapshot".to_owned()),
         }
     }
 }
@@ -154,7 +155,7 @@ impl Feed<'_> {
         match timeout(self.config.snapshot_stall_timeout, self.frames.send(frame)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the stream closed".to_owned()),
-            Err(_) => Err("the receiver takes nothing in".to_owned()),
+            Err(_) => Err("timed out sending a piece".to_owned()),
         }
     }
 }
@@ -170,7 +171,7 @@ pub struct Incoming<'a> {
 }
 
 impl Incoming<'_> {
-    /// Stores the snapshot with the header in `first` and the content in `inbound`; gives the
+    /// Stores the snapshot with the header in `first` and the content in `inbound`. Returns the
     /// message for the core.
     pub async fn receive<S: Snapshots>(
         &self,
@@ -212,8 +213,8 @@ impl Incoming<'_> {
         loop {
             let frame = timeout(self.peers.config.snapshot_stall_timeout, inbound.message())
                 .await
-                .map_err(|_| Status::deadline_exceeded("the sender sends nothing"))??
-                .ok_or_else(|| Status::data_loss("cut short"))?;
+                .map_err(|_| Status::deadline_exceeded("timed out waiting for a piece"))??
+                .ok_or_else(|| Status::data_loss("the snapshot is truncated"))?;
             self.decoder.admit(frame.route.as_ref()).map_err(|error| self.refuse(error))?;
             match frame.body.ok_or_else(|| self.refuse(Error::Missing("body")))? {
                 Body::Chunk(chunk) => {
@@ -230,7 +231,7 @@ impl Incoming<'_> {
                 }
                 Body::End(end) if end.bytes == stored => return Ok(stored),
                 Body::End(end) => {
-                    let text = format!("{stored} bytes came of {}", end.bytes);
+                    let text = format!("received {stored} of {} bytes", end.bytes);
                     return Err(Status::data_loss(text));
                 }
                 Body::Header(_) => return Err(self.refuse(Error::Missing("piece after header"))),

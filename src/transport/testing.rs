@@ -16,7 +16,7 @@ pub fn carry(
     carry_to(&decoder, cluster, message, meddle)
 }
 
-/// The same, where the receiver may expect a frame of another cluster, sender or target.
+/// Like [`carry`], but the receiver may expect another cluster, sender or target.
 pub fn carry_to(
     decoder: &Decoder,
     cluster: u64,
@@ -48,8 +48,7 @@ pub fn carry_to(
     .map_err(refused)
 }
 
-/// Opens a stream for entries, and then says once more, on the same stream, that it is one for
-/// heartbeats.
+/// Opens a stream for entries, and then sends a second hello on it that names the control lane.
 pub fn change_lane(decoder: &Decoder) -> Result<(), String> {
     let refused = |error: decode::Error| error.to_string();
     let hello = |lane| {

@@ -104,7 +104,7 @@ fn permissions(role: &Role) -> Vec<Permission> {
     role.iter().map(permission).collect()
 }
 
-/// What passwords and tokens of a user are verified with.
+/// The data for verifying a user's passwords and tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
     /// The hash in bcrypt's format. Empty if no password matches.
@@ -132,7 +132,7 @@ impl Auth {
         &self.secret
     }
 
-    /// What passwords and tokens of user `name` are verified with. None if the user does not exist.
+    /// The credential of user `name`, if it exists.
     pub fn credential(&self, name: &str) -> Option<Credential> {
         self.users.get(name).map(|user| Credential {
             password_hash: user.password_hash.clone(),

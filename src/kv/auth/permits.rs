@@ -28,7 +28,7 @@ pub enum Access<'a> {
     LeasesKeys(&'a [LeaseId]),
     /// Keeps a lease alive, and so its keys.
     LeaseRenewal(LeaseId),
-    /// Needs an identity, but no permission.
+    /// Requires an identity, but no permission.
     Anything,
     /// Needs an administrator.
     Administration,

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_has_an_answer_of_its_type() {
+    fn auth_read_returns_the_matching_response_type() {
         let mut machine = Machine::new();
         let name = |name: &str| name.to_owned();
         let permission =

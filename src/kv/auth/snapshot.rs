@@ -116,7 +116,7 @@ impl Auth {
             AuthTable::Roles => self.read_role(reader)?,
             AuthTable::Users => self.read_user(reader)?,
         };
-        if sound { Ok(()) } else { Err(SnapshotError::Invalid("impossible users or roles")) }
+        if sound { Ok(()) } else { Err(SnapshotError::Invalid("invalid users or roles")) }
     }
 
     fn read_settings(&mut self, reader: &mut Reader<'_>) -> Result<bool, SnapshotError> {

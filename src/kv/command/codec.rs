@@ -19,10 +19,10 @@ pub enum DecodeError {
         kind: u8,
     },
     /// The bytes end too soon.
-    #[error("bytes end within {0}")]
+    #[error("truncated in {0}")]
     Truncated(&'static str),
     /// Bytes follow after the end.
-    #[error("{0} bytes follow the end")]
+    #[error("{0} trailing bytes")]
     Trailing(usize),
     /// A value is invalid, or not in its only encoding.
     #[error("malformed {0}")]

@@ -5,8 +5,9 @@
 //! new number, and a new field a new version, so an older member stops before a command that it
 //! does not understand, instead of applying a part of it. No member may write such a command before
 //! all understand it (docs/adr/0024-the-version-of-a-cluster.md). Kinds 5 to 9 are for leases, 10
-//! to 12 for alarms and the comparison of members, and those from 20 on for users. The version also
-//! determines whether the command has an identity: see [`Envelope`](super::Envelope).
+//! to 12 for alarms and hash checks, 13 for a transaction beyond the default limit of operations,
+//! and those from 20 on for users. The version also determines whether the command has an identity:
+//! see [`Envelope`](super::Envelope).
 
 pub(crate) mod codec;
 pub(crate) mod validate;
@@ -44,9 +45,9 @@ pub enum Command {
     LeaseCheckpoint(LeaseCheckpointRequest),
     /// Raises or clears an alarm.
     Alarm(AlarmRequest),
-    /// Begins a comparison of the members' data.
+    /// Begins a hash check, which compares the members' data.
     HashCheck(HashCheckRequest),
-    /// A member's report for that comparison.
+    /// A member's report for a hash check.
     HashReport(HashReportRequest),
     /// Reads or changes users and roles.
     Auth(AuthRequest),

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use crate::kv::error::Error;
 use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-/// The largest number of comparisons, and of operations in a branch, of a transaction. Those of the
+/// The maximum number of comparisons, and of operations in a branch, of a transaction. Those of the
 /// outer transaction also count for a nested one.
 pub const TXN_OPS_MAX: usize = 128;
 
@@ -18,7 +18,7 @@ pub const TXN_OPS_MAX: usize = 128;
 /// one, since members with different settings must agree.
 pub(crate) const TXN_OPS_CEILING: usize = 32 << 10;
 
-/// The largest depth of nested transactions that the log may contain, including the outermost. It
+/// The maximum depth of nested transactions that the log may contain, including the outermost. It
 /// is low enough for recursion. The gRPC decoder has a lower limit for those of clients.
 pub const TXN_DEPTH_MAX: usize = 64;
 

@@ -58,7 +58,7 @@ impl Answer {
 /// The command was applied, but a snapshot has replaced the store before its answer was read. The
 /// keys of the answer are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the answer was lost")]
+#[error("the response was lost when a snapshot replaced the store")]
 pub struct AnswerLost;
 
 /// An answer of which not all keys are read.

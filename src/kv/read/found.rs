@@ -20,7 +20,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// Consists of `pieces`. None of them is longer than a step of a scan makes it.
+    /// A list of `pieces`, each at most as long as one step of a scan.
     pub(crate) fn new(pieces: Vec<Vec<Version>>, held_bytes: u64) -> Self {
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty()).map(Piece).collect();
         Self { pieces, held_bytes }

@@ -66,7 +66,7 @@ impl Hasher {
 /// A step ends after this many bytes, however few keys they were. It takes about a millisecond.
 const STEP_BYTES: usize = 4 << 20;
 
-/// A version takes as long as so many bytes more than it has. Most versions are short.
+/// The fixed cost of hashing a version, expressed in bytes. Most versions are short.
 const VERSION_OVERHEAD_BYTES: usize = 256;
 
 /// Computes a hash in steps, like a [`RangeScan`](crate::kv::RangeScan).

@@ -17,7 +17,7 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
-/// Each takes 16 bytes.
+/// Maximum number of changes collected in one pass. Each takes 16 bytes.
 const GATHERED_MAX: usize = 1 << 20;
 
 /// A step ends after this many bytes, however few keys they were, since the caller copies them.
@@ -68,7 +68,7 @@ impl LiveScan {
         Self::within(store, GATHERED_MAX)
     }
 
-    /// The same, but collects up to `gathered_max` keys at a time.
+    /// Like [`new`](Self::new), but collects up to `gathered_max` keys in one pass.
     pub(crate) fn within(store: &Store, gathered_max: usize) -> Self {
         let (revision, pin) = (store.revision, store.pins.pin(store.revision));
         Self { revision, pin, gathered_max, stage: Stage::gather(None) }

@@ -1,4 +1,4 @@
-//! The answer to a command before its keys are collected. Applying the command leaves it (see
+//! The answer to a command before its keys are collected. Applying the command produces it (see
 //! `answer`).
 
 use crate::kv::auth::AuthAnswer;
@@ -52,7 +52,7 @@ impl Outline {
     }
 }
 
-/// What is recorded while a command is executed, if a client waits for its answer.
+/// The data recorded while a command is executed, if a client waits for its answer.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     /// The scans for its reads and its deleted keys, in order.

@@ -53,7 +53,7 @@ impl RangeScan {
         Self::within_write(request, store, Revision::end_of(store.revision))
     }
 
-    /// The same within a write, whose last change so far is `so_far`.
+    /// Begins to read within a write, whose last change so far is `so_far`.
     pub(crate) fn within_write(
         request: RangeRequest,
         store: &Store,
@@ -80,8 +80,8 @@ impl RangeScan {
         }
     }
 
-    /// The same scan, but it ends one key after the limit, and `count` only includes the keys up to
-    /// there. Only for requests without a sort order and filters.
+    /// Ends the scan one key after the limit, so `count` only includes the keys up to there. Only
+    /// for requests without a sort order and filters.
     #[must_use]
     pub fn ending_at_limit(mut self) -> Self {
         assert!(!is_sorted(&self.request) && !self.request.has_filters(), "in the keys' order");
@@ -140,7 +140,7 @@ impl RangeScan {
         }
     }
 
-    /// The most that a scan which keeps its keys has in memory for this result at a time.
+    /// The peak memory that a scan which keeps its keys needs for this result.
     pub(crate) fn peak_bytes(&self) -> u64 {
         let Kept { len, bytes, .. } = self.kept;
         match sort_at(&self.request) {
@@ -159,7 +159,7 @@ impl RangeScan {
         self.collect().listed()
     }
 
-    /// The same without copying keys and values.
+    /// Like [`finish`](Self::finish), without copying keys and values.
     pub fn collect(self) -> RangeResponse<Found> {
         assert!(self.done, "a scan is finished when its last step is done");
         let limit = limit(&self.request);
@@ -380,7 +380,7 @@ impl Store {
         self.find(request).map(RangeResponse::listed)
     }
 
-    /// The same without copying keys and values.
+    /// Like [`range`](Self::range), without copying keys and values.
     pub fn find(&self, request: &RangeRequest) -> Result<RangeResponse<Found>, Error> {
         let mut scan = RangeScan::unpinned(request.clone(), self)?;
         let done = scan.step(self, usize::MAX)?;

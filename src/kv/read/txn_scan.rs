@@ -63,7 +63,7 @@ impl TxnScan {
         self.collect().listed()
     }
 
-    /// The same without copying keys and values.
+    /// Like [`finish`](Self::finish), without copying keys and values.
     pub fn collect(self) -> TxnResponse<Found> {
         match self.outline.fill(&mut self.ranges.finish()) {
             ResponseOp::Txn(response) => response,

@@ -15,7 +15,7 @@ pub enum SnapshotError {
     #[error("snapshot: {0}")]
     Invalid(&'static str),
     /// The content does not match the tail: something was lost or changed.
-    #[error("snapshot has {versions} versions with hash {hash:#010x}, not what its tail says")]
+    #[error("snapshot has {versions} versions with hash {hash:#010x}, which differs from its tail")]
     Mismatch {
         /// The number of versions.
         versions: u64,

@@ -50,7 +50,7 @@ impl LiveSnapshot {
         let written = revision > Revision::EMPTY_MAIN;
         for (_, kv) in keys.values_mut() {
             if kv.mod_revision > revision || kv.version < 1 {
-                return Err(SnapshotError::Invalid("an impossible version"));
+                return Err(SnapshotError::Invalid("invalid version"));
             }
             if !leases.contains_key(&LeaseId(kv.lease)) {
                 kv.lease = 0;

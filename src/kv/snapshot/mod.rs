@@ -11,8 +11,8 @@
 //! - versions (2), ordered by key and then by age: each `create`, `version`, `lease`, revision
 //!   (`main`, `sub`), key and value, to the end of the chunk;
 //! - sections (from 10 on), ordered by kind: tables besides the keys (see [`sections`]);
-//! - tail (3), the last: the number of versions, and the [hash](super::read::hash) of them and of the
-//!   sections.
+//! - tail (3), the last: the number of versions, and the [hash](super::read::hash) of them and of
+//!   the sections.
 //!
 //! Files, transfers and their checksums, and the log index to which the state belongs, are handled
 //! by `storage` and `transport`.
@@ -225,7 +225,7 @@ impl SnapshotImport {
             }
             (TAIL, Some(_)) => self.tail(reader),
             (HEAD, Some(_)) => Err(SnapshotError::Invalid("a second head")),
-            (VERSIONS | TAIL, None) => Err(SnapshotError::Invalid("no head in front")),
+            (VERSIONS | TAIL, None) => Err(SnapshotError::Invalid("the head is missing")),
             (kind, None) => Err(DecodeError::Kind { what: "chunk", kind }.into()),
             (kind, Some(_)) => {
                 self.hasher.add_section(bytes);
@@ -271,7 +271,7 @@ impl SnapshotImport {
             && (Revision::NEVER_COMPACTED..=revision).contains(&compacted)
             && revision < i64::MAX;
         if !sound {
-            return Err(SnapshotError::Invalid("impossible revisions"));
+            return Err(SnapshotError::Invalid("invalid revisions"));
         }
         self.head = Some((revision, compacted));
         Ok(())
@@ -294,7 +294,7 @@ impl SnapshotImport {
             version > 0 && create > Revision::EMPTY_MAIN && create <= at.main
         };
         if key.is_empty() || !within || !kind {
-            return Err(SnapshotError::Invalid("an impossible version"));
+            return Err(SnapshotError::Invalid("invalid version"));
         }
         let fields = Fields { at, create, version, lease };
         let number = self.builder.push(key, value, &fields);

@@ -160,7 +160,7 @@ impl Tables {
         let in_order = self.last_alarm < Some(alarm);
         self.last_alarm = Some(alarm);
         if automatic > 1 || !in_order || !self.alarms.insert(alarm, automatic == 1) {
-            return Err(SnapshotError::Invalid("an impossible alarm"));
+            return Err(SnapshotError::Invalid("invalid alarm"));
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Tables {
             && members.len() <= CHECKED_MEMBERS_MAX
             && reports.keys().all(|member| members.contains(member));
         if !sound || self.hash_check.is_some() {
-            return Err(SnapshotError::Invalid("an impossible comparison"));
+            return Err(SnapshotError::Invalid("invalid hash check"));
         }
         self.hash_check = Some(HashCheck { id, members, reports });
         Ok(())
@@ -202,7 +202,7 @@ impl Tables {
             && ttl_s >= 1
             && (0..=ttl_s).contains(&remaining_s);
         if !sound {
-            return Err(SnapshotError::Invalid("an impossible lease"));
+            return Err(SnapshotError::Invalid("invalid lease"));
         }
         self.last_lease = Some(id);
         self.leases.insert(LeaseState { id, ttl_s, remaining_s });
@@ -217,7 +217,7 @@ impl Tables {
     ) -> Result<(), SnapshotError> {
         for (key, lease) in attached {
             if !self.leases.attach(LeaseId(*lease), key.as_slice()) {
-                return Err(SnapshotError::Invalid("a key is attached to no lease"));
+                return Err(SnapshotError::Invalid("a key is attached to a missing lease"));
             }
         }
         store.leases = self.leases;

@@ -14,7 +14,7 @@ use super::key_index::KeyIndex;
 /// If compactions have freed less than this, nothing is copied.
 const FREED_BYTES_MIN: u64 = 4 << 20;
 
-/// The largest number of bytes copied in one step, apart from its last version. It takes tens of
+/// The maximum number of bytes copied in one step, apart from its last version. It takes tens of
 /// microseconds.
 const STEP_BYTES: usize = 256 << 10;
 

@@ -212,8 +212,8 @@ impl Record {
         self.retained_after(None, compacted, upto)
     }
 
-    /// The same without the versions up to `last`, for reading in steps: a key may have millions of
-    /// versions.
+    /// Like [`retained`](Self::retained), but skips the versions up to `last`, for reading in
+    /// steps: a key may have millions of versions.
     pub(crate) fn retained_after(
         &self,
         last: Option<Revision>,

@@ -11,10 +11,10 @@ use std::ops::{Bound, Range};
 
 use super::key::Key;
 
-/// The most entries of a leaf. An insertion moves half of them on average.
+/// Maximum number of entries in a leaf. An insertion moves half of them on average.
 const LEAF_MAX: usize = 128;
 
-/// A full leaf gets room for so many more entries.
+/// The capacity of a full leaf grows by this many entries.
 const LEAF_GROWTH: usize = 8;
 
 /// A range of keys.
@@ -51,7 +51,7 @@ impl<V> KeyMap<V> {
         leaf.keys.binary_search(&key).ok().map(|place| &leaf.values[place])
     }
 
-    /// Gives `key` the value that `next` makes of its present one, if it has one.
+    /// Sets the value of `key` to the result of `next`, which receives the present value, if any.
     pub(crate) fn update(&mut self, key: &[u8], next: impl FnOnce(Option<&V>) -> V) {
         let key = Key::new(key);
         let leaf =
@@ -135,7 +135,7 @@ impl<V> Leaf<V> {
         value
     }
 
-    /// Takes the lower half out.
+    /// Splits off the lower half.
     fn split(&mut self) -> Self {
         let lower = self.take(self.keys.len() / 2);
         *self = self.take(self.keys.len());
@@ -211,7 +211,7 @@ mod tests {
         prop_oneof![3 => included, 3 => excluded, 1 => Just(Bound::Unbounded)]
     }
 
-    /// Entries that the leaves have room for.
+    /// The total capacity of the leaves.
     fn room(map: &KeyMap<u32>) -> usize {
         map.leaves.values().chain([&map.last]).map(|leaf| leaf.keys.capacity()).sum()
     }
@@ -219,7 +219,7 @@ mod tests {
     proptest! {
         /// Runs of keys come and go, so that leaves fill, split and become empty.
         #[test]
-        fn it_behaves_like_the_standard_tree(
+        fn key_map_behaves_like_btree_map(
             steps in prop::collection::vec(
                 (0..1000_u16, 0..300_u16, 1..4_usize, any::<bool>(), bound(), bound()),
                 1..20,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_follows_the_entries_in_any_order() {
+    fn capacity_follows_entry_count_in_any_order() {
         const COUNT: usize = 1 << 16;
         let orders: [fn(u16) -> u16; 3] = [|number| number, |number| !number, u16::reverse_bits];
         for order in orders {

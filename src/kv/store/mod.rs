@@ -145,7 +145,7 @@ impl Store {
         self.events_above(self.compacted, main, true, |_| true)
     }
 
-    /// The same for the keys that are `wanted`, with their previous states if `prev_kv`. History
+    /// The events of the keys that are `wanted`, with their previous states if `prev_kv`. History
     /// above `horizon` is pinned and can be read.
     pub(super) fn events_above<'a>(
         &'a self,

@@ -14,7 +14,7 @@ use super::revision::Revision;
 /// Marks a change that a snapshot did not contain (see [`RevisionLog::restore`]).
 const NONE: u32 = u32::MAX;
 
-/// Where the version is that a change created.
+/// The location of the version that a change created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// In the record with this number, unless it has been compacted.
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_found_by_revision_also_after_the_oldest_are_gone() {
+    fn changes_are_found_by_revision_after_compaction() {
         let mut changes = RevisionLog::new(2);
         for (revision, record) in [(at(2, 0), 7), (at(3, 0), 8), (at(3, 1), 9), (at(4, 0), 7)] {
             changes.push(revision, record);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_list_may_lack_changes_of_its_oldest_revision_only() {
+    fn restored_log_may_lack_changes_only_at_its_oldest_revision() {
         let some = [(at(5, 1), 1), (at(5, 3), 2), (at(6, 0), 3)];
         let restored = RevisionLog::restore(5, 6, some.into_iter()).unwrap();
         assert_eq!(restored.front(), Some((at(5, 0), Change::Lost)));

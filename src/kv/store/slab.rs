@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_free_number_is_used_again() {
+    fn freed_slot_is_reused() {
         let mut slab = filled(3000);
         assert_eq!((slab.remove(7), slab.remove(7), slab.get(7)), (Some(7), None, None));
         assert_eq!(slab.unused_bytes(), size_of::<Option<u32>>() as u64);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_hold_nothing_are_freed_at_once_and_come_back_when_they_are_needed() {
+    fn empty_chunks_are_freed_and_reallocated_on_demand() {
         let mut slab = filled(4 * CHUNK as u32);
         for number in (0..4 * CHUNK as u32).filter(|number| *number != 1030) {
             slab.remove(number);

@@ -20,7 +20,7 @@ use crate::kv::{
     TxnRequest, TxnResponse,
 };
 
-/// What an operation did to a key: the new state of the key, or none if it was deleted.
+/// The effect of an operation on a key: its new state, or none if it was deleted.
 pub type Change = (Bytes, Option<KeyValue>);
 
 /// The leases that exist.
@@ -61,7 +61,7 @@ impl Model {
         self.changes.push(changes);
     }
 
-    /// Takes the last revision back.
+    /// Undoes the last revision.
     pub fn pop(&mut self) {
         let revision = self.revision();
         for (key, _) in self.changes.pop().expect("a revision was added") {

@@ -74,7 +74,7 @@ fn validate_sizes(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<
     Ok(())
 }
 
-/// What a branch may write, whichever branches of its nested transactions are executed.
+/// The keys that a branch may write, whichever branches of its nested transactions are executed.
 #[derive(Default)]
 struct Written<'a> {
     puts: Vec<&'a Bytes>,

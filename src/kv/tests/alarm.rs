@@ -40,7 +40,7 @@ fn outcomes(node: &mut Node) -> [Option<Error>; 6] {
 }
 
 #[test]
-fn without_space_what_adds_data_is_refused_and_what_makes_room_is_not() {
+fn nospace_alarm_refuses_puts_and_allows_deletes() {
     let mut node = Node::with(&["t"]);
     let alarm = Alarm { member: 3, kind: AlarmKind::NoSpace };
     assert_eq!(raise(&mut node, 3, AlarmKind::NoSpace, true), [alarm]);
@@ -52,7 +52,7 @@ fn without_space_what_adds_data_is_refused_and_what_makes_room_is_not() {
 }
 
 #[test]
-fn when_members_differ_nothing_changes_until_the_alarm_is_lifted() {
+fn corrupt_alarm_blocks_changes_until_disarmed() {
     let mut node = Node::with(&["k"]);
     let lease = LeaseGrantRequest { id: LeaseId(5), ttl_s: 9 };
     node.apply(Command::LeaseGrant(lease)).unwrap();
@@ -70,7 +70,7 @@ fn when_members_differ_nothing_changes_until_the_alarm_is_lifted() {
 }
 
 #[test]
-fn a_member_lifts_its_own_alarm_and_not_what_a_client_raised() {
+fn member_disarms_only_alarms_that_it_raised() {
     let mut node = Node::new();
     let alarm = Alarm { member: 1, kind: AlarmKind::NoSpace };
     raise(&mut node, 1, AlarmKind::NoSpace, true);

@@ -71,7 +71,7 @@ fn finish(mut scan: AnswerScan, node: &Node) -> Response {
 }
 
 #[test]
-fn an_answer_read_late_is_that_of_the_moment() {
+fn answer_read_late_shows_its_own_revision() {
     let (mut late, mut prompt) = (thirty_keys(), thirty_keys());
     let expected = prompt.apply(busy_txn()).unwrap();
     let mut scan = pending(&mut late, &busy_txn());
@@ -89,7 +89,7 @@ fn an_answer_read_late_is_that_of_the_moment() {
 }
 
 #[test]
-fn a_deletion_lists_what_was_there() {
+fn delete_returns_the_previous_pairs() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &Command::DeleteRange(delete_listed("k", "l")));
     node.put("k03", "new");
@@ -99,7 +99,7 @@ fn a_deletion_lists_what_was_there() {
 }
 
 #[test]
-fn history_is_held_until_an_answer_is_read_and_no_longer() {
+fn answer_pins_history_until_it_is_read() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &busy_txn());
     let revision = node.revision();
@@ -112,7 +112,7 @@ fn history_is_held_until_an_answer_is_read_and_no_longer() {
 }
 
 #[test]
-fn nothing_is_held_where_no_answer_is_awaited() {
+fn command_without_a_caller_pins_no_history() {
     let (mut told, mut silent) = (thirty_keys(), thirty_keys());
     told.apply(busy_txn()).unwrap();
     silent.index += 1;
@@ -124,7 +124,7 @@ fn nothing_is_held_where_no_answer_is_awaited() {
 }
 
 #[test]
-fn refusals_are_the_same_whether_awaited_or_not() {
+fn errors_are_the_same_with_and_without_a_caller() {
     let refused = [
         Command::Put(PutRequest { ignore_value: true, ..put("missing", "") }),
         Command::Put(PutRequest { lease: 7, ..put("a", "") }),
@@ -147,7 +147,7 @@ fn refusals_are_the_same_whether_awaited_or_not() {
 }
 
 #[test]
-fn a_snapshot_that_replaces_the_store_takes_the_rest_of_an_answer_with_it() {
+fn snapshot_restore_aborts_an_unread_answer() {
     let mut node = thirty_keys();
     let mut scan = pending(&mut node, &busy_txn());
     let mut cursor = SnapshotCursor::new(node.machine.store());
@@ -160,7 +160,7 @@ fn a_snapshot_that_replaces_the_store_takes_the_rest_of_an_answer_with_it() {
 }
 
 #[test]
-fn an_estimate_is_what_the_answer_would_hold() {
+fn estimate_matches_the_answer_size() {
     let mut node = thirty_keys();
     let reads = |request: RangeRequest| {
         Command::Txn(TxnRequest {
@@ -187,7 +187,7 @@ fn an_estimate_is_what_the_answer_would_hold() {
 }
 
 #[test]
-fn what_a_read_will_hold_is_known_before_it_is_read() {
+fn read_size_is_known_in_advance() {
     let mut node = Node::new();
     for number in 0..3000 {
         node.put(&format!("{number:04}"), &"v".repeat(number * 7919 % 100));
@@ -212,14 +212,14 @@ fn what_a_read_will_hold_is_known_before_it_is_read() {
         }
         peak_bytes = scan.held_bytes().max(peak_bytes);
         assert!(peak_bytes <= estimate.peak_bytes(), "{request:?}");
-        // Of a few that are sorted out of many, not all are there at once.
+        // A sorted read with a limit never holds all keys at once.
         let is_exact = request.sort_order == SortOrder::None;
         assert!(!is_exact || peak_bytes == estimate.peak_bytes(), "{request:?}");
     }
 }
 
 #[test]
-fn a_read_at_its_limit_will_hold_no_more() {
+fn read_estimate_stops_growing_at_the_limit() {
     let mut node = Node::new();
     for number in 0..3000 {
         node.put(&format!("{number:04}"), "");
@@ -233,7 +233,7 @@ fn a_read_at_its_limit_will_hold_no_more() {
 }
 
 #[test]
-fn what_names_its_keys_needs_no_estimate() {
+fn single_key_requests_need_no_estimate() {
     for command in [
         Command::Put(put("a", "")),
         Command::DeleteRange(delete_listed("a", "")),

@@ -72,7 +72,7 @@ fn grant(name: &str, kind: PermissionKind, key: &str, range_end: &str) -> AuthRe
 const DENIED: Option<Error> = Some(Error::PermissionDenied);
 
 #[test]
-fn a_request_lies_within_what_all_roles_of_its_user_allow_together() {
+fn request_is_checked_against_the_union_of_roles() {
     use PermissionKind::{Read, ReadWrite, Write};
     let mut node = Node::with_users(&[
         ("ann", Read, "a", "c"),
@@ -101,7 +101,7 @@ fn a_request_lies_within_what_all_roles_of_its_user_allow_together() {
 
 /// CVE-2026-44283.
 #[test]
-fn what_tells_of_a_key_takes_leave_to_read_it() {
+fn revealing_a_key_needs_read_permission() {
     let mut node = Node::with_users(&[("ann", PermissionKind::Write, "a", "b")]);
     assert_eq!(node.refusal("ann", put("a", "")), None);
     assert_eq!(node.refusal("ann", PutRequest { prev_kv: true, ..put("a", "") }), DENIED);
@@ -118,7 +118,7 @@ fn what_tells_of_a_key_takes_leave_to_read_it() {
 
 /// CVE-2026-33343 and CVE-2026-44283.
 #[test]
-fn a_transaction_needs_all_that_either_branch_could_do_at_any_depth() {
+fn txn_needs_permission_for_both_branches_at_any_depth() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "b")]);
     let txn = |ops: Vec<RequestOp>| TxnRequest { success: ops, ..TxnRequest::default() };
     let never = || vec![compare("a", CompareResult::Greater, CompareTarget::Version(99))];
@@ -147,7 +147,7 @@ fn a_transaction_needs_all_that_either_branch_could_do_at_any_depth() {
 }
 
 #[test]
-fn whoever_may_end_a_lease_may_write_all_that_ends_with_it() {
+fn revoke_needs_write_permission_for_attached_keys() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "c")]);
     let lease = LeaseGrantRequest { id: LeaseId(7), ttl_s: 9 };
     assert_eq!(node.apply_as(Origin::default(), lease).err(), Some(Error::UserEmpty));
@@ -170,7 +170,7 @@ fn whoever_may_end_a_lease_may_write_all_that_ends_with_it() {
 }
 
 #[test]
-fn a_request_from_before_a_change_is_refused_after_it() {
+fn request_with_an_old_auth_revision_is_refused() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "")]);
     let before = node.identity("ann");
     node.administer(add_user("carl")).unwrap();
@@ -185,7 +185,7 @@ fn a_request_from_before_a_change_is_refused_after_it() {
 }
 
 #[test]
-fn a_user_from_before_a_change_may_do_what_needs_no_permission_for_keys() {
+fn old_auth_revision_suffices_where_no_key_is_accessed() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "")]);
     let (empty, attached) = (LeaseId(7), LeaseId(8));
     for id in [empty, attached] {
@@ -205,7 +205,7 @@ fn a_user_from_before_a_change_may_do_what_needs_no_permission_for_keys() {
     assert_eq!(look(&root, Access::Range(&range)), old);
     assert_eq!(look(&Identity::default(), Access::Anything), Some(Error::UserEmpty));
 
-    // The member that proposes a command decides that. At apply, each release refuses the same.
+    // Only the proposing member renews the revision. At apply, every release refuses the command.
     let revoke = |id| Command::LeaseRevoke(LeaseRevokeRequest { id, expired_in: None });
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(9), ttl_s: 9 });
     for (identity, command, renewed) in [
@@ -225,7 +225,7 @@ fn a_user_from_before_a_change_may_do_what_needs_no_permission_for_keys() {
 
 /// GHSA-xg4h-6gfc-h4m8.
 #[test]
-fn a_watch_without_end_needs_a_permission_without_end() {
+fn open_ended_watch_needs_an_open_ended_permission() {
     let node = Node::with_users(&[
         ("ann", PermissionKind::Read, "a", ""),
         ("bob", PermissionKind::Read, "a", "\0"),
@@ -240,7 +240,7 @@ fn a_watch_without_end_needs_a_permission_without_end() {
 }
 
 #[test]
-fn administration_is_refused_in_etcds_words() {
+fn auth_admin_errors_match_etcd() {
     let mut node = Node::new();
     let name = |name: &str| name.to_owned();
     let revision = |node: &Node| node.auth_revision();
@@ -293,7 +293,7 @@ fn administration_is_refused_in_etcds_words() {
 }
 
 #[test]
-fn users_look_up_themselves_and_the_roles_that_they_hold() {
+fn users_may_read_their_own_user_and_roles() {
     let mut node = Node::with_users(&[
         ("ann", PermissionKind::Read, "a", "b"),
         ("bob", PermissionKind::Read, "a", "b"),
@@ -347,7 +347,7 @@ fn names(names: &[&str]) -> AuthAnswer {
 }
 
 #[test]
-fn a_command_of_nobody_has_the_bytes_that_it_had_without_users() {
+fn anonymous_command_keeps_its_pre_auth_encoding() {
     let command = Command::Put(put("k", "vw"));
     assert_eq!(&Envelope::from(command.clone()).encode()[..], b"\x01\x01\x00\x01k\x02vw\x00");
     let identity = Identity { user: "ann".into(), revision: 9 };

@@ -16,7 +16,7 @@ fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
 }
 
 #[test]
-fn the_bytes_of_commands_are_as_they_were() {
+fn command_encoding_is_stable() {
     // Logs outlive releases: these bytes may only change together with the version.
     let put = PutRequest { lease: -1, prev_kv: true, ..put("k", "vw") };
     assert_eq!(&Command::Put(put).encode()[..], b"\x01\x01\x01\x01k\x02vw\x01");
@@ -46,7 +46,7 @@ fn the_bytes_of_commands_are_as_they_were() {
 }
 
 #[test]
-fn what_is_decoded_shares_the_buffer() {
+fn decoded_command_shares_the_buffer() {
     let encoded = Command::Put(put("key", "a value")).encode();
     let Ok(Command::Put(request)) = Command::decode(&encoded) else { panic!() };
     let within = encoded.as_ptr_range();
@@ -95,7 +95,9 @@ fn understood(start: &[u8]) -> Vec<u8> {
 /// not write it before all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn the_first_release_understands_every_command() {
-    let kinds: Vec<u8> = (1..=7).chain(10..=12).chain(20..=37).collect();
+    // The exception is written only where an operator has raised the limit of operations.
+    const LARGE_TXN: u8 = 13;
+    let kinds: Vec<u8> = (1..=7).chain(10..=12).chain([LARGE_TXN]).chain(20..=37).collect();
     assert_eq!(understood(b"\x01"), kinds);
     let parts: [(&str, &[u8], RangeInclusive<u8>); 13] = [
         ("version", b"", 1..=3),
@@ -118,14 +120,14 @@ fn the_first_release_understands_every_command() {
 }
 
 #[test]
-fn bytes_have_to_be_exactly_a_command() {
+fn truncated_or_trailing_bytes_are_rejected() {
     let encoded = Command::Put(put("key", "value")).encode();
     for length in 0..encoded.len() {
         assert!(decode(&encoded[..length]).is_err(), "cut to {length}");
     }
     let longer = [&encoded[..], b"x"].concat();
     assert_eq!(decode(&longer), Err(DecodeError::Trailing(1)));
-    // A number in more bytes than it needs, one of more than 64 bits, a flag that is none.
+    // An overlong number, a number of more than 64 bits, and an invalid flag.
     assert_eq!(decode(b"\x01\x04\x80\x00"), Err(DecodeError::Malformed("revision")));
     let wide = [b"\x01\x04".as_slice(), &[0xff; 9], &[0x02]].concat();
     assert_eq!(decode(&wide), Err(DecodeError::Malformed("revision")));
@@ -156,13 +158,13 @@ fn nesting_is_decoded_to_its_limit_and_no_deeper() {
 }
 
 #[test]
-fn a_length_that_is_not_there_takes_no_memory() {
+fn forged_length_allocates_nothing() {
     let many = b"\x01\x03\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     assert_eq!(decode(many), Err(DecodeError::Truncated("comparison")));
 }
 
 #[test]
-fn a_command_costs_what_etcd_counts() {
+fn command_cost_matches_etcd() {
     assert_eq!(Command::Put(put("key", "value")).cost_bytes(), 256 + 3 + 5);
     assert_eq!(Command::DeleteRange(delete("key", "")).cost_bytes(), 0);
     assert_eq!(Command::LeaseGrant(LeaseGrantRequest::default()).cost_bytes(), 64);
@@ -181,23 +183,23 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_command_is_the_same_after_the_log(command in super::strategy::command()) {
+    fn command_round_trips(command in super::strategy::command()) {
         let encoded = command.encode();
         prop_assert_eq!(Command::decode(&encoded), Ok(command));
     }
 
     #[test]
-    fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from(bytes);
         let _ = SnapshotImport::new().chunk(&bytes);
         if let Ok(command) = Command::decode(&bytes) {
-            // There is one form only.
+            // The encoding is canonical.
             prop_assert_eq!(command.encode(), bytes);
         }
     }
 
     #[test]
-    fn no_damaged_command_panics_or_has_two_forms(
+    fn damaged_command_is_rejected_or_canonical(
         command in super::strategy::command(),
         place: prop::sample::Index,
         byte: u8,
@@ -207,7 +209,7 @@ proptest! {
         let bytes = Bytes::from(bytes);
         if let Ok(command) = Command::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes);
-            // Nor can anything that decodes harm a machine.
+            // No command that decodes may panic a machine.
             let mut node = Node::with(&["a", "b"]);
             let _ = node.apply(command);
         }

@@ -4,7 +4,7 @@ use super::*;
 use crate::kv::{HashScan, RangeScan};
 
 #[test]
-fn below_the_compacted_revision_nothing_can_be_read_and_at_it_all() {
+fn reads_fail_below_the_compacted_revision_and_succeed_at_it() {
     let mut node = Node::with(&["a", "a", "b", "a"]);
     node.compact(4).unwrap();
     for _ in 0..2 {
@@ -17,7 +17,7 @@ fn below_the_compacted_revision_nothing_can_be_read_and_at_it_all() {
 }
 
 #[test]
-fn compaction_does_not_go_back_or_ahead_or_twice() {
+fn compaction_rejects_past_future_and_repeated_revisions() {
     let mut node = Node::with(&["a", "b", "c"]);
     assert_eq!(node.compact(5), Err(Error::FutureRevision));
     node.compact(3).unwrap();
@@ -41,7 +41,7 @@ fn a_fresh_store_can_be_compacted_to_0_once() {
 }
 
 #[test]
-fn physical_compaction_frees_what_can_no_longer_be_read() {
+fn physical_compaction_frees_unreadable_versions() {
     let mut node = Node::new();
     for round in 0..100 {
         node.put("a", &format!("{round:0100}"));
@@ -67,7 +67,7 @@ fn physical_compaction_frees_what_can_no_longer_be_read() {
 
 #[test]
 fn a_tombstone_of_the_compacted_revision_stays_until_the_next() {
-    // etcd #19179: a watcher from the compacted revision must hear of the deletion.
+    // etcd #19179: a watcher from the compacted revision must receive the deletion.
     let mut node = Node::with(&["a", "b"]);
     node.delete("a", "");
     node.compact(4).unwrap();
@@ -82,7 +82,7 @@ fn a_tombstone_of_the_compacted_revision_stays_until_the_next() {
 }
 
 #[test]
-fn events_below_the_compacted_revision_are_gone_and_from_it_on_whole() {
+fn compaction_drops_only_events_below_its_revision() {
     let mut node = Node::with(&["a", "a", "a"]);
     node.compact(3).unwrap();
     for _ in 0..2 {
@@ -95,7 +95,7 @@ fn events_below_the_compacted_revision_are_gone_and_from_it_on_whole() {
 }
 
 #[test]
-fn a_reader_keeps_what_it_reads_and_no_more() {
+fn reader_pins_only_the_history_that_it_reads() {
     let mut node = Node::with(&["a", "a", "a", "a", "a"]);
     let request = RangeRequest { revision: 4, ..get("a") };
     let mut scan = RangeScan::new(request, node.machine.store()).unwrap();
@@ -110,7 +110,7 @@ fn a_reader_keeps_what_it_reads_and_no_more() {
 }
 
 #[test]
-fn a_key_that_comes_back_survives_the_compaction_of_its_end() {
+fn recreated_key_survives_compaction_of_its_tombstone() {
     let mut node = Node::with(&["a"]);
     node.delete("a", "");
     node.put("a", "again");
@@ -125,7 +125,7 @@ fn a_key_that_comes_back_survives_the_compaction_of_its_end() {
 }
 
 #[test]
-fn room_of_forgotten_keys_is_used_again() {
+fn slots_of_compacted_keys_are_reused() {
     let mut node = Node::new();
     for round in 0..50 {
         for number in 0..100 {
@@ -142,7 +142,7 @@ fn room_of_forgotten_keys_is_used_again() {
 }
 
 #[test]
-fn the_hash_does_not_see_physical_compaction_but_sees_all_else() {
+fn hash_ignores_only_physical_compaction() {
     let mut node = Node::with(&["a", "b", "a"]);
     node.delete("b", "");
     let hash_at = |node: &Node, revision| node.machine.store().hash(revision);
@@ -161,7 +161,7 @@ fn the_hash_does_not_see_physical_compaction_but_sees_all_else() {
 }
 
 #[test]
-fn a_hash_in_steps_is_the_hash() {
+fn stepwise_hash_equals_one_shot_hash() {
     let mut node = Node::with(&["a", "b", "c", "d", "a", "b"]);
     let expected = node.machine.store().hash(0).unwrap();
     let mut scan = HashScan::new(0, node.machine.store()).unwrap();
@@ -193,7 +193,7 @@ fn the_long_history_of_one_key_is_hashed_in_steps() {
 }
 
 #[test]
-fn a_hash_begins_anew_when_another_store_takes_the_place() {
+fn hash_restarts_when_the_store_is_replaced() {
     let (old, new) = (Node::with(&["a", "b", "c"]), Node::with(&["a", "x"]));
     let mut scan = HashScan::new(0, old.machine.store()).unwrap();
     assert_eq!(scan.step(old.machine.store(), 1), Ok(false));
@@ -209,7 +209,7 @@ fn places(node: &Node, keys: usize) -> Vec<*const u8> {
 }
 
 #[test]
-fn what_a_large_compaction_leaves_moves_together_and_reads_the_same() {
+fn defrag_after_a_large_compaction_preserves_reads() {
     const KEYS: usize = 2000;
     let mut node = Node::new();
     for round in 0..10 {
@@ -254,7 +254,7 @@ fn the_long_history_of_one_key_is_moved_in_steps() {
 }
 
 #[test]
-fn records_of_deleted_keys_take_no_memory_in_the_end() {
+fn records_of_deleted_keys_are_eventually_freed() {
     let mut node = Node::new();
     for key in 0..20_000 {
         node.put(&format!("{key:06}"), &"x".repeat(200));

@@ -24,7 +24,7 @@ fn corrupt(store: &Store) -> Vec<u64> {
 }
 
 #[test]
-fn a_member_that_differs_from_a_majority_is_named_whatever_the_order_of_reports() {
+fn member_differing_from_the_majority_is_flagged_in_any_report_order() {
     for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
         let mut node = Node::with(&["k"]);
         let check = begin(&mut node, &[3, 1, 2]);
@@ -37,7 +37,7 @@ fn a_member_that_differs_from_a_majority_is_named_whatever_the_order_of_reports(
 }
 
 #[test]
-fn no_member_is_named_without_a_majority() {
+fn no_member_is_flagged_without_a_majority() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     assert!(report(&mut node, check, 1, 7).is_empty());
@@ -48,7 +48,7 @@ fn no_member_is_named_without_a_majority() {
 }
 
 #[test]
-fn what_is_not_of_the_check_is_passed_over() {
+fn unrelated_hash_reports_are_ignored() {
     let mut node = Node::with(&["k"]);
     let old = begin(&mut node, &[1, 2, 3]);
     assert!(report(&mut node, old, 1, 7).is_empty());
@@ -62,7 +62,7 @@ fn what_is_not_of_the_check_is_passed_over() {
 }
 
 #[test]
-fn the_hash_is_that_of_the_state_at_the_check_whatever_comes_later() {
+fn check_hash_ignores_later_writes() {
     let mut node = Node::with(&["a", "b"]);
     let expected = node.machine.store().hash(0).unwrap().hash;
     begin(&mut node, &[1]);
@@ -77,7 +77,7 @@ fn the_hash_is_that_of_the_state_at_the_check_whatever_comes_later() {
 }
 
 #[test]
-fn a_check_goes_on_in_a_snapshot_without_a_report_from_there() {
+fn check_survives_a_snapshot_but_the_restored_member_does_not_report() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     report(&mut node, check, 1, 7);

@@ -67,7 +67,7 @@ fn a_lease_without_keys_ends_without_a_revision() {
 }
 
 #[test]
-fn a_grant_says_what_etcd_says() {
+fn grant_responses_match_etcd() {
     let mut node = Node::new();
     let Ok(Response::LeaseGrant(granted)) = grant(&mut node, -5, 100) else { panic!() };
     assert_eq!((granted.id, granted.ttl_s, granted.revision), (LeaseId(-5), 100, 1));
@@ -75,7 +75,7 @@ fn a_grant_says_what_etcd_says() {
     assert_eq!(grant(&mut node, 0, 100), Err(Error::LeaseNotFound));
     assert_eq!(grant(&mut node, 1, 9_000_000_001), Err(Error::TtlTooLarge));
     grant(&mut node, 1, 9_000_000_000).unwrap();
-    // No time to live is below a second, whatever stands in the log.
+    // The TTL is at least one second, whatever the log says.
     let Ok(Response::LeaseGrant(granted)) = grant(&mut node, 2, i64::MIN) else { panic!() };
     assert_eq!(granted.ttl_s, 1);
     let ids: Vec<_> = node.machine.store().leases().map(|lease| lease.id.0).collect();
@@ -83,7 +83,7 @@ fn a_grant_says_what_etcd_says() {
 }
 
 #[test]
-fn a_put_moves_the_key_to_its_lease_and_one_without_detaches_it() {
+fn put_attaches_the_key_to_its_lease_or_detaches_it() {
     let mut node = Node::new();
     grant(&mut node, 1, 10).unwrap();
     grant(&mut node, 2, 10).unwrap();
@@ -132,7 +132,7 @@ fn an_expiry_and_a_checkpoint_of_another_term_have_no_effect() {
 }
 
 #[test]
-fn a_snapshot_holds_the_leases_of_its_moment() {
+fn snapshot_holds_leases_as_of_its_index() {
     let mut node = Node::new();
     for id in [3, -4, i64::MAX, i64::MIN] {
         grant(&mut node, id, 100).unwrap();
@@ -152,7 +152,7 @@ fn a_snapshot_holds_the_leases_of_its_moment() {
         revoke(node, 3, None).unwrap();
     }
     assert_eq!(node.hash(), restored.hash());
-    // What comes later is not in it.
+    // Later changes are not in the snapshot.
     let mut cursor = SnapshotCursor::new(node.machine.store());
     let mut import = SnapshotImport::new();
     revoke(&mut node, -4, None).unwrap();
@@ -165,7 +165,7 @@ fn a_snapshot_holds_the_leases_of_its_moment() {
 }
 
 #[test]
-fn leases_take_memory_and_give_it_back() {
+fn lease_memory_is_counted_and_released() {
     let mut node = Node::new();
     let empty = node.machine.store().size_bytes();
     grant(&mut node, 1, 10).unwrap();

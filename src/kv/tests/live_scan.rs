@@ -27,7 +27,7 @@ fn shuffled() -> Node {
 }
 
 #[test]
-fn every_key_that_lives_is_visited_once_in_the_order_of_its_last_change() {
+fn live_keys_are_visited_once_in_mod_revision_order() {
     let node = shuffled();
     let everything =
         RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
@@ -51,7 +51,7 @@ fn every_key_that_lives_is_visited_once_in_the_order_of_its_last_change() {
 }
 
 #[test]
-fn writes_and_compactions_meanwhile_change_nothing() {
+fn scan_ignores_concurrent_writes_and_compactions() {
     let mut node = shuffled();
     let mut scan = LiveScan::within(node.machine.store(), 5);
     let before = scanned(&node, &mut scan, 1);
@@ -71,7 +71,7 @@ fn writes_and_compactions_meanwhile_change_nothing() {
 }
 
 #[test]
-fn a_step_ends_after_so_many_bytes_however_few_keys_they_are() {
+fn scan_step_is_bounded_in_bytes() {
     let mut node = Node::new();
     let value = "v".repeat(STEP_BYTES / 4);
     for key in 0..20 {

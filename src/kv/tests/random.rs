@@ -22,7 +22,7 @@ enum Step {
     BeginTxnScan(TxnRequest),
     BeginHash,
     BeginSnapshot,
-    /// Continues everything that is in progress.
+    /// Advances every scan and export that is in progress.
     GoOn(usize),
 }
 
@@ -264,7 +264,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_store_is_the_model(steps in vec(step(), 1..120)) {
+    fn store_matches_the_model(steps in vec(step(), 1..120)) {
         let mut stores = Stores::new();
         for step in steps {
             stores.step(step);

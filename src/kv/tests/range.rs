@@ -19,18 +19,18 @@ fn an_empty_range_end_means_one_key() {
 }
 
 #[test]
-fn a_range_ends_before_its_end() {
+fn range_end_is_exclusive() {
     assert_eq!(keys(&node().range(&between("b", "d")).unwrap()), ["b", "c"]);
 }
 
 #[test]
-fn a_zero_byte_as_end_means_no_end() {
+fn zero_byte_range_end_is_unbounded() {
     assert_eq!(keys(&node().range(&between("c", "\0")).unwrap()), ["c", "d", "e"]);
     assert_eq!(node().range(&everything()).unwrap().count, 5);
 }
 
 #[test]
-fn a_range_that_ends_before_it_begins_is_empty_and_no_error() {
+fn inverted_range_is_empty() {
     for (begin, end) in [("d", "b"), ("b", "b"), ("b\0", "b")] {
         let response = node().range(&between(begin, end)).unwrap();
         assert_eq!((response.count, response.kvs.len()), (0, 0));
@@ -81,7 +81,7 @@ fn the_count_ignores_limit_and_filters() {
 }
 
 #[test]
-fn more_says_that_the_limit_cut_something_off() {
+fn more_is_set_when_the_limit_truncates() {
     for (limit, more) in [(4, true), (5, false), (6, false), (0, false), (-1, false)] {
         let request = RangeRequest { limit, ..everything() };
         assert_eq!(node().range(&request).unwrap().more, more, "limit {limit}");
@@ -103,7 +103,7 @@ fn count_only_ignores_the_limit() {
 }
 
 #[test]
-fn keys_only_leaves_the_value_out_and_nothing_else() {
+fn keys_only_omits_only_the_value() {
     let request = RangeRequest { keys_only: true, ..get("a") };
     let kv = node().range(&request).unwrap().kvs.pop().unwrap();
     assert_eq!(kv, KeyValue { value: Bytes::new(), ..node().get("a").unwrap() });
@@ -141,7 +141,7 @@ fn every_target_sorts_in_both_directions() {
 }
 
 #[test]
-fn a_sorted_range_is_cut_after_the_sort() {
+fn limit_applies_after_sorting() {
     let request = RangeRequest {
         sort_target: SortTarget::Mod,
         sort_order: SortOrder::Descend,
@@ -153,7 +153,7 @@ fn a_sorted_range_is_cut_after_the_sort() {
 }
 
 #[test]
-fn a_target_without_an_order_sorts_only_what_the_limit_let_in() {
+fn sort_target_without_order_sorts_after_the_limit() {
     // etcd fetches one key past the limit, a, b and c, and sorts those by revision.
     let request = RangeRequest { sort_target: SortTarget::Mod, limit: 2, ..everything() };
     let response = node().range(&request).unwrap();
@@ -172,7 +172,7 @@ fn filters_bound_modification_and_creation_inclusively() {
 }
 
 #[test]
-fn a_large_sorted_and_limited_range_keeps_the_right_few() {
+fn large_sorted_range_keeps_the_top_keys() {
     let mut node = Node::new();
     for number in 0..5000_u32 {
         node.put(&format!("{number:04}"), &format!("{:04}", number * 7919 % 5000));
@@ -190,8 +190,8 @@ fn a_large_sorted_and_limited_range_keeps_the_right_few() {
 }
 
 #[test]
-fn a_sorted_range_says_more_however_much_was_dropped_early() {
-    // Around the number at which a sorted and limited read drops what it need not keep.
+fn sorted_range_sets_more_after_early_truncation() {
+    // Sizes around the threshold at which a sorted, limited read drops surplus keys.
     for count in 1024..1040_u32 {
         let mut node = Node::new();
         for number in 0..count {
@@ -223,7 +223,7 @@ fn a_large_limit_holds_across_steps() {
 }
 
 #[test]
-fn a_long_range_in_steps_is_one_range_at_one_revision() {
+fn stepwise_range_reads_one_revision() {
     let mut node = Node::new();
     for number in 0..10_000 {
         node.put(&format!("{number:05}"), "old");
@@ -232,7 +232,7 @@ fn a_long_range_in_steps_is_one_range_at_one_revision() {
     let mut scan = RangeScan::new(everything(), node.machine.store()).unwrap();
     let mut steps = 0;
     while !scan.step(node.machine.store(), 700).unwrap() {
-        // Each of these would show if the revision did not hold: ahead of the scan and behind.
+        // Writes before and behind the scan's position, which an unpinned scan would see.
         node.put("09999", "new");
         node.put(&format!("{:05}", 10_000 + steps), "new");
         node.delete(&format!("{:05}", 9_000 + steps), "");
@@ -254,7 +254,7 @@ fn a_small_range_is_done_in_one_step() {
 }
 
 #[test]
-fn a_scan_begins_anew_when_another_store_takes_the_place() {
+fn scan_restarts_when_the_store_is_replaced() {
     let old = Node::with(&["a", "b", "c"]);
     let new = Node::with(&["x"]);
     let mut scan = RangeScan::new(everything(), old.machine.store()).unwrap();

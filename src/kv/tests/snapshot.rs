@@ -76,7 +76,7 @@ fn the_first_release_understands_every_snapshot() {
 }
 
 #[test]
-fn a_snapshot_shows_its_revision_whatever_is_written_meanwhile() {
+fn snapshot_ignores_concurrent_writes() {
     let mut node = node();
     let expected = export(node.machine.store(), 100);
     let mut cursor = SnapshotCursor::new(node.machine.store());
@@ -96,14 +96,14 @@ fn a_snapshot_shows_its_revision_whatever_is_written_meanwhile() {
 }
 
 #[test]
-fn members_make_the_same_snapshot_whatever_they_have_swept() {
+fn snapshot_is_independent_of_physical_compaction() {
     let (lazy, mut eager) = (node(), node());
     eager.sweep();
     assert_eq!(export(lazy.machine.store(), 500), export(eager.machine.store(), 500));
 }
 
 #[test]
-fn chunks_are_of_the_size_asked_for() {
+fn chunks_have_the_requested_size() {
     let node = node();
     let chunks = export(node.machine.store(), 400);
     let largest = chunks.iter().map(Bytes::len).max().unwrap();
@@ -114,7 +114,7 @@ fn chunks_are_of_the_size_asked_for() {
 }
 
 #[test]
-fn a_restored_machine_goes_on_and_compacts() {
+fn restored_machine_applies_and_compacts() {
     let node = node();
     let store = import(&export(node.machine.store(), 1000)).unwrap();
     let mut restored = Node { machine: Machine::restore(store, node.index), index: node.index };
@@ -139,7 +139,7 @@ fn a_restored_machine_goes_on_and_compacts() {
 }
 
 #[test]
-fn a_store_replaced_half_way_ends_its_snapshot() {
+fn replacing_the_store_aborts_its_snapshot() {
     let node = node();
     let mut cursor = SnapshotCursor::new(node.machine.store());
     cursor.next_chunk(node.machine.store(), 100).unwrap();
@@ -149,7 +149,7 @@ fn a_store_replaced_half_way_ends_its_snapshot() {
 }
 
 #[test]
-fn a_chunk_lost_doubled_swapped_or_cut_is_found() {
+fn lost_repeated_swapped_or_truncated_chunk_is_detected() {
     let chunks = export(node().machine.store(), 300);
     assert!(import(&chunks).is_ok());
     for place in 0..chunks.len() {
@@ -172,7 +172,7 @@ fn a_chunk_lost_doubled_swapped_or_cut_is_found() {
 }
 
 #[test]
-fn no_flipped_bit_goes_unnoticed_or_panics() {
+fn every_flipped_bit_is_detected() {
     let mut node = Node::with(&["a", "b", "a", "some longer key that is not in the index"]);
     node.delete("b", "");
     node.compact(4).unwrap();
@@ -185,7 +185,7 @@ fn no_flipped_bit_goes_unnoticed_or_panics() {
             let mut damaged = chunks.clone();
             damaged[place] = flipped.into();
             if let Ok(store) = import(&damaged) {
-                // The head is under the file's checksum only.
+                // Only the file's checksum covers the head.
                 assert_eq!(place, 0);
                 assert_ne!(store.hash(0), node.machine.store().hash(0));
             }

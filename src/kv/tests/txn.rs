@@ -23,7 +23,7 @@ fn txn(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..TxnRequest::default() }
 }
 
-/// That never takes its first branch.
+/// A comparison that never holds.
 fn never() -> Compare {
     compare("no such key", CompareResult::Greater, CompareTarget::Version(0))
 }
@@ -46,7 +46,7 @@ fn all_changes_of_a_transaction_have_one_revision() {
 }
 
 #[test]
-fn a_transaction_that_changes_nothing_is_no_revision() {
+fn txn_without_changes_keeps_the_revision() {
     let mut node = Node::with(&["a"]);
     let response = node.txn(txn(vec![op_get("a"), op_delete("b", "z")])).unwrap();
     assert_eq!((response.revision, node.revision()), (2, 2));
@@ -69,7 +69,7 @@ fn the_branch_follows_the_comparisons() {
 }
 
 #[test]
-fn every_target_compares_in_every_way() {
+fn every_compare_target_supports_every_operator() {
     let mut node = Node::with(&["x", "a", "a", "a"]);
     // a: version 3, created at 3, modified at 5, value "a", lease 0.
     let value = |text| CompareTarget::Value(bytes(text));
@@ -149,7 +149,7 @@ fn all_comparisons_see_the_state_before_the_transaction() {
 }
 
 #[test]
-fn operations_see_those_before_them() {
+fn txn_operation_sees_earlier_operations() {
     let mut node = Node::with(&["a"]);
     let ops = vec![
         op_get("b"),
@@ -186,7 +186,7 @@ fn inner_headers_are_empty_and_the_rest_have_the_revision() {
 }
 
 #[test]
-fn one_operation_that_cannot_be_done_undoes_the_whole() {
+fn failing_operation_aborts_the_txn() {
     let mut node = Node::with(&["a", "a", "a"]);
     node.compact(3).unwrap();
     let at = |revision| RequestOp::Range(RangeRequest { revision, ..get("a") });
@@ -210,7 +210,7 @@ fn one_operation_that_cannot_be_done_undoes_the_whole() {
 }
 
 #[test]
-fn what_is_not_on_the_path_is_not_checked() {
+fn branch_not_taken_is_not_checked() {
     let mut node = Node::with(&["a"]);
     let future = RequestOp::Range(RangeRequest { revision: 99, ..get("a") });
     let request = TxnRequest {
@@ -224,7 +224,7 @@ fn what_is_not_on_the_path_is_not_checked() {
 }
 
 #[test]
-fn a_put_in_a_transaction_can_keep_a_value_and_tell_the_previous_pair() {
+fn put_in_txn_supports_ignore_value_and_prev_kv() {
     let mut node = Node::with(&["a"]);
     let request = PutRequest { ignore_value: true, prev_kv: true, ..put("a", "") };
     let response = node.txn(txn(vec![RequestOp::Put(request)])).unwrap();
@@ -234,7 +234,7 @@ fn a_put_in_a_transaction_can_keep_a_value_and_tell_the_previous_pair() {
 }
 
 #[test]
-fn a_transaction_has_128_operations_a_level_and_the_inner_what_the_outer_leaves() {
+fn nested_txns_share_the_operation_limit() {
     let gets = |count| vec![op_get("a"); count];
     assert_eq!(txn(gets(128)).validate(), Ok(()));
     assert_eq!(txn(gets(129)).validate(), Err(Error::TooManyOps));
@@ -325,7 +325,7 @@ fn one_key_may_not_be_put_twice_or_put_and_deleted() {
 }
 
 #[test]
-fn what_cannot_collide_is_allowed() {
+fn non_overlapping_writes_are_allowed() {
     for ops in [
         vec![op_delete("a", "c"), op_delete("b", "")],
         vec![op_delete("a", "c"), op_put("c", "")],
@@ -359,7 +359,7 @@ fn an_inner_deletion_may_follow_an_earlier_inner_put() {
 }
 
 #[test]
-fn a_huge_transaction_is_validated_in_a_moment() {
+fn huge_txn_is_validated_quickly() {
     // 41 * 42 * 43 operations of three bytes each: what fits into one request.
     let mut request = txn(Vec::new());
     for outer in 0..41_u32 {
@@ -399,7 +399,7 @@ fn a_read_only_transaction_needs_no_log() {
 }
 
 #[test]
-fn a_long_read_only_transaction_in_steps_answers_from_one_state() {
+fn stepwise_read_only_txn_reads_one_revision() {
     let mut node = Node::with(&["a", "b", "c", "a"]);
     let old = RangeRequest { revision: 2, ..everything() };
     let inner = TxnRequest {
@@ -431,12 +431,12 @@ fn a_long_read_only_transaction_in_steps_answers_from_one_state() {
 
 #[test]
 #[should_panic(expected = "goes through the log")]
-fn a_transaction_that_may_write_is_not_read() {
+fn writing_txn_is_not_served_as_a_read() {
     let _ = Node::new().machine.store().read_txn(&txn(vec![op_put("a", "")]));
 }
 
 #[test]
-fn what_is_wrong_with_a_put_is_told_before_what_is_wrong_with_a_range() {
+fn put_errors_precede_range_errors() {
     let mut node = Node::with(&["k"]);
     let future = RequestOp::Range(RangeRequest { revision: 99, ..get("k") });
     let missing = RequestOp::Put(PutRequest { ignore_lease: true, ..put("none", "v") });

@@ -25,7 +25,7 @@ fn create_revision_stays_and_version_counts_until_the_key_is_deleted() {
 }
 
 #[test]
-fn a_put_answers_the_previous_pair_only_if_asked_and_if_there_was_one() {
+fn put_returns_prev_kv_only_on_request() {
     let mut node = Node::new();
     let asking = |value| Command::Put(PutRequest { prev_kv: true, ..put("a", value) });
     let Ok(Response::Put(first)) = node.apply(asking("1")) else { panic!() };
@@ -83,7 +83,7 @@ fn an_empty_key_is_refused() {
 }
 
 #[test]
-fn deleting_nothing_is_no_revision() {
+fn empty_delete_keeps_the_revision() {
     let mut node = Node::with(&["b"]);
     assert_eq!(node.delete("a", ""), (0, 2));
     assert_eq!(node.delete("c", "z"), (0, 2));
@@ -92,7 +92,7 @@ fn deleting_nothing_is_no_revision() {
 }
 
 #[test]
-fn a_deletion_is_one_revision_however_many_keys_go() {
+fn range_delete_takes_one_revision() {
     let mut node = Node::with(&["a", "b", "c", "d"]);
     assert_eq!(node.delete("b", "d"), (2, 6));
     assert_eq!(keys(&node.range(&everything()).unwrap()), ["a", "d"]);
@@ -101,7 +101,7 @@ fn a_deletion_is_one_revision_however_many_keys_go() {
 }
 
 #[test]
-fn a_deletion_answers_what_it_deleted_by_key_if_asked() {
+fn delete_returns_prev_kvs_in_key_order() {
     let mut node = Node::with(&["c", "a", "b"]);
     let request = DeleteRangeRequest { prev_kv: true, ..delete("\0", "\0") };
     let Ok(Response::DeleteRange(response)) = node.apply(Command::DeleteRange(request)) else {
@@ -112,7 +112,7 @@ fn a_deletion_answers_what_it_deleted_by_key_if_asked() {
 }
 
 #[test]
-fn events_tell_what_each_revision_did_and_what_was_before() {
+fn events_carry_the_change_and_prev_kv() {
     let mut node = Node::with(&["a", "b"]);
     node.put("a", "2");
     node.delete("a", "c");
@@ -129,7 +129,7 @@ fn events_tell_what_each_revision_did_and_what_was_before() {
 }
 
 #[test]
-fn values_do_not_hold_on_to_the_buffer_they_came_in() {
+fn stored_values_do_not_retain_the_request_buffer() {
     let mut node = Node::new();
     let buffer = Bytes::from(vec![b'x'; 1 << 20]);
     let request = PutRequest { key: buffer.slice(..3), value: buffer.slice(3..9), ..put("", "") };
@@ -171,7 +171,7 @@ fn equal_commands_make_equal_stores() {
 }
 
 #[test]
-fn refusals_speak_etcds_words() {
+fn error_messages_match_etcd() {
     let words = [
         (Error::EmptyKey, "key is not provided"),
         (Error::KeyNotFound, "key not found"),
@@ -189,7 +189,7 @@ fn refusals_speak_etcds_words() {
 }
 
 #[test]
-fn operations_are_counted_those_of_transactions_included() {
+fn operation_counts_include_txn_operations() {
     let mut node = Node::with(&["a", "b"]);
     node.range(&get("a")).unwrap();
     node.apply(Command::DeleteRange(delete("a", ""))).unwrap();

@@ -39,7 +39,7 @@ fn ends_after(end: Option<&Arc<[u8]>>, key: &[u8]) -> bool {
     end.is_none_or(|end| **end > *key)
 }
 
-/// No end is greater than every end.
+/// An open end is greater than every other.
 fn compare_ends(one: Option<&Arc<[u8]>>, other: Option<&Arc<[u8]>>) -> Ordering {
     match (one, other) {
         (Some(one), Some(other)) => one.cmp(other),
@@ -223,8 +223,8 @@ fn merge<T>(left: Tree<T>, right: Tree<T>) -> Tree<T> {
     }
 }
 
-/// Distributes consecutive numbers. Clients cannot influence the priorities, so the tree stays
-/// balanced whatever the intervals are.
+/// Hashes consecutive numbers into priorities. Clients cannot influence the priorities, so the tree
+/// stays balanced whatever the intervals are.
 fn scrambled(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -44,7 +44,7 @@ impl KeySet {
     pub fn new(key: Bytes, range_end: Bytes) -> Option<Self> {
         // As in etcd, an empty key means the first possible key.
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
-        // A set has memory of its own. Otherwise it would keep the whole request.
+        // Copied, since a slice would retain the whole request.
         let owned = |bytes: Bytes| Arc::<[u8]>::from(&bytes[..]);
         match &range_end[..] {
             [] => Some(Self::One(owned(key))),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub(super) enum Owners<T> {
     /// One owner.
     One(T),
-    /// Several, or those that are left of them.
+    /// Several owners, or one that remains of them.
     Several(Box<Several<T>>),
 }
 

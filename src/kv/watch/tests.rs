@@ -39,7 +39,7 @@ fn read(reader: &mut ChangeReader, machine: &Machine) -> Vec<(i64, Vec<Event>)> 
 }
 
 #[test]
-fn sets_of_keys_are_etcds() {
+fn key_sets_match_etcd() {
     assert!(keys(b"a", b"").unwrap().contains(b"a"));
     assert!(!keys(b"a", b"").unwrap().contains(b"aa"));
     assert!(keys(b"a", b"c").unwrap().contains(b"b"));
@@ -57,7 +57,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn the_index_finds_whom_a_scan_finds(
+    fn interval_index_agrees_with_a_linear_scan(
         sets in prop::collection::vec((key(), key()), 1..60),
         gone in prop::collection::vec(any::<prop::sample::Index>(), 0..30),
         wanted in prop::collection::vec(key(), 1..20),
@@ -110,7 +110,7 @@ proptest! {
 }
 
 #[test]
-fn a_reader_sees_every_change_with_what_was_before_it_whatever_is_compacted() {
+fn change_reader_sees_every_prev_kv_despite_compaction() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "0");
     let mut reader = ChangeReader::begin(machine.store());
@@ -138,7 +138,7 @@ fn a_reader_sees_every_change_with_what_was_before_it_whatever_is_compacted() {
 }
 
 #[test]
-fn the_reader_of_a_store_that_was_replaced_goes_on_or_says_what_it_missed() {
+fn change_reader_resumes_or_reports_compaction_after_restore() {
     let restored = |upto: i64, compacted: Option<i64>| {
         let mut machine = Machine::new();
         for number in 2..=upto {
@@ -189,7 +189,7 @@ fn history_is_read_in_whole_revisions_and_not_below_a_compaction() {
 }
 
 #[test]
-fn a_large_revision_is_read_in_steps_whatever_is_compacted_until_it_is_released() {
+fn large_revision_stays_readable_until_released() {
     let mut machine = Machine::new();
     for number in 0..10 {
         put(&mut machine, &format!("k{number}"), "v");

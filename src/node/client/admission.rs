@@ -4,7 +4,7 @@
 //! many requests". So clients with large writes are slowed down to the speed of the cluster. The
 //! waiting writes are limited too, since their requests are in memory.
 //!
-//! A large write may have to wait for its turn before that ([`LargeWrites`]).
+//! A large write may be paced before that ([`LargeWrites`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::telemetry::stages::{self, Stage};
 
 use super::large_writes::{LargeWrites, Turn};
 
-/// Bytes of commands on their way through the log: less than the bounds of the log writer, the
-/// replica and the queue to a leader.
+/// Maximum bytes of admitted commands. It is below the bounds of the log writer, the replica and
+/// the queue to a leader.
 pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
 
-/// So many times as many bytes may wait to be admitted; more are refused.
+/// The bytes that may wait for admission, as a multiple of the limit. More are refused.
 const WAITING_FACTOR: usize = 4;
 
 /// Admits commands of this member's clients.
@@ -31,7 +31,7 @@ pub struct Admission {
     room: Arc<Semaphore>,
     waiting_room: Arc<Semaphore>,
     large_writes: LargeWrites,
-    /// The longest time from arrival to reply of a request that had to wait.
+    /// The timeout of a request that had to wait, counted from its arrival.
     patience: Duration,
 }
 
@@ -45,13 +45,12 @@ pub struct Admitted {
 }
 
 impl Admission {
-    /// Nothing is admitted yet. A request that has to wait fails if it has no reply within
-    /// `patience` of its arrival.
+    /// A request that has to wait fails if it has no reply within `patience` of its arrival.
     pub fn new(patience: Duration) -> Self {
         Self::of_bytes(ADMITTED_BYTES_MAX, patience)
     }
 
-    /// The same with a lower limit, for a member with little memory.
+    /// Like [`new`](Self::new) with a lower limit, for a member with little memory.
     pub(super) fn of_bytes(bytes_max: usize, patience: Duration) -> Self {
         Self {
             bytes_max,
@@ -62,19 +61,19 @@ impl Admission {
         }
     }
 
-    /// The turns of large writes.
+    /// The pacing of large writes.
     pub fn large_writes(&self) -> &LargeWrites {
         &self.large_writes
     }
 
-    /// Admits a command of so many bytes, now or when there is room.
+    /// Admits a command of `bytes`, waiting for capacity if necessary.
     ///
     /// # Errors
     ///
-    /// [`RequestError::TooManyRequests`] when too much waits already, or there was no room in time.
+    /// [`RequestError::TooManyRequests`] if the queue is full, or the wait times out.
     pub async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
         let permits = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
-        // If no more may wait, it goes on without a turn.
+        // If the queue is full, the write proceeds unpaced.
         let needs_turn = self.large_writes.needs_turn(bytes)
             && self.waiting_room.available_permits() >= permits as usize;
         if !needs_turn && let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(permits) {
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn writers_beyond_the_room_wait_for_it_in_order() {
+    async fn writes_over_the_budget_wait_in_order() {
         let gate = gate();
         let first = gate.admit(LARGE).await.expect("there is room");
         let second = gate.admit(LARGE).await.expect("there is room");
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_finds_no_room_in_time_is_refused_without_effect() {
+    async fn write_that_times_out_in_admission_has_no_effect() {
         let gate = Admission::new(Duration::from_millis(10));
         let _first = gate.admit(ADMITTED_BYTES_MAX).await;
         let why = gate.admit(1).await.expect_err("there is no room");
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_small_write_overtakes_large_ones_that_wait_for_their_turn() {
+    async fn small_write_overtakes_waiting_large_writes() {
         let gate = gate();
         gate.large_writes().note_small_request();
         let first = gate.admit(1 << 20).await.expect("it has the turn");
@@ -153,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn turns_make_no_write_fail() {
+    async fn pacing_fails_no_write() {
         let gate = gate();
         gate.large_writes().note_small_request();
         let mut writers = JoinSet::new();
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded() {
+    async fn admission_queue_is_bounded() {
         let gate = gate();
         let _first = gate.admit(ADMITTED_BYTES_MAX).await;
         let waiting: Vec<_> = (0..=WAITING_FACTOR * ADMITTED_BYTES_MAX / LARGE)

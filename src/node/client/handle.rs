@@ -27,14 +27,14 @@ use super::leadership::Leadership;
 use super::reply::{Applied, ReplyChannels};
 use super::{proposal_batcher, read_batcher};
 
-/// Bounds on what a client may ask.
+/// Limits on clients' requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The largest encoded command.
     pub request_bytes_max: usize,
     /// The data size past which commands that add data are refused.
     pub quota_bytes: u64,
-    /// The longest that a request waits for its outcome.
+    /// The timeout of a request.
     pub request_timeout: Duration,
 }
 
@@ -76,7 +76,7 @@ impl Handle {
         let members = Members::new(members);
         let admission = Admission::new(limits.request_timeout);
         let disk_space = DiskSpace::default();
-        // Never changes.
+        // A placeholder that never changes.
         let revisions = watch::channel(0).1;
         let (auth, figures) = {
             let machine = machine.read_locked();
@@ -105,40 +105,40 @@ impl Handle {
         }
     }
 
-    /// The same handle, which refuses commands that add data while `disk_space` is short.
+    /// Refuses commands that add data while `disk_space` is short.
     #[must_use]
     pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
         Self { disk_space, ..self }
     }
 
-    /// The same handle, which learns of each new revision of the store from `revisions`.
+    /// Sets the channel that announces each new revision of the store.
     #[must_use]
     pub fn with_revisions(self, revisions: watch::Receiver<i64>) -> Self {
         Self { revisions, ..self }
     }
 
-    /// The same handle, which knows when the latest entries were written and applied.
+    /// Sets the record of when the latest entries were written and applied.
     #[must_use]
     pub fn with_entry_times(self, entry_times: EntryTimes) -> Self {
         Self { entry_times, ..self }
     }
 
-    /// The same handle, which has at most `bytes` of writes in progress.
+    /// Limits the writes in progress to `bytes`.
     pub(crate) fn with_write_memory(self, bytes: usize) -> Self {
         Self { admission: Admission::of_bytes(bytes, self.limits.request_timeout), ..self }
     }
 
-    /// The same handle, of a member that is a preferred leader or not.
+    /// Sets whether this member is a preferred leader.
     pub(crate) fn with_preference(self, is_preferred: bool) -> Self {
         Self { leadership: Arc::new(Leadership::new(is_preferred)), ..self }
     }
 
-    /// What decides when this member asks for leadership.
+    /// The state that decides when this member requests leadership.
     pub(crate) fn leadership(&self) -> &Leadership {
         &self.leadership
     }
 
-    /// Wakes when the store has come to another revision, or was replaced.
+    /// Wakes when the revision of the store changes, or the store is replaced.
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.revisions.clone()
     }
@@ -148,13 +148,13 @@ impl Handle {
         &self.disk_space
     }
 
-    /// The same handle, which sends its reads to the [`read_batcher::run`] behind `reads`.
+    /// Sends reads through the [`read_batcher::run`] behind `reads`.
     #[must_use]
     pub fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
         Self { read_batcher: Some(reads), ..self }
     }
 
-    /// The same node, whose commands go through the [`proposal_batcher`] that receives `commands`.
+    /// Sends commands through the [`proposal_batcher`] behind `commands`.
     #[must_use]
     pub fn with_proposal_batcher(self, commands: mpsc::Sender<proposal_batcher::Waiting>) -> Self {
         Self { proposal_batcher: Some(commands), ..self }
@@ -169,7 +169,7 @@ impl Handle {
         let envelope = command.into();
         let data = envelope.encode();
         let more_bytes = envelope.command.cost_bytes();
-        // One copy is enough to wait with.
+        // Only the encoded copy is kept while the request waits.
         drop(envelope);
         if data.len() > self.limits.request_bytes_max {
             return Err(RequestError::TooLarge);
@@ -231,10 +231,8 @@ impl Handle {
         outcome
     }
 
-    /// Looks at the store. Writes wait meanwhile: keep it short.
+    /// Reads the store under its lock. Writes wait meanwhile, so `look` must be short.
     pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
-        // A panic aborts the process in release; in tests a poisoned store is still whole,
-        // since readers do not change it.
         let machine = self.machine.read_locked();
         look(machine.store())
     }
@@ -270,15 +268,15 @@ impl Handle {
         self.status.borrow().applied.max(Index(machine.applied()))
     }
 
-    /// Wakes whenever more of the status changes than indexes and counts. The driver wakes each
-    /// task that waits here, so their number must not depend on clients. A driver that hangs wakes
-    /// none: ask [`status`](Self::status) now and then too.
+    /// Wakes when the status changes, except for indexes and counts. The driver wakes each task
+    /// that waits here, so their number must not depend on clients. A hung driver wakes none, so
+    /// also poll [`status`](Self::status).
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.clone()
     }
 
-    /// What this member shows of itself to the others. They ask on the consensus thread, so this
-    /// does not wait for the store.
+    /// This member's report for its peers. It is built on the consensus thread, so it does not wait
+    /// for the store.
     pub fn report(&self) -> MemberReport {
         let status = self.status();
         MemberReport {
@@ -301,12 +299,12 @@ impl Handle {
         }
     }
 
-    /// Where the changes of leaders are noted.
+    /// The history of leader changes.
     pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
 
-    /// What clients have asked of this member lately.
+    /// The recent request load of this member.
     pub fn load(&self) -> &LoadHistory {
         &self.load
     }
@@ -316,7 +314,7 @@ impl Handle {
         &self.entry_times
     }
 
-    /// The turns of large writes.
+    /// The pacing of large writes.
     pub fn large_writes(&self) -> &LargeWrites {
         self.admission.large_writes()
     }
@@ -326,7 +324,7 @@ impl Handle {
         self.members.list()
     }
 
-    /// The list behind [`members`](Self::members), for those who keep it up to date.
+    /// The list behind [`members`](Self::members), for the tasks that update it.
     pub fn member_registry(&self) -> Members {
         self.members.clone()
     }
@@ -415,7 +413,7 @@ impl Handle {
         full
     }
 
-    /// Notified when a command is refused because the data has come to its quota.
+    /// Notified when a command is refused because the data has reached its quota.
     pub fn over_quota(&self) -> &Notify {
         &self.over_quota
     }

@@ -1,12 +1,12 @@
-//! Makes large writes give way to small requests.
+//! Paces large writes, so that they do not delay small requests.
 //!
 //! The log has one order. A small write or a linearizable read waits for all entries before it, so
 //! 64 clients that write a megabyte each delay it by half a second. Therefore large writes wait
-//! outside of the log while the cluster serves small requests. They take turns. A pause follows
-//! each turn, as it follows a step of background work, so small requests also find the disks free.
+//! outside of the log while the cluster serves small requests. Each needs a permit, its *turn*. A
+//! pause follows each turn, so that small requests also find the disks idle.
 //!
-//! A write that has waited for [`WAIT_MAX`] goes on without a turn. Without small requests, or with
-//! one large write at a time, nothing waits.
+//! A write that has waited for [`WAIT_MAX`] proceeds without a turn. Without small requests, or
+//! with one large write at a time, nothing waits.
 //!
 //! Each member decides alone. It sees the small writes of all members in the log, but only its own
 //! linearizable reads.
@@ -22,15 +22,16 @@ use crate::node::workers::throttle::rest_after;
 use crate::raft::{Entry, Payload};
 use crate::sync::MutexExt;
 
-/// The size from which a command is large, and the size up to which it is small. Those in between
-/// neither give way nor make others do so: a client whose values vary a little is not slowed down.
+/// The size from which a command is large, and the size up to which it is small. Commands in
+/// between are not paced and cause no pacing: a client whose values vary a little is not slowed
+/// down.
 const LARGE_BYTES: usize = 128 << 10;
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Bytes of the commands that have a turn at the same time. A larger command has it alone.
+/// Maximum bytes of the commands that have a turn at the same time. A larger command runs alone.
 const TURN_BYTES: u32 = 1 << 20;
 
-/// Large writes take turns for so long after a small request.
+/// How long large writes are paced after a small request.
 const SMALL_LATELY: Duration = Duration::from_secs(1);
 
 /// The longest wait for a turn: well below the time limits of a request and of `etcdctl`.
@@ -87,14 +88,13 @@ impl LargeWrites {
         }
     }
 
-    /// Whether a command of so many bytes needs a turn now.
+    /// Whether a command of `bytes` needs a turn now.
     pub(super) fn needs_turn(&self, bytes: usize) -> bool {
         let now_ms = || self.0.created.elapsed().as_millis() as u64;
         bytes >= LARGE_BYTES && now_ms() < self.0.until_ms.load(Ordering::Relaxed)
     }
 
-    /// Waits for the turn of a command of so many bytes, in order of arrival. `None` if that takes
-    /// too long.
+    /// Waits for the turn of a command of `bytes`, in order of arrival. `None` after a timeout.
     pub(crate) async fn turn(&self, bytes: usize) -> Option<Turn> {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(TURN_BYTES);
         let free = || Arc::clone(&self.0.free);
@@ -117,7 +117,7 @@ impl Turns {
 }
 
 impl Drop for Turn {
-    /// The permit is dropped after this, so the next write finds its pause.
+    /// The permit is dropped after this, so the next write observes the pause.
     fn drop(&mut self) {
         *self.turns.pause_ends() = Instant::now() + rest_after(self.began.elapsed());
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_writes_take_turns_only_beside_small_requests() {
+    async fn large_writes_are_paced_only_beside_small_requests() {
         let writes = LargeWrites::default();
         writes.note_committed([command(MEGABYTE), command(SMALL_BYTES + 1)].iter());
         assert!(!writes.needs_turn(MEGABYTE));
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pause_follows_each_turn() {
+    async fn pause_follows_each_large_write() {
         let took = Duration::from_millis(10);
         assert_eq!(begins_ms(3, 2 * MEGABYTE, took).await, [0, 20, 40]);
         assert_eq!(begins_ms(5, MEGABYTE / 2, took).await, [0, 0, 20, 20, 40]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn on_a_slow_network_neither_pauses_nor_waits_grow_without_limit() {
+    async fn pauses_and_waits_are_bounded_on_a_slow_network() {
         let begins_ms = begins_ms(6, MEGABYTE, Duration::from_millis(580)).await;
         assert_eq!(begins_ms, [0, 600, 1200, 1800, 2000, 2000]);
     }

@@ -1,8 +1,9 @@
-//! What the handles of a member share about transfers of leadership, for a preferred leader.
+//! The state of leadership transfers that a member's handles share, for a preferred leader.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Whether this member is a preferred leader, and what decides when it asks for leadership.
+/// Whether this member is a preferred leader, and the state that decides when it requests
+/// leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
     is_preferred: bool,
@@ -11,7 +12,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// That of a member that has just started.
+    /// The state of a member that has just started.
     pub(crate) fn new(is_preferred: bool) -> Self {
         Self { is_preferred, is_awaited: is_preferred.into(), transfers: 0.into() }
     }

@@ -1,8 +1,8 @@
 //! One event for the commands that clients sent together.
 //!
 //! If each caller woke the driver, that would send and write the first command of a burst while the
-//! others are still being decoded. A task of the callers' runtime has its turn after all of them.
-//! It waits for nothing else, so a single command is not delayed.
+//! others are still being decoded. A task of the callers' runtime runs after all of them. It waits
+//! for nothing else, so a single command is not delayed.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -14,7 +14,7 @@ use super::reply::{ProposalReply, ReplyChannels};
 /// An encoded command, and the caller that waits for its outcome.
 pub type Waiting = (Bytes, ProposalReply);
 
-/// Most commands in one event.
+/// Maximum number of commands in one event.
 const BATCH_MAX: usize = 128;
 
 /// Passes commands on to the driver until that is gone, or every sender of commands is dropped.
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn commands_that_wait_together_reach_the_driver_in_order_and_in_bounded_events() {
+    async fn commands_reach_the_driver_in_order_in_bounded_batches() {
         let (commands, queued) = mpsc::channel(200);
         let (driver, mut events) = mpsc::channel(8);
         for number in 0..200_u8 {

@@ -13,14 +13,14 @@ use crate::node::error::RequestError;
 use crate::node::replica::lessor::LeaseTime;
 use crate::raft::{Index, Term};
 
-/// What the state machine made of a command.
+/// The outcome of an applied command.
 #[derive(Debug)]
 pub struct Applied {
     /// Its answer; an error of `kv` is an outcome too, the same on every member.
     pub answer: Result<kv::Answer, kv::Error>,
-    /// Where the command stands in the log.
+    /// The index of its entry.
     pub index: Index,
-    /// In which term it got there.
+    /// The term of its entry.
     pub term: Term,
     /// When the state machine began to apply the batch with this command, if that is known.
     pub batch_began: Option<Instant>,
@@ -48,7 +48,7 @@ pub enum Reply<T: Replies> {
     LeaseTimes(T::LeaseTimes),
 }
 
-/// Those of the real node: channels back to the callers.
+/// The reply types of the real node: channels to the callers.
 #[derive(Clone, Copy, Debug)]
 pub enum ReplyChannels {}
 
@@ -78,7 +78,7 @@ impl Reply<ReplyChannels> {
     }
 }
 
-/// Numbers, for tests.
+/// Tests use numbers in place of channels.
 impl Replies for u32 {
     type Proposal = Self;
     type Done = Self;

@@ -1,8 +1,8 @@
 //! Recovery from the loss of a majority: one member continues alone with what it has.
 //!
-//! Every entry of its log counts as committed from then on. etcd discards those that were not known
-//! to be, but any of them may have been acknowledged: the leader that knew is lost. One that was
-//! not acknowledged is a request whose client never learned the outcome.
+//! Every entry of its log counts as committed from then on. etcd discards the entries that were not
+//! known to be committed, but any of them may have been acknowledged: the leader that knew is lost.
+//! One that was not acknowledged is a request whose client never learned the outcome.
 
 use crate::raft::{DirectoryId, Entry, EntryId, HardState, NodeId, Payload};
 use crate::storage::{self, Disk};
@@ -10,8 +10,7 @@ use crate::storage::{self, Disk};
 use super::Recovered;
 
 impl<D: Disk> Recovered<D> {
-    /// The entry with which this member would continue alone: after all that it has, in a term
-    /// after all that it has seen.
+    /// The entry with which this member would continue alone: after its last index, in a new term.
     pub fn next_alone(&self) -> EntryId {
         EntryId { index: self.wal.last().index.next(), term: self.wal.hard_state().term.next() }
     }
@@ -22,7 +21,7 @@ impl<D: Disk> Recovered<D> {
     ///
     /// # Errors
     ///
-    /// Those of the disk: then it is to be repeated at the next start.
+    /// Those of the disk. The next start has to repeat the call.
     pub fn continue_alone(
         &mut self,
         id: NodeId,

@@ -110,7 +110,7 @@ impl<D: Disk> Recovered<D> {
 ///
 /// # Errors
 ///
-/// [`Error`]; nothing on the disk has been changed that a later start would miss.
+/// [`Error`]. The disk still holds everything that a later start needs.
 pub fn recover<D: Disk>(
     disk: &D,
     options: Options,

@@ -42,7 +42,7 @@ fn batch(seq: u64, term: u64, commit: u64, entries: &[EntryId]) -> Persist {
 
 /// A leader of term 1 was alone with its entries; the next one's snapshot covers all but the last.
 #[test]
-fn an_entry_of_an_older_term_beyond_the_snapshot_was_never_applied() {
+fn stale_entry_beyond_the_snapshot_is_not_applied() {
     let disk = SimDisk::new(1);
     let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
@@ -71,7 +71,7 @@ fn an_entry_of_an_older_term_beyond_the_snapshot_was_never_applied() {
 
 /// An emptied member of a restored cluster begins with the backup again.
 #[test]
-fn a_backup_with_which_the_cluster_begins_is_no_data() {
+fn initial_backup_does_not_count_as_data() {
     let disk = SimDisk::new(1);
     let mut found = open(&disk);
     let backup = RwLock::new(Machine::new());
@@ -89,7 +89,7 @@ fn a_backup_with_which_the_cluster_begins_is_no_data() {
 }
 
 #[test]
-fn a_start_stops_in_front_of_a_command_that_it_does_not_understand_and_keeps_what_follows() {
+fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
     let disk = SimDisk::new(1);
     let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
@@ -115,9 +115,9 @@ fn a_start_stops_in_front_of_a_command_that_it_does_not_understand_and_keeps_wha
     }
 }
 
-/// What was never known to be committed may have been acknowledged by a leader that is lost.
+/// An entry that was not known to be committed may have been acknowledged by the lost leader.
 #[test]
-fn the_last_member_goes_on_with_all_of_its_log() {
+fn forced_single_member_keeps_its_whole_log() {
     let disk = SimDisk::new(1);
     let ids = [1, 2, 3].map(|raw| NodeId::new(raw).expect("not zero"));
     let identity = Identity { cluster_id: 7, node_id: ids[0] };

@@ -10,18 +10,18 @@ use crate::raft::{Change, ChangeError, Configuration, Refusal, RequestId, Term};
 use super::super::error::RequestError;
 use super::pending::{Pending, Tick};
 
-/// Most changes that wait at once; more are refused.
+/// Maximum number of waiting changes. More are refused.
 const WAITING_MAX: usize = 64;
 
 /// One caller's changes.
 #[derive(Debug)]
 struct Request {
     changes: Vec<Change>,
-    /// Under which id, and in which term, the leader got it last.
+    /// The id and the term of its last submission.
     submitted: Option<(RequestId, Term)>,
     /// It is not submitted again before this.
     retry_at: Tick,
-    /// Why it was refused last, if that may pass.
+    /// The last refusal, if it may be temporary.
     postponed: Option<ChangeError>,
 }
 
@@ -31,12 +31,11 @@ impl Request {
     }
 }
 
-/// All of them.
+/// The changes that callers wait for.
 #[derive(Debug)]
 pub struct Changes<T>(Pending<Request, T>);
 
 impl<T> Changes<T> {
-    /// None yet.
     pub fn new() -> Self {
         Self(Pending::default())
     }
@@ -57,7 +56,7 @@ impl<T> Changes<T> {
         Ok(())
     }
 
-    /// The next one to submit to the leader of `term`, each time under a fresh id.
+    /// The next change to submit to the leader of `term`, each time under a fresh id.
     pub fn next_due(
         &mut self,
         now: Tick,
@@ -71,7 +70,7 @@ impl<T> Changes<T> {
         Some((id, one.changes.clone()))
     }
 
-    /// The leader refused it. Returns the outcome, unless it will be submitted again.
+    /// The leader refused a change. Returns the outcome, unless it will be submitted again.
     pub fn refused(
         &mut self,
         id: RequestId,
@@ -103,8 +102,8 @@ impl<T> Changes<T> {
         self.0.take_first(|one| one.is(id))
     }
 
-    /// An entry of `term` is about to be applied, and `config` is the configuration there: what was
-    /// submitted in an earlier term and is not in progress never took effect.
+    /// An entry of `term` is about to be applied, and `config` is the configuration there: a change
+    /// that was submitted in an earlier term and is not in progress never took effect.
     pub fn on_new_term(&mut self, term: Term, config: &Configuration) {
         for one in self.0.requests_mut() {
             if let Some((id, submitted_in)) = one.submitted

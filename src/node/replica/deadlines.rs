@@ -36,7 +36,7 @@ impl<T: Replies> Replica<T> {
         self.fail(late, RequestError::Timeout);
     }
 
-    /// Answers all of these with the same error.
+    /// Fails all of these requests with the same error.
     pub(super) fn fail(&mut self, replies: impl IntoIterator<Item = Reply<T>>, why: RequestError) {
         self.effects.extend(replies.into_iter().map(|reply| Effect::Fail(reply, why)));
     }

@@ -22,7 +22,7 @@ impl<T: Replies> Replica<T> {
         self.fail(proposals.chain(reads), RequestError::ApplyHalted);
     }
 
-    /// Whether this member should not lead for that reason.
+    /// Whether this member should give up leadership because its state machine has halted.
     pub(super) fn leads_halted(&self) -> bool {
         mutate!(HaltedLeads => return false);
         self.halted_before().is_some()

@@ -1,5 +1,5 @@
-//! The batches on their way to the disk: what follows once they are durable, and whether the disk
-//! hangs.
+//! The batches in flight to the disk: the actions that wait for them, and the detection of a hung
+//! disk.
 //!
 //! How long a batch may take depends on the bytes that are written before it: a large write takes
 //! long on a healthy disk too, and the next leader would have the same load. Ticks in which this
@@ -14,8 +14,7 @@ use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::mutate;
 
-/// For each of these many bytes, a disk may take as long again as for a small batch: by default 3.5
-/// MB/s.
+/// The stall limit grows by that of a small batch for every this many bytes: by default 3.5 MB/s.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// A batch may wait for the sync before it, and then for its own, which may be slower.
@@ -24,7 +23,7 @@ const RECENT_FACTOR: u64 = 3;
 /// Recent batches raise the limit at most by this factor: by default to 7 s, a request's timeout.
 const SLOW_FACTOR_MAX: u64 = 12;
 
-/// What follows once a batch is durable.
+/// The actions that wait until a batch is durable.
 #[derive(Debug, Default)]
 pub struct AfterSync {
     /// The state machine restores this snapshot, at which the log restarts.
@@ -64,7 +63,7 @@ impl InFlightBatches {
     }
 
     /// Removes the oldest batch if it is durable, given that every batch up to `seq` is. Returns
-    /// what follows.
+    /// its actions.
     pub fn take_durable(&mut self, seq: PersistSeq) -> Option<AfterSync> {
         if self.batches.front()?.seq > seq {
             return None;
@@ -88,7 +87,7 @@ impl InFlightBatches {
     /// Whether a batch has waited for too long, if a small one may wait for `small_ticks`.
     pub fn is_stalled(&self, small_ticks: u32) -> bool {
         self.batches.front().is_some_and(|batch| {
-            // It becomes durable together with the batches just behind it.
+            // It becomes durable together with the batches that directly follow it.
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);
             let bytes = batch.bytes_before + behind;
             let small_ticks = u64::from(small_ticks);
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_batch_that_does_not_become_durable_is_a_stall_and_progress_ends_it() {
+    fn unsynced_small_batch_is_a_stall_until_progress() {
         let mut batches = InFlightBatches::default();
         assert!(!stalls_after(&mut batches, 1000), "nothing is asked of the disk");
         push(&mut batches, 1, 300);
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_a_slow_disk_is_bounded_and_falls_when_it_is_fast_again() {
+    fn stall_limit_is_bounded_and_follows_disk_speed() {
         let mut batches = InFlightBatches::default();
         push(&mut batches, 1, 300);
         assert!(stalls_after(&mut batches, 5000));
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_write_may_take_longer_in_proportion() {
+    fn stall_limit_grows_with_write_size() {
         let mut batches = InFlightBatches::default();
         for seq in 1..=8 {
             push(&mut batches, seq, 1 << 20);

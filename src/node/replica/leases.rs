@@ -27,7 +27,7 @@ use super::reads::{PendingLeaseRequest, ReadWaiter};
 /// Checkpoints in one command.
 const CHECKPOINTS_MAX: usize = 256;
 
-/// A request for leases of which some wait until a checkpoint is applied.
+/// A request for leases, some of which wait until a checkpoint is applied.
 #[derive(Debug)]
 pub(super) struct AwaitingCheckpoint {
     answers: Vec<Option<LeaseTime>>,
@@ -42,15 +42,15 @@ enum Proposed {
     Checkpoints(Vec<LeaseId>),
 }
 
-/// When a new leader begins to count. Its log may contain commands of earlier leaders that it has
-/// not applied: a keep-alive may have reset a checkpoint.
+/// Whether a new leader has started its lease clock. Its log may contain commands of earlier
+/// leaders that it has not applied: a keep-alive may have reset a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clock {
     /// No entry of its own term is committed.
     Uncommitted,
     /// This first entry of its own term is to be applied.
     Until(Index),
-    /// It counts.
+    /// The clock runs.
     Running,
 }
 
@@ -58,8 +58,8 @@ enum Clock {
 #[derive(Debug)]
 pub(super) struct LeaseWork<T: Replies> {
     lessor: Lessor,
-    /// While this member leads: whether the lessor counts, which is once everything that earlier
-    /// leaders committed is applied.
+    /// While this member leads: the state of the lease clock, which starts once all entries of
+    /// earlier leaders are applied.
     clock: Clock,
     proposed: BTreeMap<RequestId, Proposed>,
     /// Changes of leases, and requests with their read index, since the last flush.
@@ -81,7 +81,7 @@ impl<T: Replies> LeaseWork<T> {
         }
     }
 
-    /// How many of the next ticks no lease needs.
+    /// The number of ticks until a lease needs work.
     pub(super) fn idle_ticks(&self, now: Tick) -> u32 {
         match self.clock {
             Clock::Running => self.lessor.idle_ticks(now),
@@ -112,7 +112,7 @@ impl<T: Replies> LeaseWork<T> {
 }
 
 impl<T: Replies> Replica<T> {
-    /// The same member, whose state machine holds `leases` as it starts.
+    /// Sets the leases that the state machine holds at the start.
     #[must_use]
     pub fn with_leases(mut self, leases: Vec<LeaseState>) -> Self {
         self.lease_changed(LeaseChange::Replaced(leases));
@@ -150,7 +150,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Begins to count once everything of earlier terms is applied.
+    /// Starts the lease clock once all entries of earlier terms are applied.
     fn begin_counting(&mut self) {
         let LeaseWork { lessor, clock, .. } = &mut self.leases;
         let Clock::Until(index) = *clock else { return };
@@ -235,7 +235,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Proposes what is due, if the core still leads in the lessor's term.
+    /// Proposes due expiries and checkpoints, if the core still leads in the lessor's term.
     fn decide_leases(&mut self) {
         let Some(term) = self.leases.lessor.term() else { return };
         if self.leases.clock != Clock::Running {

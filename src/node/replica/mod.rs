@@ -49,32 +49,32 @@ use pending::{Pending, Tick};
 use pending_proposals::PendingProposals;
 use pending_reads::{Reads, Repeats};
 
-/// A request for a read index may follow one without a reply after this part of the heartbeat
-/// interval: 10 ms by default, and on a local network the reply comes much sooner.
+/// The minimum spacing of overlapping read index requests, as a fraction of the heartbeat interval:
+/// 10 ms by default, and on a local network the reply comes much sooner.
 const READ_SPACING_PART: u32 = 5;
 
 /// The settings of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// Those of the core.
+    /// The settings of the core.
     pub raft: raft::Config,
     /// Exceeds every request sequence of this member's earlier runs.
     pub first_sequence: u64,
-    /// The longest that a request waits for its outcome.
+    /// The timeout of a request.
     pub request_ticks: u32,
-    /// The longest that a request waits for a leader.
+    /// The maximum wait of a request for a leader.
     pub queue_ticks: u32,
     /// A small batch not durable after this long means that the disk hangs.
     pub disk_stall_ticks: u32,
-    /// Proposals that wait at once; more are refused.
+    /// Maximum number of waiting proposals. More are refused.
     pub proposals_max: usize,
-    /// Their bytes; more are refused.
+    /// Maximum bytes of waiting proposals. More are refused.
     pub proposal_bytes_max: usize,
-    /// Reads that wait at once; more are refused.
+    /// Maximum number of waiting reads. More are refused.
     pub reads_max: usize,
-    /// Most log kept in memory for followers that lag; those further behind get a snapshot. Never
-    /// more than the larger of the data and `snapshot_log_bytes_min`, since a snapshot is shorter
-    /// then.
+    /// Limits on the log kept in memory for lagging followers. Those further behind get a snapshot.
+    /// Never more than the larger of the data and `snapshot_log_bytes_min`, since a snapshot is
+    /// shorter then.
     pub log_cache_limits: LogCacheLimits,
     /// A snapshot is due when the log exceeds this and the size of the data, so that snapshots cost
     /// a constant factor of what is written.
@@ -86,7 +86,7 @@ pub struct ReplicaConfig {
 /// Whether this member has applied everything that was committed when it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CatchUp {
-    /// A read index is needed, which says how far that is.
+    /// A read index is needed, to learn that commit index.
     Wanted,
     /// It is requested, first at this tick.
     Requested(RequestId, Tick, Repeats),
@@ -107,8 +107,8 @@ pub struct Replica<T: Replies> {
     leaderless_since: Tick,
     /// Refused requests are not repeated before this, unless the leader changes.
     retry_at: Tick,
-    /// Proposals for which the leader had no room are not repeated before this, unless an entry is
-    /// applied here.
+    /// Proposals that a busy leader refused are not retried before this, unless an entry is applied
+    /// here.
     busy_until: Tick,
     pending_proposals: PendingProposals<T::Proposal>,
     reads: Reads<ReadWaiter<T>>,
@@ -277,7 +277,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Everything that follows from the events since the last call, in the order to do it.
+    /// The effects of all events since the last call, in the order of execution.
     pub fn flush(&mut self) -> Vec<Effect<T>> {
         self.settle_leases();
         self.submit();
@@ -336,7 +336,7 @@ impl<T: Replies> Replica<T> {
 
     fn peer_lost(&mut self, peer: NodeId) {
         if self.seen.leader == Some(peer) {
-            // What was forwarded to it may be lost, and so may its replies.
+            // Requests that were forwarded to the old leader may be lost, and so may its replies.
             self.pending_proposals
                 .shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
             self.reads.requeue();
@@ -345,7 +345,7 @@ impl<T: Replies> Replica<T> {
         self.raft.peer_lost(peer);
     }
 
-    /// Submits what waits for a leader to the core, if there is one.
+    /// Submits waiting requests to the core, if there is a leader.
     fn submit(&mut self) {
         if self.seen.leader.is_none() || self.now < self.retry_at || self.holds_requests() {
             return;
@@ -522,14 +522,14 @@ impl<T: Replies> Replica<T> {
         match why {
             // `changes` has handled those.
             Refusal::Change(_) => {}
-            // Without effect, and a leader may take it soon.
+            // The request had no effect, and a leader may accept it soon.
             Refusal::NotLeader | Refusal::Transferring => {
                 self.retry_at = self.now + 1;
                 if !self.pending_proposals.refused(id) {
                     self.reads.refused(id);
                 }
             }
-            // Without effect, too: there is room once something is applied.
+            // No effect either. The leader has capacity again once an entry is applied.
             Refusal::Busy if self.pending_proposals.refused(id) => self.leader_is_busy(),
             Refusal::Busy => {
                 let reads = self.reads.dismiss(id).into_iter().map(ReadWaiter::into_reply);

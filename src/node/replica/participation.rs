@@ -1,5 +1,5 @@
 //! The replica's side of [`startup`](crate::node::startup): it takes part in Raft only as far as
-//! that allows, and shows what a survey needs of its log.
+//! that allows, and provides the view of its log that a survey needs.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::testpoints::mutate;
 use super::super::startup::{LogView, Participation, Probe};
 use super::Replica;
 
-/// What the replica keeps for the surveys.
+/// The replica's state for the surveys.
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
@@ -34,7 +34,7 @@ impl Gate {
 }
 
 impl<T: Replies> Replica<T> {
-    /// The same member, which waits for [`Event::Participate`](crate::node::Event::Participate).
+    /// Makes the member wait for [`Event::Participate`](crate::node::Event::Participate).
     #[must_use]
     pub fn waiting(mut self) -> Self {
         self.gate.participation = Participation::Waiting;
@@ -123,7 +123,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Keeps what `peer` has acknowledged, before the core resets that for a broken connection.
+    /// Saves the last acknowledgement of `peer`, before the core resets it for a broken connection.
     pub(super) fn keep_acknowledged(&mut self, peer: NodeId) {
         let config = self.raft.membership();
         let held = self.acknowledged().find(|(id, _)| *id == peer);

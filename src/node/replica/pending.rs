@@ -7,7 +7,7 @@
 /// A point in time, in ticks since the replica started.
 pub type Tick = u64;
 
-/// Requests of one kind, oldest first. `R` is what is remembered of each.
+/// Requests of one kind, oldest first. `R` is the state of each.
 #[derive(Debug)]
 pub struct Pending<R, T>(Vec<Waiting<R, T>>);
 
@@ -35,12 +35,12 @@ impl<R, T> Pending<R, T> {
         self.0.push(Waiting { request, reply, deadline });
     }
 
-    /// What is remembered of each.
+    /// The state of each request.
     pub fn requests(&self) -> impl Iterator<Item = &R> {
         self.0.iter().map(|waiting| &waiting.request)
     }
 
-    /// The same, to be changed.
+    /// The state of each request, mutably.
     pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut R> {
         self.0.iter_mut().map(|waiting| &mut waiting.request)
     }

@@ -9,8 +9,8 @@
 //!
 //! Flow control: at most a window of bytes is submitted and unresolved; the rest stays queued, in
 //! order of arrival. The windows of all members together fit into what a leader accepts, so clients
-//! that write faster than the cluster are slowed down, not refused. A proposal that a leader
-//! refuses all the same had no effect, and is queued again at its old place.
+//! that write faster than the cluster are slowed down, not refused. A proposal that a leader still
+//! refuses had no effect, and is queued again at its old place.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,10 +22,10 @@ use crate::testpoints::{Mark, mark};
 
 use super::pending::Tick;
 
-/// Proposals that are submitted and unresolved, at most, whatever their size.
+/// Maximum number of submitted, unresolved proposals, whatever their size.
 const SUBMITTED_MAX: usize = 2048;
 
-/// Bytes for which a proposal counts in addition to its data.
+/// The fixed overhead that is counted for each proposal.
 const OVERHEAD_BYTES: usize = 64;
 
 /// One proposal that a caller waits for.
@@ -47,16 +47,16 @@ impl<T> Waiter<T> {
     }
 }
 
-/// How much may be submitted.
+/// Limits on submission.
 #[derive(Clone, Copy, Debug)]
 pub struct SubmitLimits {
-    /// Bytes that are submitted and unresolved, at most. One proposal alone may exceed it.
+    /// Maximum bytes that are submitted and unresolved. One proposal alone may exceed it.
     pub window_bytes: usize,
-    /// Bytes submitted in one message, at most. A single larger proposal is submitted alone.
+    /// Maximum bytes in one message. A single larger proposal is submitted alone.
     pub message_bytes: usize,
 }
 
-/// All of them: queued (not submitted, or known to have no effect) and submitted.
+/// The pending proposals: queued (not submitted, or known to have no effect) and submitted.
 #[derive(Debug)]
 pub struct PendingProposals<T> {
     origin: NodeId,
@@ -72,7 +72,7 @@ pub struct PendingProposals<T> {
 }
 
 impl<T> PendingProposals<T> {
-    /// None yet. `first_sequence` exceeds every sequence of this member's earlier runs.
+    /// An empty table. `first_sequence` exceeds every sequence of this member's earlier runs.
     pub fn new(origin: NodeId, first_sequence: u64, count_max: usize, bytes_max: usize) -> Self {
         Self {
             origin,
@@ -120,8 +120,8 @@ impl<T> PendingProposals<T> {
         Ok(())
     }
 
-    /// The next of those queued, in order of arrival, as proposals of `term` for one message; none
-    /// if nothing is queued or the window is full.
+    /// The next queued proposals, in order of arrival, for one message of `term`. Empty if nothing
+    /// is queued or the window is full.
     pub fn submit(&mut self, term: Term, limits: SubmitLimits) -> Vec<Proposal> {
         let mut proposals = Vec::new();
         let mut message_bytes = 0;
@@ -146,14 +146,14 @@ impl<T> PendingProposals<T> {
         proposals
     }
 
-    /// Removes a submitted one.
+    /// Removes a submitted proposal.
     fn withdraw(&mut self, sequence: u64) -> Option<Waiter<T>> {
         let (_, waiter) = self.submitted.remove(&sequence)?;
         self.submitted_bytes -= waiter.size_bytes();
         Some(waiter)
     }
 
-    /// Queues one again, at its old place.
+    /// Queues a proposal again, at its old position.
     fn requeue(&mut self, waiter: Waiter<T>) {
         let at = self.queued.partition_point(|one| one.arrival < waiter.arrival);
         self.queued.insert(at, waiter);
@@ -170,7 +170,7 @@ impl<T> PendingProposals<T> {
         Some(waiter.reply)
     }
 
-    /// `id` was refused: it had no effect, and waits again. False if it is no proposal.
+    /// `id` was refused: it had no effect, and waits again. False if `id` is not a proposal.
     pub fn refused(&mut self, id: RequestId) -> bool {
         let Some(waiter) = self.withdraw(id.sequence) else { return false };
         self.requeue(waiter);

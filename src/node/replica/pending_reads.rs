@@ -4,7 +4,7 @@
 //! next one, so the cluster pays one round of heartbeats for all of them. A read has no effect, so
 //! a request that was refused is made again, under a new id.
 //!
-//! A request without a reply is repeated under the *same* id, after ever longer waits: the request
+//! A request without a reply is repeated under the *same* id, with exponential backoff: the request
 //! or its reply may be lost, or the network may be slow. A reply to any of the repetitions is valid
 //! for all reads of the request, since they arrived before the first, and for those of earlier
 //! requests. So a round trip may take longer than any timeout here.
@@ -16,13 +16,13 @@ use crate::testpoints::{Mark, mark, mutate};
 
 use super::pending::{Pending, Tick};
 
-/// Requests without a reply, at most. On a fast network there is one: a second would halve the
+/// Maximum number of requests in flight. On a fast network there is one: a second would halve the
 /// reads that share each, and double the cost. Where a reply takes long, a read that has just
 /// missed a request does not wait for its reply.
 const REQUESTS_MAX: usize = 32;
-/// A request is repeated after this many times the time that a reply usually takes.
+/// The retry timeout, as a multiple of the usual reply time.
 const PATIENCE_REPLIES: Tick = 2;
-/// The wait before the next repetition doubles, up to this many times the first.
+/// The retry timeout doubles, up to this multiple of the first.
 const PATIENCE_GROWTH_MAX: Tick = 8;
 
 /// How far a read has come.
@@ -32,7 +32,7 @@ enum Stage {
     Queued,
     /// Its read index is requested.
     Requested(RequestId),
-    /// It sees all that it must once this is applied.
+    /// It may proceed once this index is applied.
     Until(Index),
 }
 
@@ -43,7 +43,7 @@ struct Request {
     repeats: Repeats,
 }
 
-/// When a request is to be repeated, while it has no reply.
+/// The retry schedule of a request without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Repeats {
     due: Tick,
@@ -75,19 +75,19 @@ pub struct Reads<T> {
     requests: BTreeMap<RequestId, Request>,
     count_max: usize,
     requests_max: usize,
-    /// The shortest wait before a request is repeated.
+    /// The minimum retry timeout.
     patience_min: Tick,
     /// The shortest time between two requests while the first has no reply.
     spacing: Tick,
     /// When the latest request was sent.
     latest: Tick,
-    /// How long a reply takes: the latest, or a little less than the longest of late.
+    /// The estimated reply time: a maximum that decays slowly.
     reply_ticks: Tick,
 }
 
 impl<T> Reads<T> {
-    /// None yet; at most `count_max` at once. A request is not repeated within `patience_min`, and
-    /// the next does not follow one that has no reply within `spacing`.
+    /// An empty table for at most `count_max` reads. A request is not repeated within
+    /// `patience_min`, and the next does not follow one that has no reply within `spacing`.
     pub fn new(count_max: usize, patience_min: Tick, spacing: Tick) -> Self {
         Self {
             pending: Pending::default(),
@@ -126,7 +126,7 @@ impl<T> Reads<T> {
         may && self.pending.requests().any(|stage| *stage == Stage::Queued)
     }
 
-    /// How long a request waits before it is repeated.
+    /// The retry timeout.
     pub fn patience(&self) -> Tick {
         self.patience_min.max(PATIENCE_REPLIES * self.reply_ticks)
     }
@@ -137,7 +137,7 @@ impl<T> Reads<T> {
         self.reply_ticks = took.max(self.reply_ticks - self.reply_ticks.div_ceil(8));
     }
 
-    /// The read index for all that is queued is requested as `id`.
+    /// Marks all queued reads as requested under `id`.
     pub fn requested(&mut self, id: RequestId, now: Tick) {
         self.move_all(|stage| stage == Stage::Queued, Stage::Requested(id));
         self.latest = now;
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_reply_is_valid_and_makes_the_next_request_wait_longer() {
+    fn late_reply_is_valid_and_lengthens_the_retry_timeout() {
         let mut reads = Reads::new(100, 15, 5);
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 0);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_waits_for_the_one_before_unless_that_takes_long_and_may_overtake_it() {
+    fn slow_request_is_followed_by_the_next_which_may_overtake_it() {
         let mut reads = Reads::new(100, 15, 5);
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 10);

@@ -15,7 +15,7 @@ use super::Replica;
 use super::pending::Tick;
 use super::pending_proposals::SubmitLimits;
 
-/// The longest delay before a proposal for which the leader had no room is submitted again.
+/// The maximum delay before retrying a proposal that a busy leader refused.
 const BUSY_TICKS: Tick = 2;
 
 impl<T: Replies> Replica<T> {
@@ -44,7 +44,7 @@ impl<T: Replies> Replica<T> {
             window_bytes: raft.uncommitted_bytes_max / members.max(1),
             message_bytes: raft.append_bytes_max,
         };
-        // The core's own term, which their messages carry: that of `seen` may be older.
+        // The messages carry the core's term. That of `seen` may be older.
         let term = self.raft.term();
         mutate!(SubmitStale => let term = self.seen.term);
         while self.pending_proposals.has_queued() {
@@ -56,7 +56,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// The leader had no room for a proposal. It has once an entry is applied.
+    /// The leader refused a proposal as busy. It has capacity again once an entry is applied.
     pub(super) fn leader_is_busy(&mut self) {
         self.busy_until = self.now + BUSY_TICKS;
     }

@@ -1,5 +1,4 @@
-//! What waits for a read index: linearizable reads, requests about leases, and the member's own
-//! catching up at its start.
+//! The users of read indexes: linearizable reads, lease requests, and the catch-up at startup.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{ReadState, Term};
@@ -58,7 +57,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Requests a read index for what waits for one.
+    /// Requests a read index for the reads that need one.
     pub(super) fn request_read_index(&mut self) {
         if self.catch_up == CatchUp::Wanted {
             let id = self.pending_proposals.fresh_id();
@@ -104,7 +103,7 @@ impl<T: Replies> Replica<T> {
         self.reads_ready(ready);
     }
 
-    /// Everything that these must see is applied.
+    /// Releases `waiters`, whose read index is applied.
     pub(super) fn reads_ready(&mut self, waiters: Vec<ReadWaiter<T>>) {
         let mut ready = Vec::with_capacity(waiters.len());
         for waiter in waiters {

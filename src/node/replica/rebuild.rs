@@ -1,8 +1,8 @@
 //! A member that lost its disk takes no requests before it has applied the entry that names its new
 //! data directory (ADR 21).
 //!
-//! It numbers its requests from the beginning again. Up to that entry, the log may bring requests
-//! of the old directory under the same numbers, which would be taken for the outcome of its own.
+//! Its request numbers restart. Before that entry, the log may contain requests of the old
+//! directory with the same numbers, which it would mistake for its own.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
@@ -13,18 +13,18 @@ use super::super::event::Event;
 use super::Replica;
 
 impl<T: Replies> Replica<T> {
-    /// Whether this member lost its disk and does not have yet what it held.
+    /// Whether this member lost its disk and has not caught up yet.
     pub fn is_rebuilding(&self) -> bool {
         self.rebuilding
     }
 
-    /// Whether no request of a client may get a number yet.
+    /// Whether clients' requests must not be numbered yet.
     pub(super) fn holds_requests(&self) -> bool {
         mutate!(OldRequestsClaimed => return self.is_fenced());
         self.rebuilding || self.is_fenced()
     }
 
-    /// Refuses the requests of clients for as long as that lasts. Passes everything else on.
+    /// Refuses clients' requests while the member is rebuilt. Returns all other events.
     pub(super) fn refuse_while_rebuilding(&mut self, event: Event<T>) -> Option<Event<T>> {
         if !self.holds_requests() {
             return Some(event);

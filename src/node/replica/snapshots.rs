@@ -24,7 +24,7 @@ pub(super) struct SnapshotWork {
     pub(super) disk_space_short: bool,
     /// Failed snapshots since the last successful one.
     pub(super) failures: u32,
-    /// None is begun before this.
+    /// No snapshot begins before this tick.
     pub(super) retry_at: Tick,
     /// The last entries of snapshots that arrived since the last flush. Once the core has taken one
     /// of them, that is removed from here.
@@ -38,11 +38,11 @@ const SHORT_PART: u64 = 16;
 /// serves followers that are a little behind when this member becomes their leader.
 const UNNEEDED_PART: usize = 32;
 
-/// The longest delay before the next attempt is this power of two election timeouts.
+/// Maximum number of doublings of the retry delay, which starts from an election timeout.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 impl SnapshotWork {
-    /// Whether one may be due at a later tick, without any other event.
+    /// Whether a snapshot may become due by ticks alone.
     pub(super) fn is_retrying(&self) -> bool {
         self.failures > 0 || self.disk_space_short
     }

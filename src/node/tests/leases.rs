@@ -9,7 +9,7 @@ const TICKS_PER_SECOND: u32 = 100;
 /// The size of a client's command, for which 64 bytes more count.
 const COMMAND_BYTES: usize = 100;
 
-/// How much a leader accepts: three such commands of each member, and no more.
+/// The leader's limit: exactly three such commands of each member.
 const ROOM_BYTES: usize = 3 * 3 * (COMMAND_BYTES + 64);
 
 /// Members whose stores hold a lease that has one second left, according to its checkpoint; they
@@ -44,7 +44,7 @@ fn revocations(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_lease_ends_when_its_checkpoint_says_so() {
+fn lease_expires_by_its_checkpoint() {
     let (mut cluster, leader) = cluster();
     apply(&mut cluster, leader, Vec::new());
     cluster.tick(3 * TICKS_PER_SECOND);
@@ -52,10 +52,10 @@ fn a_lease_ends_when_its_checkpoint_says_so() {
 }
 
 #[test]
-fn a_lease_ends_although_clients_write_more_than_the_leader_accepts() {
+fn lease_expires_under_write_overload() {
     let (mut cluster, leader) = cluster();
     apply(&mut cluster, leader, Vec::new());
-    // None of them is applied, so there is never more room.
+    // None of them is applied, so the leader stays full.
     let data = put(b"k", COMMAND_BYTES - put(b"k", 0).len());
     for reply in 0..12 {
         let member = u64::from(reply % 3 + 1);
@@ -65,10 +65,10 @@ fn a_lease_ends_although_clients_write_more_than_the_leader_accepts() {
     assert!(revocations(&cluster) > 0, "they cannot take the room that is reserved for it");
 }
 
-/// The next leader has the command that took the checkpoint back in its log, since the earlier one
-/// has answered for it, but may be slow to apply it.
+/// The next leader's log has the command that reset the checkpoint, since the earlier leader
+/// acknowledged it. But the next leader may be slow to apply it.
 #[test]
-fn no_lease_ends_before_what_earlier_leaders_committed_is_applied() {
+fn no_lease_expires_before_earlier_terms_are_applied() {
     let (mut cluster, leader) = cluster();
     cluster.tick(3 * TICKS_PER_SECOND);
     assert_eq!(revocations(&cluster), 0, "what it would end the lease by may be out of date");

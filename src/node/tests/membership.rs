@@ -19,7 +19,7 @@ fn learner(raw: u64) -> Vec<Change> {
 }
 
 #[test]
-fn a_change_is_answered_by_the_member_that_was_asked() {
+fn receiving_member_replies_to_a_change() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -32,7 +32,7 @@ fn a_change_is_answered_by_the_member_that_was_asked() {
 }
 
 #[test]
-fn a_change_that_is_asked_for_twice_at_once_is_done_and_refused() {
+fn duplicate_change_is_applied_once_and_refused_once() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -44,7 +44,7 @@ fn a_change_that_is_asked_for_twice_at_once_is_done_and_refused() {
 }
 
 #[test]
-fn changes_that_come_together_are_done_one_after_the_other() {
+fn concurrent_changes_are_serialized() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -59,7 +59,7 @@ fn changes_that_come_together_are_done_one_after_the_other() {
 }
 
 #[test]
-fn a_change_lost_with_its_leader_is_done_once_by_the_next() {
+fn change_lost_with_its_leader_is_resubmitted_once() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     cluster.tick(11);
@@ -78,7 +78,7 @@ fn a_change_lost_with_its_leader_is_done_once_by_the_next() {
 /// The leader that took the change is gone, and the next one has finished it and made another, when
 /// the log arrives.
 #[test]
-fn a_change_that_outlived_its_leader_is_done_for_a_member_that_was_far_behind() {
+fn lagging_member_reports_a_change_that_outlived_its_leader() {
     let mut cluster = Cluster::new();
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
@@ -133,7 +133,7 @@ fn without_a_leader_a_change_fails_soon() {
 }
 
 #[test]
-fn a_member_that_removes_itself_hands_over_and_says_that_it_was_removed() {
+fn self_removing_leader_transfers_and_reports_its_removal() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -149,10 +149,10 @@ fn a_member_that_removes_itself_hands_over_and_says_that_it_was_removed() {
     assert!(matches!(cluster.heard[&2], Heard::Applied(_)), "{:?}", cluster.heard);
 }
 
-/// Joint consensus is left by an entry that leaves a member out. Until it is committed that member
-/// may be needed, to commit it or to lead without it, by who comes back after a crash, too.
+/// The entry that ends joint consensus removes a member. Until it is committed, the others may need
+/// that member for a quorum, also after a restart.
 #[test]
-fn who_is_left_out_by_an_uncommitted_change_is_reached_after_a_restart() {
+fn member_removed_by_an_uncommitted_change_is_reached_after_restart() {
     let mut cluster = Cluster::new();
     let full = Configuration::of_voters([1, 2, 3].map(id));
     let left = Configuration::of_voters([1, 2].map(id));

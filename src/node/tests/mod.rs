@@ -1,5 +1,5 @@
-//! Three replicas without sockets and disks, where every write succeeds at once: what becomes of
-//! requests. The simulator covers faults.
+//! The outcomes of requests, in three replicas without sockets and disks. The simulator covers
+//! faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -35,17 +35,17 @@ struct Cluster {
     members: BTreeMap<NodeId, Replica<u32>>,
     network: VecDeque<Message>,
     down: BTreeSet<NodeId>,
-    /// Whose disk takes writes and never says that they are done.
+    /// Members whose writes never complete.
     hung: BTreeSet<NodeId>,
-    /// Whose state machine stands still.
+    /// Members whose state machine has halted.
     halted: BTreeSet<NodeId>,
     applied: BTreeMap<NodeId, Vec<Bytes>>,
-    /// What was committed and not applied by those that stand still.
+    /// Committed entries that halted members have not applied.
     withheld: Vec<Bytes>,
     heard: BTreeMap<u32, Heard>,
-    /// Who knows that it was removed.
+    /// Members that have reported their removal.
     removed: BTreeSet<NodeId>,
-    /// Whom a member was last told to speak with.
+    /// The last peer table of each member.
     reached: Option<BTreeMap<NodeId, String>>,
 }
 
@@ -118,7 +118,7 @@ impl Cluster {
         }
     }
 
-    /// Whom a member was last told to speak with.
+    /// The ids in the last peer table of a member.
     fn reached_ids(&self) -> Vec<u64> {
         self.reached.iter().flatten().map(|(peer, _)| peer.get()).collect()
     }
@@ -127,7 +127,7 @@ impl Cluster {
         self.members.get_mut(&id(to)).expect("a member").handle(event);
     }
 
-    /// Does what `member` wants done, and reports back, until it wants nothing more.
+    /// Executes the effects of `member` and reports their completion, until there are none.
     fn perform(&mut self, member: NodeId) {
         loop {
             let replica = self.members.get_mut(&member).expect("a member");
@@ -205,7 +205,7 @@ impl Cluster {
         assert_eq!(before, None, "reply {reply} was answered twice");
     }
 
-    /// Delivers everything that is under way, and what comes of it.
+    /// Delivers messages until none is in flight.
     fn settle(&mut self) {
         let everyone: Vec<NodeId> = self.members.keys().copied().collect();
         loop {
@@ -239,7 +239,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until a member that is up leads, and all that are up know.
+    /// Ticks until all running members agree on a running leader.
     fn elect(&mut self) -> u64 {
         for _ in 0..2000 {
             self.tick(1);
@@ -263,7 +263,7 @@ fn data(reply: u32) -> Bytes {
     put(&reply.to_be_bytes(), 0)
 }
 
-/// A command of `bytes` bytes more than it needs.
+/// A put with `bytes` of padding.
 fn put(key: &[u8], bytes: usize) -> Bytes {
     let (key, value) = (Bytes::copy_from_slice(key), vec![0; bytes].into());
     Command::Put(PutRequest { key, value, ..PutRequest::default() }).encode()
@@ -274,7 +274,7 @@ fn follower_of(leader: u64) -> u64 {
 }
 
 #[test]
-fn a_command_is_answered_by_the_member_that_was_asked() {
+fn receiving_member_replies_to_a_command() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.propose(leader, 1);
@@ -288,7 +288,7 @@ fn a_command_is_answered_by_the_member_that_was_asked() {
 }
 
 #[test]
-fn a_read_on_a_follower_waits_for_what_the_leader_has_committed() {
+fn follower_read_waits_for_the_leaders_commit_index() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     let reader = follower_of(leader);
@@ -303,7 +303,7 @@ fn a_read_on_a_follower_waits_for_what_the_leader_has_committed() {
 }
 
 #[test]
-fn a_command_lost_with_its_leader_is_applied_once_by_the_next() {
+fn command_lost_with_its_leader_is_resubmitted_once() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     let asked = follower_of(old);
@@ -347,7 +347,7 @@ fn a_command_that_outlived_its_leader_is_not_applied_twice() {
 }
 
 #[test]
-fn a_command_that_comes_with_news_of_a_new_term_is_submitted_once() {
+fn command_arriving_with_a_new_term_is_submitted_once() {
     let mut cluster = Cluster::new();
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
@@ -355,7 +355,7 @@ fn a_command_that_comes_with_news_of_a_new_term_is_submitted_once() {
     cluster
         .give(1, says(2, 1, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.perform(id(1));
-    // In one turn: another leader, of a later term, and a client's command.
+    // In one iteration: a leader of a later term, and a client's command.
     cluster
         .give(1, says(3, 2, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.propose(1, 1);
@@ -371,7 +371,7 @@ fn a_command_that_comes_with_news_of_a_new_term_is_submitted_once() {
 }
 
 #[test]
-fn requests_without_a_leader_fail_soon_and_then_at_once() {
+fn leaderless_requests_fail_after_a_grace_period_then_at_once() {
     let mut cluster = Cluster::new();
     cluster.down.extend([id(2), id(3)]);
     cluster.propose(1, 1);
@@ -402,7 +402,7 @@ fn more_requests_than_the_bound_are_refused() {
 }
 
 #[test]
-fn a_stopping_leader_hands_over_and_its_clients_lose_nothing() {
+fn stopping_leader_transfers_without_failing_requests() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     cluster.give(old, Event::Stop);
@@ -416,7 +416,7 @@ fn a_stopping_leader_hands_over_and_its_clients_lose_nothing() {
 }
 
 #[test]
-fn leadership_moves_to_whom_the_operator_names() {
+fn leadership_moves_to_the_named_member() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     let next = follower_of(old);
@@ -432,7 +432,7 @@ fn leadership_moves_to_whom_the_operator_names() {
 }
 
 #[test]
-fn a_member_that_does_not_understand_an_entry_hands_over_and_refuses_its_clients() {
+fn halted_leader_transfers_and_refuses_requests() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.propose(leader, 1);
@@ -460,7 +460,7 @@ fn a_member_that_does_not_understand_an_entry_hands_over_and_refuses_its_clients
 }
 
 #[test]
-fn a_disk_that_hangs_shows_and_costs_the_leadership() {
+fn hung_disk_is_reported_and_ends_leadership() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.hung.insert(id(leader));
@@ -470,9 +470,9 @@ fn a_disk_that_hangs_shows_and_costs_the_leadership() {
     assert_ne!(cluster.members[&id(leader)].seen().role, Role::Leader);
 }
 
-/// Each try would write until there is no room, for as long as there is none.
+/// Each attempt fills the disk, for as long as it is nearly full.
 #[test]
-fn a_snapshot_that_cannot_be_written_is_tried_again_ever_more_rarely() {
+fn failed_snapshot_write_is_retried_with_backoff() {
     let base = SnapshotMeta { last: EntryId::default(), config: Configuration::of_voters([id(1)]) };
     let restored = Restored {
         hard_state: HardState::default(),
@@ -499,7 +499,7 @@ fn a_snapshot_that_cannot_be_written_is_tried_again_ever_more_rarely() {
     assert!(rests[0] <= 70, "the first comes soon: {rests:?}");
     assert!(rests.windows(2).all(|pair| pair[0] <= pair[1] + 8), "{rests:?}");
     assert!(rests[8].abs_diff(longest) <= 8, "{rests:?}");
-    // One that succeeds ends it.
+    // A success resets the backoff.
     while !replica.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)) {
         replica.handle(Event::Tick);
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::raft::{Proposal, RequestId};
 
-/// With a leader that has room for so many bytes, of which each member takes its share to be
+/// A cluster whose leader accepts a limited number of bytes. Each member computes its share from
 /// `share_of`.
 fn cluster(leader: u64, room_bytes: usize, share_of: usize) -> Cluster {
     Cluster::with(|member| {
@@ -35,7 +35,7 @@ fn ticket_of(data: &Bytes) -> u8 {
     request.key[0]
 }
 
-/// Lets member 1 lead, whatever the chances are.
+/// Makes member 1 the leader, independent of random timeouts.
 fn lead(cluster: &mut Cluster) {
     cluster.down = [id(2), id(3)].into();
     cluster.tick(70);
@@ -51,7 +51,7 @@ fn lead(cluster: &mut Cluster) {
 }
 
 #[test]
-fn clients_who_write_more_than_fits_wait_and_are_served_in_order() {
+fn excess_writes_wait_and_are_served_in_order() {
     let mut cluster = cluster(1, 600, 600);
     lead(&mut cluster);
     for reply in 0..20 {
@@ -70,7 +70,7 @@ fn clients_who_write_more_than_fits_wait_and_are_served_in_order() {
 }
 
 #[test]
-fn what_a_leader_has_no_room_for_had_no_effect_and_is_passed_on_again() {
+fn proposal_refused_by_a_full_leader_is_forwarded_again() {
     let mut cluster = cluster(1, 400, 1 << 20);
     lead(&mut cluster);
     for reply in 0..30 {
@@ -86,7 +86,7 @@ fn what_a_leader_has_no_room_for_had_no_effect_and_is_passed_on_again() {
 }
 
 #[test]
-fn what_finds_no_room_in_time_is_told_so() {
+fn proposal_that_times_out_in_the_queue_is_refused() {
     let mut cluster = cluster(1, 1400, 1400);
     lead(&mut cluster);
     cluster.hung = [id(2), id(3)].into();
@@ -101,7 +101,7 @@ fn what_finds_no_room_in_time_is_told_so() {
 }
 
 #[test]
-fn what_is_no_command_is_not_appended_whoever_passes_it_on() {
+fn undecodable_forwarded_proposal_is_not_appended() {
     let mut cluster = cluster(1, 1 << 20, 1 << 20);
     lead(&mut cluster);
     let term = cluster.members[&id(1)].raft().term();

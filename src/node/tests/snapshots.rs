@@ -25,7 +25,7 @@ impl Follower {
         writer.finish_received().map(drop)
     }
 
-    /// Takes a message, and writes what follows from it.
+    /// Handles a message, and executes the resulting writes.
     fn hear(&mut self, from: u64, term: u64, body: Body) {
         self.replica.handle(message(from, term, body));
         loop {
@@ -54,9 +54,9 @@ fn message(from: u64, term: u64, body: Body) -> Event<u32> {
     Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
 }
 
-/// The old leader sends its snapshot to the end, and the disk has room for one at a time.
+/// The old leader completes its transfer, and the disk has space for one snapshot only.
 #[test]
-fn an_ignored_snapshot_makes_room_for_that_of_the_next_leader() {
+fn ignored_snapshot_does_not_block_the_next_leaders() {
     let (disk, identity) = (SimDisk::new(1), Identity { cluster_id: 7, node_id: id(1) });
     let options = Options {
         segment_bytes: 8192,
@@ -89,7 +89,7 @@ fn an_ignored_snapshot_makes_room_for_that_of_the_next_leader() {
     assert_eq!(latest.meta, new);
 }
 
-/// Does what `replica` wants of its disk and its state machine. Returns the other effects.
+/// Executes the disk and apply effects of `replica`. Returns the other effects.
 fn settle(replica: &mut Replica<u32>) -> Vec<Effect<u32>> {
     let mut others = Vec::new();
     loop {
@@ -113,7 +113,7 @@ fn settle(replica: &mut Replica<u32>) -> Vec<Effect<u32>> {
 
 /// Each transfer would fail at the same place.
 #[test]
-fn a_leader_replaces_a_snapshot_that_it_cannot_read_before_it_sends_one_again() {
+fn leader_replaces_an_unreadable_snapshot_before_resending() {
     let config_of_two =
         Configuration { learners: [id(2)].into(), ..Configuration::of_voters([id(1)]) };
     let last = EntryId { index: Index(100), term: Term(1) };

@@ -15,7 +15,8 @@ use tracing::{info, warn};
 /// Less free space than this is low: the next snapshot, which follows deletions, needs some.
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
-/// What is known of the free space, shared between threads. Before the first check, it is enough.
+/// The state of the free space, shared between threads. It counts as sufficient until the first
+/// check.
 #[derive(Clone, Debug, Default)]
 pub struct DiskSpace(Arc<State>);
 
@@ -53,7 +54,7 @@ impl DiskSpace {
         self.0.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// Records what the system reports. Once low, the space counts as low until it is twice
+    /// Records the free space. Once low, the space counts as low until it is twice
     /// [`FREE_BYTES_MIN`].
     pub fn record_free_bytes(&self, free_bytes: u64) {
         let least_bytes = if self.is_low() { 2 * FREE_BYTES_MIN } else { FREE_BYTES_MIN };
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_is_short_until_there_is_clearly_more() {
+    fn low_space_clears_with_hysteresis() {
         let space = DiskSpace::default();
         assert!(!space.is_short(), "it was not checked yet");
         space.record_free_bytes(FREE_BYTES_MIN);
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_short_while_the_log_lacks_some_whatever_the_system_reports() {
+    fn full_log_means_low_space_despite_free_bytes() {
         let space = DiskSpace::default();
         space.record_free_bytes(1 << 40);
         space.set_log_state(true, false);

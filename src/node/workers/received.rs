@@ -29,7 +29,7 @@ impl<D: Disk> Receiving<D> {
     ///
     /// # Errors
     ///
-    /// When the disk fails, or the content is no state.
+    /// If the disk fails, or the content is invalid.
     pub fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
         mutate!(SnapshotUnread => return Ok(self.writer.write(piece)?));
         let id = self.last;
@@ -41,7 +41,7 @@ impl<D: Disk> Receiving<D> {
     ///
     /// # Errors
     ///
-    /// When the disk fails, or something of the state is missing.
+    /// If the disk fails, or the content is incomplete.
     pub fn finish(self) -> Result<SnapshotInfo, Error> {
         let Self { writer, import, last: id } = self;
         mutate!(SnapshotUnread => return Ok(writer.finish_received()?));

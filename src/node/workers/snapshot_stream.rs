@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::kv::{self, Machine, SnapshotCursor, SnapshotImport};
 use crate::sync::RwLockExt;
 
-/// About how much of the state is read while the store's lock is held once.
+/// The approximate bytes read under one hold of the store's lock.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The longest valid chunk: one version can be as large as a request.
@@ -46,7 +46,7 @@ impl Import {
     ///
     /// # Errors
     ///
-    /// When the content is not made of chunks with their heads.
+    /// If the content is not a sequence of length-prefixed chunks.
     pub fn take(&mut self, piece: &[u8]) -> Result<(), kv::SnapshotError> {
         self.pending.extend_from_slice(piece);
         while let Some(head) = self.pending.first_chunk::<4>() {
@@ -67,7 +67,7 @@ impl Import {
     /// The machine, once all pieces are taken, as of log index `applied`.
     pub fn finish(self, applied: u64) -> Result<Machine, kv::SnapshotError> {
         if !self.pending.is_empty() {
-            return Err(kv::SnapshotError::Invalid("it ends within a chunk"));
+            return Err(kv::SnapshotError::Invalid("the content ends within a chunk"));
         }
         Ok(Machine::restore(self.chunks.finish()?, applied))
     }

@@ -40,7 +40,7 @@ pub struct Saving<D: Disk> {
 }
 
 impl<D: Disk> Saving<D> {
-    /// Begins the file. Received snapshots that are left and not needed make room for it.
+    /// Begins the file, after removing unneeded received snapshots to free space.
     ///
     /// # Errors
     ///
@@ -71,9 +71,9 @@ impl<D: Disk> Saving<D> {
     }
 }
 
-/// What the snapshot writer needs.
+/// The inputs of the snapshot writer.
 pub struct Snapshotter<D: Disk> {
-    /// The state.
+    /// The state machine.
     pub machine: Arc<RwLock<Machine>>,
     /// Where snapshots are kept.
     pub snapshots: SnapshotStore<D>,
@@ -132,13 +132,13 @@ impl<D: Disk> Snapshotter<D> {
 /// Why a snapshot was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk.
+    /// The disk failed.
     #[error(transparent)]
     Storage(#[from] storage::Error),
-    /// The node ends, and does not wait.
-    #[error("the node is ending")]
+    /// The node is stopping.
+    #[error("the node is stopping")]
     Ending,
-    /// The state.
+    /// The export of the state failed.
     #[error(transparent)]
     Export(#[from] kv::SnapshotError),
 }

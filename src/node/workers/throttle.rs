@@ -31,7 +31,7 @@ impl Throttle {
     }
 }
 
-/// The pause after a step that took so long.
+/// The pause after a step of length `worked`.
 pub(crate) fn rest_after(worked: Duration) -> Duration {
     worked.min(REST_MAX)
 }
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_disk_is_not_waited_for_again() {
+    fn throttle_does_not_pause_for_a_slow_disk() {
         assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(1));
         assert_eq!(rest_after(Duration::from_secs(5)), REST_MAX);
     }

@@ -41,7 +41,7 @@ impl RaftNode {
     /// A reply of a follower has arrived. `None` if `from` is not one.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
         let ticks_since_contact = self.role.progress(from)?.ticks_since_contact;
-        // Only then can this end a notable silence of the quorum.
+        // Only in this case can the reply end a significant silence of the quorum.
         let overdue = ticks_since_contact > self.config.heartbeat_ticks;
         let before =
             if overdue { self.quorum_silence(|one| one.ticks_since_contact) } else { None };

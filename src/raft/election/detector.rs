@@ -28,11 +28,11 @@ use crate::raft::config::Config;
 use crate::raft::testing::state_encoding::StateEncoder;
 use crate::raft::types::NodeId;
 
-/// The longest stretched timeouts, in hundredths of the configured ones.
+/// The maximum stretch of the timeouts, in percent of the configured ones.
 pub const STRETCH_PERCENT_MAX: u32 = 800;
 
-/// For how long after the beginning of its silence a suspect may turn out to be alive, in longest
-/// configured election timeouts. A longer silence is an outage, which needs an election.
+/// The longest silence after which a suspect still counts as alive, in multiples of the longest
+/// configured election timeout. A longer silence is an outage, which needs an election.
 const SUSPECT_TIMEOUTS: u32 = 4;
 
 /// Delays are kept in fractions of a tick, so that they decay slowly.
@@ -84,7 +84,7 @@ impl Detector {
         }
     }
 
-    /// `leader` was silent for so long that an election began, with its connection standing.
+    /// The silence of `leader` started an election, although its connection is up.
     pub fn suspect(&mut self, leader: NodeId, ticks_since_contact: u32) {
         self.suspect = Some(Suspect { leader, ticks_since_contact });
     }
@@ -124,7 +124,7 @@ impl Detector {
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { longest, second, suspect } = self;
         let suspect = suspect.as_ref();
-        // It decides nothing but how many ticks a silence may last.
+        // It affects only the length of timeouts.
         if out.counts_ticks() {
             out.number(*longest);
             out.number(*second);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn punctual_heartbeats_and_one_missed_now_and_then_change_nothing() {
+    fn occasional_missed_heartbeat_keeps_the_timeouts() {
         let mut detector = Detector::default();
         for gap in [0, 1, 9, 10, 11, 12, 20, 10, 20, 19, 20] {
             detector.observe(gap, &config());
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn one_outage_changes_nothing_and_a_second_stretches_the_time_outs_beyond_it() {
+    fn second_outage_stretches_the_timeouts() {
         let mut detector = Detector::default();
         detector.observe(55, &config());
         assert_eq!(detector.stretch_percent(&config()), 100);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stretch_is_bounded_and_goes_when_heartbeats_are_punctual_again() {
+    fn timeout_stretch_is_bounded_and_decays() {
         let mut detector = Detector::default();
         detector.observe(u32::MAX, &config());
         detector.observe(u32::MAX, &config());
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_whose_message_arrives_soon_was_alive() {
+    fn prompt_message_marks_a_suspicion_as_false() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspect_whose_connection_broke_or_that_stays_silent_had_crashed() {
+    fn broken_connection_or_silence_confirms_a_suspicion() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);

@@ -16,7 +16,7 @@
 //!
 //! A vote takes a sync at the candidate and then one at the voter, which on a slow disk is far
 //! longer than an election timeout. So no timer runs while term and vote are written, a candidate
-//! allows the voters for the time that its own disk took, and elections that get no answer back
+//! extends its timeout by the time that its own sync took, and elections that get no answer back
 //! off.
 
 pub(crate) mod check_quorum;
@@ -39,18 +39,18 @@ use super::types::{EntryId, NodeId, Term};
 /// ordinary election takes far fewer.
 const PRE_VOTES_AT_FULL_PACE: u32 = 8;
 
-/// How often it doubles at most. The others may lose their leader too and need this member for a
-/// quorum: they must not wait for long.
+/// Maximum number of doublings of that backoff. The others may lose their leader too and need this
+/// member for a quorum: they must not wait for long.
 const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
 
-/// How often the timeout of a candidate doubles at most, while elections get no answer.
+/// Maximum number of doublings of a candidate's timeout, while elections get no reply.
 const ELECTION_DOUBLINGS_MAX: u32 = 4;
 
 /// A voter may need two syncs, for the term and for the vote.
 const VOTER_SYNCS: u32 = 2;
 
-/// The most that a candidate's own sync counts for, in longest election timeouts. A disk that hung
-/// says nothing about the others.
+/// The cap on the measured sync time, in multiples of the longest election timeout. A disk that
+/// hung says nothing about the others.
 const SYNC_TIMEOUTS_MAX: u32 = 10;
 
 /// The kinds of campaign (etcd's `CampaignType`).
@@ -81,7 +81,7 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Whether election timers stand still, because this member's messages wait for its disk.
+    /// Whether election timers are paused, because this member's messages wait for its disk.
     pub(super) fn awaits_hard_state(&self) -> bool {
         mutate!(TimerRunsInSync => return false);
         !self.disk.hard_state_durable()
@@ -119,7 +119,7 @@ impl RaftNode {
         if self.promotable() && !self.skips_campaign() {
             self.start_pre_vote(cause);
         } else {
-            // It may not lead, or not yet. Its leader counts as lost all the same.
+            // It may not lead, or not yet. Its leader still counts as lost.
             self.become_follower(None);
         }
     }
@@ -194,7 +194,7 @@ impl RaftNode {
         self.rng.between(self.config.election_ticks_min, self.config.election_ticks_max)
     }
 
-    /// The shortest election timeout in force: candidates are refused for so long after the last
+    /// The shortest election timeout in force: candidates are refused for this long after the last
     /// message of a leader.
     pub fn election_ticks_min(&self) -> u32 {
         self.detector.stretched(self.config.election_ticks_min, &self.config)
@@ -262,7 +262,8 @@ impl RaftNode {
         let granted = self.is_up_to_date(request)
             && self.may_vote()
             && if pre_vote { self.grants_pre_vote(request) } else { self.grants_vote(request) };
-        mutate!(LearnerMute => let granted = granted && self.membership.current().is_voter(self.config.id));
+        mutate!(LearnerMute if !self.membership.current().is_voter(self.config.id)
+            => let granted = false);
         self.out.note(Notice::VoteAnswered { candidate, term, pre_vote, granted });
         let body = Body::Vote { granted, pre_vote };
         if !granted {
@@ -349,7 +350,7 @@ impl RaftNode {
         self.become_follower(None);
         if let Some(follower) = self.role.follower_mut() {
             follower.campaign_in_ticks = Some(delay_ticks);
-            // No leader is known, so its silence means nothing before that.
+            // No leader is known, so no silence is measured until then.
             follower.timeout_ticks = follower.timeout_ticks.max(delay_ticks);
         }
     }

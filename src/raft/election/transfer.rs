@@ -101,7 +101,8 @@ impl RaftNode {
         mutate!(TransferTooEarly => let caught_up = true);
         if transfer.target == peer && caught_up && (again || !transfer.ordered) {
             transfer.ordered = true;
-            // The others first: they refuse the candidate until a heartbeat has named it.
+            // The other voters get a heartbeat first: they refuse the candidate until a heartbeat
+            // has named it.
             let voters: Vec<NodeId> = self.other_voters().filter(|voter| *voter != peer).collect();
             for voter in voters {
                 self.send_heartbeat(voter);

@@ -25,7 +25,7 @@ use super::types::{Entry, EntryId, Index, PersistSeq, Term};
 #[cfg(feature = "sim")]
 use super::testing::state_encoding::StateEncoder;
 
-/// Entries that are discarded in one step: about a millisecond.
+/// Maximum number of entries discarded in one step: about a millisecond.
 const DISCARDED_AT_ONCE_MAX: usize = 16_384;
 
 /// Entries after `base`, and the cursors.
@@ -99,17 +99,17 @@ impl Log {
         self.entries.back().map_or(self.base, |entry| entry.id)
     }
 
-    /// Up to where the disk holds this log.
+    /// The last durable index.
     pub fn persisted(&self) -> Index {
         self.persisted
     }
 
-    /// Up to where it is known to be committed.
+    /// The commit index.
     pub fn committed(&self) -> Index {
         self.committed
     }
 
-    /// Up to where the state machine has it.
+    /// The last applied index.
     pub fn applied(&self) -> Index {
         self.applied
     }
@@ -213,7 +213,7 @@ impl Log {
     /// A snapshot that ends with `last` replaces the whole log (§7).
     pub fn restore(&mut self, last: EntryId) {
         assert!(last.index > self.committed, "a snapshot is newer than the commit index");
-        // What was committed is part of the snapshot. Nothing else on disk counts until the
+        // The committed entries are part of the snapshot. Nothing else on disk counts until the
         // snapshot is durable too.
         self.persisted = self.persisted.min(self.committed);
         mutate!(SnapshotUnsaved => self.persisted = last.index);

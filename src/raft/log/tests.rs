@@ -22,9 +22,9 @@ fn begin(log: &mut Log, seq: u64) -> Vec<EntryId> {
 }
 
 #[test]
-fn the_highest_possible_entry_skips_whole_terms() {
+fn conflict_hint_skips_whole_terms() {
     let log = log(&[1, 1, 4, 4, 5, 5, 6]);
-    // Given what the other log has at `limit`, the highest entry here that both could share.
+    // The highest entry here that a log with the entry `limit` could share.
     let table = [
         (id(7, 6), id(7, 6)),
         (id(9, 9), id(7, 6)),
@@ -43,7 +43,7 @@ fn the_highest_possible_entry_skips_whole_terms() {
 }
 
 #[test]
-fn entries_are_held_up_to_a_conflict_or_the_end() {
+fn matching_entries_are_counted_up_to_a_conflict() {
     let log = log(&[1, 1, 2]);
     assert_eq!(log.count_held(&[entry(2, 1), entry(3, 2), entry(4, 2)]), 2);
     assert_eq!(log.count_held(&[entry(2, 1), entry(3, 3)]), 1);
@@ -51,7 +51,7 @@ fn entries_are_held_up_to_a_conflict_or_the_end() {
 }
 
 #[test]
-fn beyond_memory_nothing_is_possible() {
+fn compacted_entries_give_no_conflict_hint() {
     let log = Log::new(id(5, 3), vec![entry(6, 4)], Index(5), Index(5));
     assert_eq!(log.highest_possible(id(6, 4)), id(6, 4));
     assert_eq!(log.highest_possible(id(6, 3)), id(5, 3));
@@ -63,7 +63,7 @@ fn beyond_memory_nothing_is_possible() {
 }
 
 #[test]
-fn slices_are_bounded_but_never_empty_handed() {
+fn slices_are_bounded_but_never_empty() {
     let log = log(&[1; 6]);
     let size = entry(1, 1).size_bytes();
     assert_eq!(log.slice(Index(2), Index(6), 0).len(), 1);
@@ -74,7 +74,7 @@ fn slices_are_bounded_but_never_empty_handed() {
 }
 
 #[test]
-fn a_write_that_was_overtaken_vouches_only_for_what_is_left() {
+fn truncated_write_persists_only_the_remaining_entries() {
     let mut log = log(&[]);
     (1..=3).for_each(|index| log.append(entry(index, 1)));
     assert_eq!(begin(&mut log, 1), [id(1, 1), id(2, 1), id(3, 1)]);
@@ -89,7 +89,7 @@ fn a_write_that_was_overtaken_vouches_only_for_what_is_left() {
 }
 
 #[test]
-fn a_batch_is_bounded_and_the_rest_is_for_the_next() {
+fn entries_beyond_the_batch_limit_go_into_the_next() {
     let mut log = log(&[1]);
     (2..=6).for_each(|index| log.append(entry(index, 1)));
     let two = 2 * entry(2, 1).size_bytes();
@@ -107,7 +107,7 @@ fn a_batch_is_bounded_and_the_rest_is_for_the_next() {
 }
 
 #[test]
-fn a_snapshot_is_durable_when_its_own_batch_is() {
+fn snapshot_is_durable_with_its_own_batch() {
     let mut log = log(&[1, 1]);
     (3..=9).for_each(|index| log.append(entry(index, 1)));
     begin(&mut log, 1);
@@ -128,7 +128,7 @@ fn a_snapshot_is_durable_when_its_own_batch_is() {
 }
 
 #[test]
-fn apply_is_handed_what_is_committed_and_durable_at_its_own_pace() {
+fn only_committed_durable_entries_are_applied_within_the_limit() {
     let mut log = log(&[1, 1, 1, 1]);
     let size = entry(1, 1).size_bytes();
     log.append(entry(5, 1));
@@ -147,7 +147,7 @@ fn apply_is_handed_what_is_committed_and_durable_at_its_own_pace() {
 }
 
 #[test]
-fn compaction_forgets_what_is_applied() {
+fn compaction_drops_applied_entries() {
     let mut log = log(&[1, 1, 2, 2]);
     log.commit_to(Index(3));
     log.take_committed(1000);
@@ -164,14 +164,14 @@ fn compaction_forgets_what_is_applied() {
 
 #[test]
 #[should_panic(expected = "a committed entry never changes")]
-fn what_is_committed_cannot_be_cut() {
+fn committed_entries_cannot_be_truncated() {
     let mut log = log(&[1, 1]);
     log.commit_to(Index(2));
     log.truncate(Index(2));
 }
 
 #[test]
-fn a_commit_hint_beyond_a_torn_log_counts_up_to_its_end() {
+fn commit_hint_is_clamped_to_a_torn_log() {
     let log = Log::new(EntryId::default(), vec![entry(1, 1)], Index(7), Index(0));
     assert_eq!(log.committed(), Index(1));
 }

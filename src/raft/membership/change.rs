@@ -11,14 +11,15 @@ use thiserror::Error;
 use crate::raft::types::{Attributes, Configuration, DirectoryId, NodeId};
 use crate::testpoints::mutate;
 
-/// Most members of a cluster, learners included. Each costs the leader a stream.
+/// Maximum number of members, learners included. Each costs the leader a stream.
 pub const MEMBERS_MAX: usize = 64;
 
-/// Most changes in one request.
+/// Maximum number of changes in one request.
 pub const CHANGES_MAX: usize = 16;
 
-/// Most removed ids that a configuration lists, since the list is copied with every change. Beyond
-/// that the lowest are dropped, and every id up to them that is not a member's counts as removed.
+/// Maximum number of removed ids that a configuration lists, since the list is copied with every
+/// change. Beyond that the lowest are dropped, and every id up to them that is not a member's
+/// counts as removed.
 pub const REMOVED_MAX: usize = 256;
 
 /// Longest address in bytes: a DNS name, a colon and a port.
@@ -111,13 +112,13 @@ pub enum ChangeError {
     #[error("no member has this id")]
     Unknown,
     /// It is a voter already.
-    #[error("the member is no learner")]
+    #[error("the member is not a learner")]
     NotLearner,
     /// The learner lacks too much of the log.
     #[error("the learner has not caught up")]
     NotCaughtUp,
     /// The voters that are in touch would make no quorum.
-    #[error("the voters that are in touch would make no quorum")]
+    #[error("the reachable voters would not form a quorum")]
     NoQuorum,
     /// The data directory that is said to be lost is in use.
     #[error("the member is in touch: its data directory is not lost")]
@@ -232,7 +233,7 @@ impl Configuration {
         self.removed.insert(id);
         while self.removed.len() > REMOVED_MAX {
             let lowest = self.removed.pop_first().expect("more than the most");
-            // One of the first members may go after hundreds of later ones.
+            // An initial member may be removed after hundreds of later ones.
             self.removed_upto = self.removed_upto.max(lowest.get());
         }
         Ok(())
@@ -288,7 +289,7 @@ mod tests {
     const VOTER: TargetRole = TargetRole::Voter { replaces: None };
 
     #[test]
-    fn each_directory_of_a_member_is_later_than_the_lost_ones() {
+    fn replacement_directory_is_later_than_all_lost_ones() {
         let rejoin = |random| Change::Rejoin { id: id(2), directory: DirectoryId::new(0, random) };
         let second = three().changed(&[rejoin(7)]).expect("a member");
         let third = second.changed(&[rejoin(8)]).expect("a member");
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_learns_first_and_becomes_a_voter_through_both_majorities() {
+    fn new_member_starts_as_learner_and_is_promoted_by_joint_consensus() {
         let learning = three().changed(&[add(4, VOTER)]).expect("room for it");
         assert_eq!(learning.learners, [id(4)].into());
         assert_eq!(learning.promoting, [(id(4), None)].into());
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_comes_and_goes_in_one_step() {
+    fn replacement_adds_and_removes_in_one_step() {
         let role = TargetRole::Voter { replaces: Some(id(1)) };
         let learning = three().changed(&[add(4, role)]).expect("room for it");
         assert!(learning.voters.contains(&id(1)), "it stays until the other can vote");
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_member_says_of_itself_goes_when_it_goes_and_changes_nothing_else() {
+    fn published_attributes_change_nothing_else_and_leave_with_the_member() {
         let attributes = Attributes { name: "two".to_owned(), client_addr: "two:2379".to_owned() };
         let says = |raw| Change::Publish { id: id(raw), attributes: attributes.clone() };
         let told = three().changed(&[says(2)]).expect("a member");
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_counts_as_removed_however_many_members_came_and_went() {
+    fn removed_id_stays_removed_after_many_changes() {
         let last = 4 + 2 * REMOVED_MAX as u64;
         let replaced = (4..last).fold(three(), |config, raw| {
             let added = config.changed(&[add(raw, TargetRole::Learner)]).expect("room for it");
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_member_votes_alone_whatever_was_under_way() {
+    fn forced_single_voter_discards_pending_changes() {
         let addresses = [1, 2, 3].map(|raw| (id(raw), format!("node{raw}:5001"))).into();
         let three = Configuration { addresses, ..three() };
         let role = TargetRole::Voter { replaces: Some(id(1)) };
@@ -394,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_were_left_behind_return_with_new_directories_only() {
+    fn abandoned_members_rejoin_only_with_new_directories() {
         let again = DirectoryId::new(4, 8);
         let config = Configuration { directories: [(id(3), again)].into(), ..three() };
         let alone = config.alone(id(1));
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_changes_are_refused() {
         let with_learner = three().changed(&[add(4, TargetRole::Learner)]).expect("room for it");
         let moved = Change::UpdateAddress { id: id(2), address: "node4:5001".to_owned() };
         let same = Change::UpdateAddress { id: id(4), address: "node4:5001".to_owned() };

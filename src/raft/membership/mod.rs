@@ -21,12 +21,12 @@ pub struct Membership {
     base: Configuration,
     /// Ascending by index, all beyond the base.
     changes: VecDeque<(Index, Configuration)>,
-    /// Another is in force than at the last [`take_changed`](Self::take_changed).
+    /// The configuration in force has changed since the last [`take_changed`](Self::take_changed).
     news: bool,
 }
 
 impl Membership {
-    /// In force: `base`, as of the start of the log.
+    /// Starts with `base`, the configuration at the beginning of the log.
     pub fn new(base: Configuration) -> Self {
         Self { base, changes: VecDeque::new(), news: false }
     }
@@ -36,7 +36,7 @@ impl Membership {
         self.changes.back().map_or(&self.base, |(_, config)| config)
     }
 
-    /// Where the configuration in force stands in the log; 0 if it is as old as the log.
+    /// The index of the configuration in force. 0 if it precedes the log.
     pub fn since(&self) -> Index {
         self.changes.back().map_or(Index(0), |(index, _)| *index)
     }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_what_is_in_force_and_a_snapshot_replaces_it() {
+    fn current_configuration_survives_compaction_until_a_snapshot_replaces_it() {
         let mut membership = Membership::new(voters(&[1]));
         membership.append(&entry(2, config(&[1, 2])));
         membership.append(&entry(4, config(&[1, 2, 3])));

@@ -94,7 +94,7 @@ impl RaftNode {
     }
 
     /// Whether the cluster would be available under `target`: its new voters hold the data, a
-    /// quorum is reachable, and no data directory is given up that is in use.
+    /// quorum is reachable, and no data directory in use is replaced.
     fn check_feasible(
         &self,
         present: &Configuration,
@@ -140,8 +140,8 @@ impl RaftNode {
         logged.is_none_or(|logged| logged == reached) || overridden && !moves
     }
 
-    /// Whether a voter was heard from lately. One that has not replied to this leader yet was not,
-    /// though a new leader does not count it as silent at first.
+    /// Whether a voter was heard from lately. A voter that has not replied to this leader yet does
+    /// not count, although a new leader does not treat it as silent at first.
     fn in_touch(&self, voter: NodeId) -> bool {
         let silent_max = self.config.election_ticks_max;
         voter == self.config.id
@@ -171,7 +171,7 @@ impl RaftNode {
         let Some(leader) = self.role.leader_mut() else {
             unreachable!("only the leader changes the membership");
         };
-        // What the lost data directories held is not there any more.
+        // The entries of the lost data directories are gone.
         for peer in replaced {
             leader.peers.remove(&peer);
             self.forwards.forget(peer);

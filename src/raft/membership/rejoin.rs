@@ -24,7 +24,8 @@ use crate::raft::types::{Configuration, DirectoryId, NodeId};
 use crate::testpoints::{Mark, mark, mutate};
 
 impl RaftNode {
-    /// Whether this member may vote and campaign: it has what its votes must account for.
+    /// Whether this member may vote and campaign. After a lost disk, its log must name the new
+    /// directory first.
     pub fn may_vote(&self) -> bool {
         mutate!(RejoinedVotesEarly => return true);
         match self.membership.current().directories.get(&self.config.id) {

@@ -9,7 +9,7 @@ use crate::testpoints::mutate;
 #[cfg(feature = "sim")]
 use crate::raft::testing::state_encoding::StateEncoder;
 
-/// Rounds in progress, at most.
+/// Maximum number of rounds in progress.
 const ROUNDS_MAX: usize = 16;
 
 /// The next round starts once the latest has lasted this many ticks. On a local network it is over
@@ -87,8 +87,8 @@ impl ReadRounds {
         Some(self.round)
     }
 
-    /// A quorum confirmed `round`, and with it all before. Returns their reads, each with its
-    /// index.
+    /// A quorum confirmed `round`, and with it all earlier rounds. Returns their reads, each with
+    /// its index.
     pub fn confirmed(&mut self, round: u64) -> Vec<(RequestId, Index)> {
         let count = self.current.iter().take_while(|one| one.number <= round).count();
         let reads_of =
@@ -122,12 +122,12 @@ impl ForwardedReads {
         self.waiting_ticks.contains_key(&id) || self.pending() < pending_max
     }
 
-    /// One is forwarded, perhaps again.
+    /// Records a forwarded read, or its repetition.
     pub fn add(&mut self, id: RequestId) {
         self.waiting_ticks.insert(id, 0);
     }
 
-    /// One is answered. False if no caller waits for it.
+    /// Removes an answered read. False if no caller waits for it.
     pub fn remove(&mut self, id: RequestId) -> bool {
         self.waiting_ticks.remove(&id).is_some()
     }
@@ -148,7 +148,7 @@ impl ForwardedReads {
         lost
     }
 
-    /// All of them: the leader is lost.
+    /// Removes all reads, since the leader is lost.
     pub fn abandon(self) -> Vec<RequestId> {
         self.waiting_ticks.into_keys().collect()
     }
@@ -188,7 +188,7 @@ mod tests {
     use crate::raft::types::NodeId;
 
     #[test]
-    fn a_round_that_takes_long_does_not_hold_up_the_next() {
+    fn slow_round_does_not_delay_the_next() {
         let id = |sequence| RequestId { origin: NodeId::new(1).expect("positive"), sequence };
         let mut rounds = ReadRounds::default();
         rounds.add(id(1));

@@ -14,7 +14,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::progress::Progress;
 
 impl RaftNode {
-    /// Commits what a quorum holds, if its last entry is of this term.
+    /// Commits the entries that a quorum holds, if the last of them is of this term.
     pub(crate) fn advance_commit(&mut self) {
         let Some(leader) = self.role.leader() else { return };
         let (id, config) = (self.config.id, self.membership.current());

@@ -73,7 +73,7 @@ impl RaftNode {
         if confirms {
             self.set_pending_ack(upto);
         }
-        // What comes after `upto` has not been compared with the leader's log.
+        // Entries after `upto` have not been compared with the leader's log.
         self.log.commit_to(commit.min(upto));
     }
 
@@ -95,8 +95,8 @@ impl RaftNode {
         true
     }
 
-    /// Removes from an append what is committed here, which the leader of this term has as well
-    /// (§5.4).
+    /// Removes from an append the entries that are committed here, which the leader of this term
+    /// has as well (§5.4).
     fn skip_committed(&self, prev: EntryId, mut entries: Vec<Entry>) -> (EntryId, Vec<Entry>) {
         let committed = self.log.committed();
         let Some(excess) = committed.0.checked_sub(prev.index.0).filter(|excess| *excess > 0)
@@ -153,7 +153,8 @@ impl RaftNode {
         if in_full {
             follower.pending_ack = None;
         }
-        // In part as well: in a steady stream of appends, some entry is always not durable yet.
+        // Partial acknowledgements are needed: in a steady stream of appends, some entry is never
+        // durable yet.
         if in_full || last > follower.confirmed {
             if !in_full {
                 mark(Mark::ConfirmedInPart);

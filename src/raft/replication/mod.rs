@@ -105,7 +105,7 @@ impl RaftNode {
 
     /// `from` holds the log up to `last`.
     pub(super) fn handle_appended(&mut self, from: NodeId, last: Index) {
-        // No follower can hold what this leader does not.
+        // A follower cannot hold entries that this leader lacks.
         if last > self.log.last().index {
             return;
         }
@@ -171,7 +171,7 @@ impl RaftNode {
         self.send(peer, Body::Append { prev, entries: Vec::new(), commit });
     }
 
-    /// Sends to each follower what its progress allows.
+    /// Sends to each follower as much as its progress allows.
     pub(super) fn replicate(&mut self) {
         let Some(leader) = self.role.leader_mut() else { return };
         let mut messages = Vec::new();
@@ -192,7 +192,7 @@ impl RaftNode {
         }
     }
 
-    /// The connection to a follower broke: what was on its way may be lost.
+    /// The connection to a follower broke: messages in flight may be lost.
     pub(super) fn follower_link_lost(&mut self, peer: NodeId) {
         if let Some(progress) = self.role.progress_mut(peer) {
             progress.link_lost();
@@ -200,7 +200,8 @@ impl RaftNode {
     }
 }
 
-/// Sends what one follower lacks and has room for. True if it needs a snapshot instead.
+/// Sends the entries that one follower lacks, within its window. True if it needs a snapshot
+/// instead.
 fn replicate_to(
     progress: &mut Progress,
     log: &Log,

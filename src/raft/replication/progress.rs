@@ -80,18 +80,18 @@ impl CatchUpRound {
     }
 }
 
-/// The longest delay between two failed snapshots is this power of two times the first.
+/// Maximum number of doublings of the backoff after failed snapshots.
 const SNAPSHOT_REST_DOUBLINGS_MAX: u32 = 6;
 
-/// How entries travel to it.
+/// The replication state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ProgressState {
-    /// It is not known where its log agrees: one message at a time.
+    /// The match point is unknown: one message at a time.
     Probe {
         /// The last entry that was sent. Nothing more is sent until there is a reply.
         unanswered: Option<Index>,
     },
-    /// Its log agrees up to what was sent: stream.
+    /// The log matches up to the last sent entry: appends are streamed.
     Replicate(Inflights),
     /// It waits for a snapshot.
     Snapshot {
@@ -100,7 +100,7 @@ pub enum ProgressState {
     },
 }
 
-/// Appends on their way, oldest first.
+/// Appends in flight, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inflights {
     /// Index of the last entry, and bytes, of each.
@@ -109,12 +109,12 @@ pub struct Inflights {
 }
 
 impl Inflights {
-    /// Whether one more has to wait.
+    /// Whether the window is full.
     pub fn is_full(&self, messages_max: usize, bytes_max: usize) -> bool {
         self.messages.len() >= messages_max || self.bytes >= bytes_max
     }
 
-    /// One more is on its way, ending with `last`.
+    /// Adds an append that ends with `last`.
     pub fn push(&mut self, last: Index, bytes: usize) {
         self.bytes += bytes;
         self.messages.push_back((last, bytes));
@@ -158,12 +158,12 @@ impl Progress {
         self.next
     }
 
-    /// How entries travel to it.
+    /// The replication state.
     pub fn state(&self) -> &ProgressState {
         &self.state
     }
 
-    /// How entries travel to it, to be changed.
+    /// The replication state, mutably.
     pub(super) fn state_mut(&mut self) -> &mut ProgressState {
         &mut self.state
     }
@@ -180,7 +180,7 @@ impl Progress {
                 self.snapshot_arrived();
             }
             ProgressState::Snapshot { .. } => {
-                // Once the log reaches back to what it holds, it needs no snapshot.
+                // It needs no snapshot once the leader's log reaches back to its last entry.
                 if self.matched >= log_base {
                     self.next = self.matched.next();
                     self.state = ProgressState::Replicate(Inflights::default());
@@ -195,7 +195,7 @@ impl Progress {
     pub fn reject(&mut self, prev: Index, possible: Index) -> bool {
         match &mut self.state {
             ProgressState::Replicate(_) => {
-                // Something before `prev` was lost on the way.
+                // An append before `prev` was lost.
                 if prev <= self.matched {
                     return false;
                 }
@@ -224,7 +224,7 @@ impl Progress {
     pub fn link_lost(&mut self) {
         self.catch_up.kept_up = false;
         match &self.state {
-            // The second report of one broken connection: where to probe is known already.
+            // A second report of the same broken connection: the probe position is known already.
             ProgressState::Probe { .. } if self.matched == Index(0) => self.probe_from(self.next),
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {
                 let next = self.matched.next();
@@ -328,7 +328,7 @@ impl Progress {
         out.tick_count(*ticks);
         out.flag(*kept_up);
         out.flag(*loss_checked);
-        // Also where ticks are ignored: a tick of a leader ends a rest.
+        // Encoded even if ticks are ignored: a leader's tick ends the backoff.
         out.number(u64::from(*snapshot_failures));
         out.number(u64::from(*snapshot_rest_ticks));
         match state {
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_moves_back_by_the_hint_but_always_moves() {
+    fn probe_follows_the_hint_and_always_moves_back() {
         let mut progress = Progress::new(Index(11));
         assert!(progress.reject(Index(10), Index(4)));
         assert_eq!(progress.next(), Index(5));
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_ends_when_the_log_reaches_back_again() {
+    fn snapshot_state_ends_when_the_follower_reaches_the_log() {
         let mut progress = Progress::new(Index(1));
         progress.await_snapshot();
         assert!(!progress.reject(Index(0), Index(0)));
@@ -450,8 +450,8 @@ mod tests {
 
     #[test]
     fn a_rejection_counts_after_a_member_lost_its_disk() {
-        // Bug: its rejections counted as stale, since it had once acknowledged more, and it stayed
-        // empty for as long as the same leader led.
+        // Regression: its rejections counted as stale, since it had once acknowledged more, so it
+        // stayed empty under the same leader.
         let mut progress = Progress::new(Index(1));
         progress.confirm(Index(9), Index(0));
         progress.link_lost();

@@ -12,8 +12,8 @@ use crate::raft::node::RaftNode;
 use crate::raft::types::{Entry, EntryId, NodeId, Payload, Proposal, RequestId};
 use crate::testpoints::{Mark, mark, mutate};
 
-/// What the leader decides itself may take this much more room than what clients propose, as a part
-/// of that: however much they write, leases end in time.
+/// Extra capacity for the leader's own proposals, as a fraction of the clients' limit. So leases
+/// expire in time under any load.
 const RESERVED_PART: usize = 8;
 
 impl RaftNode {
@@ -58,7 +58,7 @@ impl RaftNode {
         }
     }
 
-    /// A leader refused what this member forwarded.
+    /// The leader refused requests that this member forwarded.
     pub(crate) fn handle_refused(&mut self, ids: Vec<RequestId>, why: Refusal) {
         let own = self.config.id;
         for id in ids.into_iter().filter(|id| id.origin == own) {
@@ -69,8 +69,8 @@ impl RaftNode {
         }
     }
 
-    /// Appends as many as fit, in order, if this member leads: with what is not applied, at most
-    /// `bytes_max`. Returns what did not, and why.
+    /// Appends proposals in order, if this member leads, until the unapplied entries reach
+    /// `bytes_max`. Returns the rest, and the reason.
     fn append_proposals(
         &mut self,
         proposals: Vec<Proposal>,
@@ -93,7 +93,7 @@ impl RaftNode {
             let waiting = self.log.unapplied_bytes();
             let total = waiting.saturating_add(entry.size_bytes());
             if waiting > 0 && total > bytes_max {
-                // Nor smaller ones after it: the order per origin is kept.
+                // Smaller proposals after it are refused too, to keep the order per origin.
                 let ids = std::iter::once(id).chain(proposals.map(|one| one.id)).collect();
                 return Some((ids, Refusal::Busy));
             }
@@ -102,7 +102,7 @@ impl RaftNode {
         None
     }
 
-    /// An entry of this term, to stand at the end of the log.
+    /// The next entry of the log, in this term.
     pub(crate) fn next_entry(&self, payload: Payload) -> Entry {
         Entry { id: EntryId { term: self.term, index: self.log.last().index.next() }, payload }
     }

@@ -20,9 +20,9 @@ const SNAPSHOT_PATIENCE_TIMEOUTS: u32 = 32;
 /// How much memory applied entries may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogCacheLimits {
-    /// Those that only an unreachable follower may need, in bytes.
+    /// Maximum bytes of entries that only an unreachable follower may need.
     pub bytes_max: usize,
-    /// Those that a reachable follower lacks, in bytes: at least as much.
+    /// Maximum bytes of entries that a reachable follower lacks. At least `bytes_max`.
     pub lagging_bytes_max: usize,
 }
 
@@ -43,8 +43,8 @@ impl RaftNode {
                 }
                 let reached = if ok { upto.min(last) } else { Index(0) };
                 progress.probe_from(reached.max(progress.matched()).next());
-                // Until the follower's next reply: one that fails at once does not get another at
-                // once.
+                // Paused until the follower's next reply, so that a failing transfer is not retried
+                // in a tight loop.
                 progress.pause();
             }
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {}
@@ -123,13 +123,14 @@ impl RaftNode {
         self.compact(upto);
     }
 
-    /// Whether this member leads, and a follower is unreachable. That needs entries on its return.
+    /// Whether this member leads, and a follower is unreachable. It will need entries when it
+    /// returns.
     pub fn has_absent_follower(&self) -> bool {
         let mut followers = self.role.leader().into_iter().flat_map(|leader| leader.peers.values());
         followers.any(|progress| progress.ticks_since_contact >= self.config.election_ticks_max)
     }
 
-    /// What every reachable follower holds.
+    /// The lowest match index of the reachable followers.
     fn least_matched_in_touch(&self) -> Option<Index> {
         let leader = self.role.leader()?;
         let in_touch =

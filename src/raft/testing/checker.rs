@@ -10,7 +10,7 @@ use super::invariants::{
 };
 use super::member::Member;
 
-/// What was observed so far.
+/// The observations so far.
 #[derive(Default)]
 pub struct Checker {
     leaders: Leaders,
@@ -41,7 +41,7 @@ impl Checker {
         self.check_log(&members[at]);
     }
 
-    /// A member crashed. What is left is on its disk.
+    /// A member crashed, and keeps only its disk.
     pub fn crashed(&mut self, id: NodeId, durable: &Durable) {
         let applied = durable.base.last.index;
         let hard_state = HardState { commit: applied, ..durable.hard_state };
@@ -104,7 +104,7 @@ impl Checker {
         assert_holds(self.requests.refused(id, &self.committed));
     }
 
-    /// Reads requested at `id` end with it.
+    /// Drops the reads that were requested at `id`.
     pub fn forget_reads(&mut self, id: NodeId) {
         self.requests.crashed(id);
     }

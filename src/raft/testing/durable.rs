@@ -68,7 +68,7 @@ impl Durable {
         self.base = meta;
     }
 
-    /// What a member starts with.
+    /// The state with which a member restarts.
     pub fn restored(&self) -> Restored {
         Restored {
             hard_state: self.hard_state,

@@ -14,7 +14,7 @@ use super::{config, id};
 
 struct Forger {
     rng: Rng,
-    /// Numbers near these look right.
+    /// Plausible messages have numbers near these.
     term: u64,
     index: u64,
 }
@@ -30,7 +30,7 @@ impl Forger {
         }
     }
 
-    /// Mostly the term that is, or the next: a forger who shoots over it is heard once.
+    /// Mostly the current term or the next, since a far higher one ends the interesting cases.
     fn term(&mut self) -> Term {
         match self.rng.between(0, 400) {
             0 => Term(u64::MAX),
@@ -75,7 +75,7 @@ impl Forger {
         Proposal { id: self.request(), data: Bytes::from_static(b"forged") }
     }
 
-    /// Mostly consecutive entries: a forger who takes care gets further.
+    /// Mostly consecutive entries, since those pass more checks.
     fn append(&mut self) -> Body {
         let prev = self.entry_id();
         let count = u64::from(self.rng.between(0, 3));
@@ -134,7 +134,7 @@ impl Forger {
     }
 }
 
-/// Does what the node asks for, at once.
+/// Processes the node's `Ready` at once.
 fn serve(member: &mut Member) {
     loop {
         let Some(node) = &mut member.node else { return };
@@ -165,7 +165,7 @@ fn committed_ids(node: &RaftNode) -> Vec<EntryId> {
 }
 
 #[test]
-fn no_message_breaks_a_node() {
+fn no_message_panics_a_node() {
     for seed in 0..60 {
         println!("seed {seed}");
         let initial = Configuration::of_voters((1..=3).map(id));

@@ -18,9 +18,9 @@ use crate::raft::types::{
 /// An invariant that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// What should hold.
+    /// The property.
     pub property: &'static str,
-    /// What was observed instead.
+    /// The observation that violates it.
     pub detail: String,
 }
 
@@ -30,7 +30,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a check returns.
+/// The result of a check.
 pub type Checked<T = ()> = Result<T, Violation>;
 
 /// `property` holds, or else `detail` says what was observed.
@@ -76,7 +76,7 @@ pub struct Watermarks {
 }
 
 impl Watermarks {
-    /// That of `node`.
+    /// The watermarks of `node`.
     pub fn of(node: &RaftNode) -> Self {
         let (term, vote, commit) = (node.term(), node.vote, node.committed());
         Self { hard_state: HardState { term, vote, commit }, applied: node.applied_index() }
@@ -265,8 +265,8 @@ pub fn logs_match(one: &[Entry], other: &[Entry]) -> Checked {
     Ok(())
 }
 
-/// What callers were told of their requests: reads are linearizable (§8), and a refused proposal
-/// never takes effect.
+/// The outcomes that callers received: reads are linearizable (§8), and a refused proposal never
+/// takes effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requests {
     /// Proposals that were refused.
@@ -338,9 +338,9 @@ pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Ch
     check(removed_stay, "removed members never return", detail)
 }
 
-/// What `message` reveals is durable at its sender, whose disk holds `hard_state` and a log up to
-/// `last` (§5.1; thesis §3.8). A sender that has come to a later term may have replaced the end of
-/// its log since.
+/// The state that `message` reveals is durable at its sender, whose disk holds `hard_state` and a
+/// log up to `last` (§5.1; thesis §3.8). A sender that has come to a later term may have replaced
+/// the end of its log since.
 pub fn revealed_is_durable(hard_state: &HardState, last: EntryId, message: &Message) -> Checked {
     let later = hard_state.term > message.term;
     let entered = hard_state.term >= message.term;

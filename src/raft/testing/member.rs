@@ -56,7 +56,7 @@ impl Member {
         self.config.directory_id = directory;
     }
 
-    /// Stops at once. Of the writes under way, so many reached the disk: each whole or not at all.
+    /// Stops at once. Only the given number of pending writes reach the disk, each atomically.
     pub fn crash(&mut self, done: usize) {
         self.node = None;
         self.applying.clear();
@@ -68,7 +68,7 @@ impl Member {
         self.writes.clear();
     }
 
-    /// What the state machine applies next: nothing while it stands still.
+    /// The next entries to apply. Empty while the state machine has halted.
     pub fn take_applying(&mut self) -> Vec<Entry> {
         match &self.node {
             Some(node) if node.halted_before().is_some() => Vec::new(),
@@ -83,7 +83,7 @@ impl Member {
         Some(batch)
     }
 
-    /// The state machine writes a snapshot of all it has applied, which allows the log to go.
+    /// Snapshots the applied state, which allows the log to be compacted.
     pub fn save_snapshot(&mut self) -> Option<SnapshotMeta> {
         let node = self.node.as_ref()?;
         let applied = node.status().applied;

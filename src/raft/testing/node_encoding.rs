@@ -20,7 +20,7 @@ use crate::raft::role::{Candidacy, Follower, Leader, RoleState, Transfer};
 use super::state_encoding::StateEncoder;
 
 impl StateEncoder<'_> {
-    /// A node, right after its `ready` had nothing more to say.
+    /// Encodes a node whose last `ready` was empty.
     pub fn node(&mut self, node: &RaftNode) {
         let RaftNode {
             config,
@@ -34,7 +34,7 @@ impl StateEncoder<'_> {
             standing,
             rejoined,
             removal_notified,
-            // The searches report none.
+            // The model checker reports no addresses.
             reached: _,
             pre_votes_refused,
             elections_unanswered,
@@ -59,7 +59,7 @@ impl StateEncoder<'_> {
         self.flag(*rest_ticks > 0);
         self.tick_count(*rest_ticks);
         self.flag(*removal_notified);
-        // Only lengthens rests.
+        // Affects only the pre-vote backoff.
         self.tick_count(*pre_votes_refused);
         self.tick_count(*elections_unanswered);
         forwards.encode(self);
@@ -150,7 +150,7 @@ impl StateEncoder<'_> {
     }
 
     fn outbox(&mut self, out: &Outbox) {
-        // A notice decides nothing.
+        // Notices affect no decision.
         let Outbox { messages, reads, refused, snapshots_wanted, notices: _ } = out;
         self.bag_of(messages.iter(), Self::message);
         self.list_of(reads.iter(), |out, ReadState { id, index }| {

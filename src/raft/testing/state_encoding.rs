@@ -15,7 +15,7 @@ use crate::raft::types::{
     SnapshotMeta,
 };
 
-/// Other numbers for members 1 to n.
+/// A renumbering of members 1 to n.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permutation {
     /// The new number of member k + 1.
@@ -41,7 +41,7 @@ impl Permutation {
     }
 }
 
-/// Whether ticks are part of what is compared.
+/// Whether tick counters are part of the compared state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ticks {
     /// They are: the caller lets time pass tick by tick.
@@ -60,7 +60,7 @@ pub struct StateEncoder<'a> {
 }
 
 impl<'a> StateEncoder<'a> {
-    /// Nothing yet.
+    /// An empty list.
     pub fn new(members: &'a Permutation, ticks: Ticks) -> Self {
         Self { members, ticks, numbers: Vec::with_capacity(128) }
     }
@@ -112,19 +112,19 @@ impl<'a> StateEncoder<'a> {
         self.number(ids.iter().map(|id| 1 << self.members.of(*id)).sum());
     }
 
-    /// What each member has in some map, in the order of the new numbers.
+    /// The value of each member in a map, in the order of the new numbers.
     pub(crate) fn by_member(&mut self, mut put: impl FnMut(&mut Self, NodeId)) {
         let members = self.members;
         members.old.iter().for_each(|id| put(self, *id));
     }
 
-    /// The name of an entry.
+    /// The id of an entry.
     pub fn entry_id(&mut self, id: EntryId) {
         self.number(id.term.0);
         self.number(id.index.0);
     }
 
-    /// The name of a request.
+    /// The id of a request.
     pub fn request(&mut self, id: RequestId) {
         self.member(id.origin);
         self.number(id.sequence);
@@ -140,7 +140,7 @@ impl<'a> StateEncoder<'a> {
         parts.for_each(|part| put(self, part));
     }
 
-    /// Parts whose order means nothing.
+    /// An unordered collection.
     pub fn bag_of<T>(&mut self, parts: impl Iterator<Item = T>, put: impl Fn(&mut Self, T)) {
         let mut lists: Vec<Vec<u64>> = parts
             .map(|part| {
@@ -167,7 +167,7 @@ impl<'a> StateEncoder<'a> {
             promoting,
             removed,
             removed_upto,
-            // Decide nothing while no reached addresses are reported.
+            // Addresses affect no decision while no reached addresses are reported.
             addresses: _,
             attributes: _,
             directories,
@@ -212,7 +212,7 @@ impl<'a> StateEncoder<'a> {
         self.list_of(data.iter(), |out, byte| out.number(u64::from(*byte)));
     }
 
-    /// What a snapshot stands for.
+    /// The metadata of a snapshot.
     pub fn snapshot(&mut self, meta: &SnapshotMeta) {
         self.entry_id(meta.last);
         self.configuration(&meta.config);

@@ -11,15 +11,15 @@ pub(super) struct TokenSubject<'a> {
     pub(super) secret: &'a [u8],
 }
 
-/// What a token or a certificate says about its owner.
+/// The claims of a token or a certificate about its owner.
 #[derive(Clone, Debug)]
 pub(super) struct Claims {
     pub(super) user: Arc<str>,
     /// The only auth revision at which the claims are valid for keys. None if they are valid at
     /// any.
     pub(super) revision: Option<u64>,
-    /// What [`Tokens::verify`](super::Tokens::verify) has yet to check. None if the claims are
-    /// verified.
+    /// The signature that [`Tokens::verify`](super::Tokens::verify) has yet to check. None if the
+    /// claims are verified.
     pub(super) unverified: Option<UnverifiedSignature>,
 }
 

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_the_public_key_alone_checks_tokens_and_gives_none() {
+    fn public_key_alone_verifies_but_does_not_sign() {
         let (private, public) = ed25519();
         let signs = Jwt::new(&options("EdDSA", Some(&private), None)).expect("a key");
         let checks = Jwt::new(&options("EdDSA", None, Some(&public))).expect("a key");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_do_not_fit_are_refused_at_the_start() {
+    fn mismatched_keys_are_refused_at_startup() {
         let (private, _) = ed25519();
         let (_, other) = ed25519();
         let fault = |options| Jwt::new(&options).err();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_configured_algorithm_and_a_sound_end_count() {
+    fn token_needs_the_configured_algorithm_and_a_valid_expiry() {
         let jwt = Jwt::new(&options("HS256", Some(b"a secret"), None)).expect("a key");
         let header = r#"{"alg":"HS256","typ":"JWT"}"#;
         let later = SystemTime::now().duration_since(UNIX_EPOCH).expect("after it").as_secs() + 60;

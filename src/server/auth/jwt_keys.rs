@@ -10,7 +10,7 @@ use crate::net::tls::{PublicKey, private_key};
 
 use super::jwt::{JwtError, JwtOptions};
 
-/// What signs and verifies tokens.
+/// The keys that sign and verify tokens.
 pub(super) enum Keys {
     Secret(hmac::Key),
     Pair { scheme: Scheme, public: PublicKey, private: Option<Arc<dyn SigningKey>> },
@@ -83,7 +83,7 @@ impl Keys {
 enum Form {
     /// In DER.
     Tls,
-    /// Side by side.
+    /// Concatenated, each of fixed length.
     Token,
 }
 

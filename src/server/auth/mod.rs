@@ -119,7 +119,7 @@ impl WatchOwner {
 }
 
 impl Server {
-    /// Replaces how clients are authenticated.
+    /// Sets how clients are authenticated.
     #[must_use]
     pub fn with_authentication(self, tokens: Tokens, passwords: Passwords) -> Self {
         Self { tokens: Arc::new(tokens), passwords, ..self }
@@ -185,7 +185,8 @@ impl Server {
         }
         let mut envelope = Envelope::from(command);
         if matches!(caller.credentials, Credentials::Member) {
-            // Whatever the state of authentication: it may be on when the command is applied.
+            // Marked even while authentication is off, since it may be on when the command is
+            // applied.
             envelope.origin = Origin::Member;
         } else if self.handle.auth().revision().is_some() {
             let command = &envelope.command;
@@ -242,7 +243,7 @@ impl Server {
         self.origin_now(caller, &check)
     }
 
-    /// The same by the state that this member has applied.
+    /// Identifies `caller` and runs `check`, against the state that this member has applied.
     fn origin_now(
         &self,
         caller: &Caller,
@@ -285,7 +286,7 @@ impl Server {
         // Only after a successful check: this member may lag, so after a rejection the token is
         // verified again.
         if let Some(claims) = verified {
-            // An error: another task of the same call has set it already.
+            // This fails only if another task of the same call has set it already.
             let _ = caller.verified.set(claims);
         }
         Ok(origin)
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn commands_of_a_member_are_marked_as_its_own_before_authentication_is_on() {
+    async fn internal_commands_are_marked_before_auth_is_enabled() {
         let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
         let envelope = server.attributed(&Caller::member(), command()).await.expect("it may");

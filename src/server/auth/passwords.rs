@@ -1,6 +1,6 @@
 //! Passwords, hashed with bcrypt. A hash takes tens of milliseconds by design, so dedicated threads
-//! compute it, and their queue is bounded. Anyone may try to log in, so clients [take
-//! turns](Turns).
+//! compute it, and their queue is bounded. Anyone may try to log in, so the queue is [fair](Turns)
+//! among clients.
 
 use std::net::IpAddr;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -23,7 +23,7 @@ pub type PasswordWork = Box<dyn FnOnce() + Send>;
 /// Hashes and verifies passwords.
 #[derive(Clone)]
 pub struct Passwords {
-    /// Lets a thread take the next work. It holds as many of these calls as there is work.
+    /// Wakes a thread for the next job. It holds one call for each queued job.
     calls: SyncSender<PasswordWork>,
     work: Arc<Mutex<Turns<PasswordWork>>>,
     cost: u32,
@@ -67,7 +67,7 @@ impl Passwords {
         let hash = hash.unwrap_or_else(|| nobodys_hash(cost).into());
         let fits = move || {
             let hash = std::str::from_utf8(&hash).unwrap_or_default();
-            // An error: `hash` is not a hash, and no password matches it.
+            // If `hash` is malformed, no password matches it.
             bcrypt::verify(password, hash).unwrap_or(false)
         };
         Ok(self.done(client, fits).await? && known)
@@ -86,11 +86,11 @@ impl Passwords {
             }
         });
         self.queue(client, work);
-        // An error: the work was given up.
+        // This fails if the job was evicted from the queue.
         result.await.map_err(|_| Error::TooManyPasswords)
     }
 
-    /// Lets a thread do `work` when it is its turn.
+    /// Queues `work` for a thread.
     fn queue(&self, client: Option<IpAddr>, work: PasswordWork) {
         let queue = Arc::clone(&self.work);
         let call = Box::new(move || {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_password_fits_its_own_hash() {
+    async fn password_verifies_against_its_hash() {
         let passwords = attended();
         let hash = passwords.hash("open sesame".to_owned()).await.expect("hashed");
         assert!(hash.starts_with(b"$2b$04$"), "{hash:?}");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_bcrypt_would_cut_is_refused() {
+    async fn password_too_long_for_bcrypt_is_refused() {
         let passwords = attended();
         let hash = passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.expect("hashed");
         assert!(!hash.is_empty());
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_with_many_passwords_keeps_no_other_from_logging_in() {
+    async fn login_flood_does_not_starve_other_clients() {
         let (passwords, to_do) = passwords(2);
         let begin = |client: u8| {
             let address = Some([10, 0, 0, client].into());

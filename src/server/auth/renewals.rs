@@ -1,14 +1,14 @@
 //! The later expiry times of tokens that were used on this member.
 //!
-//! The number of tokens is bounded. Expired ones make room for others, and are found by their time,
-//! so no call searches all tokens.
+//! The number of tokens is bounded. Expired ones are evicted through an index by time, so no call
+//! searches all tokens.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims::Signature;
 
-/// Most tokens whose renewal is remembered. Others expire at the time that they contain.
+/// Maximum number of recorded renewals. Other tokens expire at the time that they contain.
 const TOKENS_MAX: usize = 16 * 1024;
 
 /// The first byte of saved renewals. A signature and a time follow for each token.
@@ -18,7 +18,7 @@ const FORMAT: u8 = 1;
 #[derive(Debug, Default)]
 pub(super) struct Renewals {
     until_ms: BTreeMap<Signature, u64>,
-    /// The same, the next to expire first.
+    /// The same tokens, ordered by expiry.
     by_time: BTreeSet<(u64, Signature)>,
 }
 
@@ -37,7 +37,7 @@ impl Renewals {
         if now_ms >= known_ms.unwrap_or(0).max(until_ms) {
             return false;
         }
-        // Never earlier than the token says: a forgotten one is judged by that.
+        // Never earlier than the token's own expiry, which applies after an eviction.
         let renewed_ms = now_ms.saturating_add(ttl_ms).max(until_ms);
         if known_ms == Some(renewed_ms) {
             // A busy client uses its token many times in a millisecond.
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn remembered_tokens_are_bounded_and_expired_ones_make_room() {
+    fn renewals_are_bounded_and_expired_ones_are_evicted() {
         let mut renewals = Renewals::default();
         let mut renew = |number, now_ms| renewals.renew(token(number), TTL_MS, now_ms, TTL_MS);
         for number in 0..=TOKENS_MAX {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_use_never_makes_a_token_end_earlier() {
+    fn use_never_shortens_a_tokens_life() {
         let mut renewals = Renewals::default();
         let far_ms = 10 * TTL_MS;
         assert!(renewals.renew(token(1), far_ms, 1, TTL_MS), "the issuer's clock is ahead");

@@ -49,8 +49,8 @@ impl Tokens {
         }
     }
 
-    /// Takes over the renewals that an earlier process has `saved`. Returns what gives the bytes
-    /// to save from now on, and none once the tokens are dropped. None for JSON Web Tokens.
+    /// Takes over the renewals that an earlier process has `saved`. Returns a function that yields
+    /// the bytes to save, or none once the tokens are dropped. None for JSON Web Tokens.
     pub(crate) fn resume(&self, saved: &[u8]) -> Option<impl Fn() -> Option<Vec<u8>> + use<>> {
         let Self::Signed(tokens) = self else { return None };
         Some(tokens.resume(saved, SystemTime::now()))
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_counts_on_every_member_until_its_time_is_over() {
+    fn token_is_valid_on_every_member_until_it_expires() {
         let [one, other] = [TTL; 2].map(Tokens::signed);
         let token = one.issue(&subject("ann", b"secret"), at(0)).expect("signed");
         assert_eq!(&*other.read(&token).expect("a token").user, "ann");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_ends_with_the_password_and_with_the_secret() {
+    fn changing_password_or_secret_invalidates_tokens() {
         let tokens = Tokens::signed(TTL);
         let token = tokens.issue(&subject("ann", b"secret"), at(0)).expect("signed");
         assert!(!is_valid(&tokens, &token, b"secret", 8, 1), "another password");
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn nobody_signs_with_an_empty_secret() {
+    fn empty_secret_signs_no_token() {
         let tokens = Tokens::signed(TTL);
         let token = tokens.issue(&subject("root", b""), at(0)).expect("signed");
         assert!(!is_valid(&tokens, &token, b"", 7, 1));
     }
 
     #[test]
-    fn no_changed_byte_is_accepted() {
+    fn tampered_token_is_rejected() {
         let tokens = Tokens::signed(TTL);
         let token = tokens.issue(&subject("ann", b"secret"), at(0)).expect("signed");
         for at in 0..token.len() {

@@ -1,11 +1,12 @@
-//! The order of expensive work that any client may request. The clients' addresses take turns.
+//! A fair queue for expensive work that any client may request: round robin over the clients'
+//! addresses.
 //!
 //! So a host that requests a lot waits for its own requests, and hardly delays other hosts. When
 //! the queue is full, the work whose turn would come last is rejected.
 
 use std::net::IpAddr;
 
-/// Work of clients that waits for its turn.
+/// A round-robin queue of clients' work.
 pub(super) struct Turns<W> {
     /// The turn of the work that was taken last.
     now: u64,
@@ -20,19 +21,19 @@ struct Waiting<W> {
 }
 
 impl<W> Turns<W> {
-    /// Nothing waits yet.
+    /// An empty queue.
     pub(super) const fn new() -> Self {
         Self { now: 0, waiting: Vec::new() }
     }
 
-    /// Adds work of `client`, whose turn is after all that it has asked for before.
+    /// Adds work of `client`, behind all of its earlier work.
     pub(super) fn add(&mut self, client: Option<IpAddr>, work: W) {
         let own = self.waiting.iter().filter(|waiting| waiting.client == client);
         let last = own.map(|waiting| waiting.turn).max().unwrap_or(self.now);
         self.waiting.push(Waiting { client, turn: last + 1, work });
     }
 
-    /// Gives up the work whose turn would come last. That may be what was just added.
+    /// Evicts the work that would run last, which may be the newest.
     pub(super) fn give_up_last(&mut self) {
         let places = 0..self.waiting.len();
         if let Some(last) = places.max_by_key(|place| self.waiting[*place].turn) {
@@ -40,7 +41,7 @@ impl<W> Turns<W> {
         }
     }
 
-    /// Takes the work whose turn it is.
+    /// Takes the next work.
     pub(super) fn take(&mut self) -> Option<W> {
         let next = (0..self.waiting.len()).min_by_key(|place| self.waiting[*place].turn)?;
         let Waiting { turn, work, .. } = self.waiting.remove(next);
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_asks_for_a_lot_waits_for_itself() {
+    fn busy_client_delays_only_itself() {
         let mut turns = turns(&[(1, "a1"), (1, "a2"), (1, "a3"), (2, "b1")]);
         assert_eq!(turns.take(), Some("a1"));
         turns.add(Some(address(3)), "c1");
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_with_the_most_loses_the_last() {
+    fn full_queue_drops_the_newest_job_of_the_busiest_client() {
         let mut turns = turns(&[(1, "a1"), (1, "a2"), (1, "a3"), (2, "b1")]);
         turns.give_up_last();
         turns.add(Some(address(3)), "c1");

@@ -30,13 +30,13 @@ const GATHER_TIME: Duration = Duration::from_millis(10);
 /// A batch of this size is sent at once.
 const GATHERED_ENOUGH: usize = 128;
 
-/// The largest number of requests in one batch.
+/// The maximum number of requests in one batch.
 const BATCH_MAX: usize = 1024;
 
-/// The largest number of batches that wait for the leader's reply.
+/// The maximum number of batches that wait for the leader's reply.
 const BATCHES_MAX: usize = 64;
 
-/// The largest number of requests that wait for a batch. Callers with more requests wait.
+/// The maximum number of requests that wait for a batch. Callers with more requests wait.
 const QUEUE_MAX: usize = 16 * BATCH_MAX;
 
 /// How soon a batch is sent again when no change of the leader is known.
@@ -68,8 +68,8 @@ impl LeaseAnswer {
         self.receive().await
     }
 
-    /// The same by reference, to wait for one of several replies. Must not be called again after it
-    /// has returned.
+    /// Like [`received`](Self::received), but by reference, to wait for one of several replies.
+    /// Must not be called again after it has returned.
     pub async fn receive(&mut self) -> Result<Option<LeaseTime>, Error> {
         let answer = (&mut self.0).await.unwrap_or(Err(RequestError::Stopped));
         Ok(answer?)
@@ -173,7 +173,7 @@ async fn send(shared: Arc<Shared>, batch: Vec<Waiting>) {
                 | RequestError::ConnectionLost,
             ) if Instant::now() < deadline => {
                 let again = deadline.min(Instant::now() + RETRY_DELAY);
-                // An error: the member is ending, and its status does not change any more.
+                // This fails if the member is ending, since its status does not change any more.
                 if let Ok(Err(_)) = timeout_at(again, status.changed()).await {
                     break Err(RequestError::Stopped);
                 }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_send_one_request_after_the_other_wait_only_for_the_leader() {
+    async fn sequential_requests_skip_the_batch_delay() {
         for clients in [1, 20] {
             let ((queue, _), began) = (start(), Instant::now());
             let client = async |_| {

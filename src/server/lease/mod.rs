@@ -149,8 +149,8 @@ impl Server {
         }
     }
 
-    /// For each lease, what orders it by its expiry: the seconds that the leader says it has left,
-    /// and within a second the order of the grants. One that has just ended comes first.
+    /// The sort key of each lease: its remaining seconds according to the leader, and within a
+    /// second the order of the grants. One that has just ended comes first.
     async fn expiry_ranks(&self, leases: &[LeaseId]) -> Result<Vec<(i64, u64)>, Error> {
         let mut answers = Vec::new();
         for &lease in leases {

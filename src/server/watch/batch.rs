@@ -10,7 +10,7 @@ pub(super) type Match<'a> = (&'a Arc<Watcher>, usize);
 
 /// The events of a revision that a watch receives.
 pub(super) struct Batch<'a> {
-    /// Their places, before those of other kinds are left out.
+    /// Their positions, before the filter by kind.
     wanted: &'a [Match<'a>],
     kinds: Kinds,
     pub(super) events: Arc<[Arc<SharedEvent>]>,
@@ -23,7 +23,7 @@ impl<'a> Batch<'a> {
         Self { wanted, kinds, events }
     }
 
-    /// Whether a watch that wants these events of these kinds receives the same.
+    /// Whether a watch that wants these events and kinds can share this batch.
     pub(super) fn suits(&self, wanted: &[Match<'_>], kinds: Kinds) -> bool {
         self.kinds == kinds
             && self.wanted.len() == wanted.len()

@@ -20,17 +20,17 @@ use super::readers::{HeldReader, HeldReaders};
 use super::synced::{Source, Stream, Synced};
 use super::watcher::Watcher;
 
-/// The largest number of streams of one member. Each takes some kilobytes, mostly in its HTTP/2
+/// The maximum number of streams of one member. Each takes some kilobytes, mostly in its HTTP/2
 /// connection.
 const STREAMS_MAX: usize = 1 << 17;
 
 /// How often the hub checks whether the member is stopping, has halted, or knows no leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same while no stream is open.
+/// The interval of that check while no stream is open.
 const UNUSED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For how long a response in parts keeps its history from being compacted.
+/// How long a response in parts pins its history.
 const HISTORY_HELD_MAX: Duration = Duration::from_secs(30);
 
 /// Delivers new events to the synced watches of one member. Clones are the same hub.
@@ -66,7 +66,7 @@ pub struct WatchCounts {
     pub behind: usize,
     /// Events that were delivered to watches since the start.
     pub events: u64,
-    /// Watches that were refused since the start, for want of memory.
+    /// Watches that were refused since the start, for lack of memory.
     pub refused: u64,
 }
 
@@ -216,12 +216,12 @@ impl Hub {
     /// Removes a stream and its watches.
     pub(super) fn close<'a>(&self, stream: u64, watches: impl Iterator<Item = &'a Arc<Watcher>>) {
         self.shared.state.locked().synced.streams.remove(&stream);
-        // Others have their turn in between, since there may be very many.
+        // Yields in between, since there may be very many watches.
         watches.for_each(|watcher| self.leave(watcher));
     }
 
-    /// Makes a watch synced that has read all history. False if the hub has delivered events that
-    /// the watch has not read yet.
+    /// Marks a watch as synced once it has read all history. False if the hub has since delivered
+    /// events that the watch has not read.
     pub(super) fn join(&self, watcher: &Arc<Watcher>) -> bool {
         let has_joined = self.shared.state.locked().synced.join(watcher, self.handle());
         if has_joined {

@@ -8,11 +8,11 @@
 //!
 //! A watch is *synced* or *behind*. The [`Hub`] reads each new revision once and delivers its
 //! events to the synced watches that match. A watch is behind if it starts at an earlier revision,
-//! or if there was no room in the queue of its stream. Then its own stream reads history from the
-//! store, as fast as the client reads, until it has caught up. So a client that does not read costs
-//! a queue of bounded size, and delays no other. If its history is compacted in the meantime, the
-//! watch is cancelled with the revision of the compaction. While clients write, history is read
-//! more slowly (`pace`).
+//! or if the queue of its stream was full. Then its own stream reads history from the store, as
+//! fast as the client reads, until it has caught up. So a client that does not read costs a queue
+//! of bounded size, and delays no other. If its history is compacted in the meantime, the watch is
+//! cancelled with the revision of the compaction. While clients write, history is read more slowly
+//! (`pace`).
 //!
 //! A revision with more events than a queue takes is always read from history, in parts. So no
 //! response is in memory as a whole, however much one command deletes. All queues together have a
@@ -58,16 +58,15 @@ pub const NO_WATCH: i64 = -1;
 /// of all watches.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
-    /// The number of events from which a queue counts as full, and the most that it takes of one
-    /// revision.
+    /// The number of events at which a queue is full. It also limits the events of one revision.
     pub queue_events: usize,
-    /// The same for the size of the events.
+    /// The corresponding limit in bytes.
     pub queue_bytes: usize,
-    /// The largest number of changes that are read while the store is locked once.
+    /// The maximum number of changes read under one hold of the store's lock.
     pub step_changes: usize,
-    /// The size of the events from which a response with history is complete.
+    /// A response with history ends once its events reach this size.
     pub step_bytes: usize,
-    /// How long a stream reads no history now and then, while clients write (`pace`).
+    /// The length of the pauses in reading history while clients write (`pace`).
     pub pause: Duration,
     /// The memory of all watches that any connection may use. Beyond that, each has a share.
     pub memory_bytes: usize,

@@ -19,7 +19,7 @@ const IDLE_STEPS: u8 = 16;
 /// How many times a full step may be halved.
 const HALVINGS_MAX: u8 = 2;
 
-/// The least that a client receives between two pauses: so many events of this size, or fewer large
+/// The minimum that a client receives between two pauses: this many small events, or fewer large
 /// ones. A step is not cut short for a pause.
 const PAUSE_EVENTS: usize = 64;
 const PAUSE_EVENT_BYTES: usize = 512;
@@ -46,7 +46,7 @@ impl Pace {
         self.halvings > 0
     }
 
-    /// Notes a step that read so many revisions of the store, which was at `revision`.
+    /// Records a step that read the given number of revisions while the store was at `revision`.
     pub(super) fn note(&mut self, read: i64, revision: i64) {
         let before = std::mem::replace(&mut self.revision, revision);
         let written = if before == 0 { 0 } else { revision - before };
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_are_small_beside_writes_and_full_without() {
+    fn catch_up_steps_shrink_only_under_writes() {
         let mut pace = Pace::default();
         let mut steps = Vec::new();
         // The first step has nothing to compare with.
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_reads_less_than_twice_what_is_written_if_a_full_one_does_not() {
+    fn catch_up_step_reads_twice_the_writes_up_to_a_full_step() {
         const FULL: usize = 1024;
         for written in 1..=512 {
             let (mut pace, mut revision) = (Pace::default(), 1_000_000);

@@ -20,10 +20,10 @@ const RESERVED_STEP_BYTES: usize = 64 << 10;
 /// The size of a response without events.
 const RESPONSE_BYTES: usize = 64;
 
-/// The size from which a response takes no events of further revisions: that of a frame.
+/// A response takes no events of further revisions once it has this size, that of an HTTP/2 frame.
 const JOINED_BYTES: usize = 32 << 10;
 
-/// An empty queue keeps the memory for so many items, which is about [`SMALL_BYTES`].
+/// An empty queue keeps the capacity for this many items, which is about [`SMALL_BYTES`].
 const KEPT_ITEMS: usize = 128;
 
 /// An item for the stream.
@@ -43,7 +43,7 @@ pub(super) enum Item {
 /// Why a queue does not take the events of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoRoom {
-    /// Too much is in the queue.
+    /// The queue is full.
     Full,
     /// The events are too many for any queue.
     Large,
@@ -73,7 +73,7 @@ struct State {
 }
 
 impl Queue {
-    /// Lets the responses count for a connection.
+    /// Charges the responses to the memory of a connection.
     pub(super) fn charge(&self, share: Arc<Share>) {
         self.state.locked().share = Some(share);
     }
@@ -92,8 +92,8 @@ impl Queue {
         }
     }
 
-    /// Adds the events of one revision. If one watch of the stream is told of them, there is also
-    /// room for all others that share them. Returns the waker of a stream that waits for items. The
+    /// Adds the events of one revision. Once they are queued for one watch of the stream, other
+    /// watches that share them always fit. Returns the waker of a stream that waits for items. The
     /// caller has to wake it.
     pub(super) fn push_events(
         &self,
@@ -121,7 +121,7 @@ impl Queue {
         self.state.locked().pop()
     }
 
-    /// The same if the next item is a response.
+    /// Takes the next item if it is a response.
     pub(super) fn pop_response(&self) -> Option<WatchResponse> {
         let mut state = self.state.locked();
         match state.items.front() {
@@ -151,7 +151,7 @@ impl Queue {
         poll_fn(|cx| self.poll_filled(cx)).await;
     }
 
-    /// The same, but not beyond `deadline`.
+    /// Waits until there is an item, or until `deadline`.
     pub(super) async fn filled_by(&self, deadline: Instant) {
         let _ = tokio::time::timeout_at(deadline, self.filled()).await;
     }
@@ -228,14 +228,15 @@ impl State {
         }
     }
 
-    /// Counts a response of this size. It is there already, so it also counts without room.
+    /// Counts a response of this size. It exists already, so it counts even beyond the limit.
     fn count(&mut self, (events, bytes): (usize, usize)) {
         let _ = self.reserve(bytes);
         self.events += events;
         self.bytes += bytes;
     }
 
-    /// Reserves memory for `more` bytes, unless there are few in all. False if there is no room.
+    /// Reserves memory for `more` bytes, unless the total is small. False if the budget is
+    /// exhausted.
     fn reserve(&mut self, more: usize) -> bool {
         let bytes = self.bytes + more;
         if bytes <= self.reserved_bytes.max(SMALL_BYTES) {

@@ -22,8 +22,8 @@ use super::readers::HeldReader;
 use super::watcher::Watcher;
 use super::{SharedEvent, WatchLimits, WatchRequest, WatchResponse};
 
-/// The number of pending responses from which the stream accepts no more requests, and the same for
-/// a connection that has used up its share of the memory.
+/// The number of pending responses at which the stream accepts no more requests. A connection that
+/// has used up its share of the memory has its own limit.
 const QUEUE_MAX: usize = 4096;
 const QUEUE_SMALL_MAX: usize = 64;
 
@@ -42,9 +42,9 @@ pub struct WatchStream {
     /// The ids of watches that the member has ended. As in etcd, such an id stays in use until the
     /// client cancels the watch, and the cancellation gets a response.
     ended: BTreeMap<i64, Held>,
-    /// The watches that are behind, by their ids. They read history in turns.
+    /// The watches that are behind, by their ids. They read history round robin.
     behind: BTreeMap<i64, Behind>,
-    /// The id of the watch that had its turn last.
+    /// The id of the watch that read history last.
     last_turn: i64,
     pauses: HistoryPauses,
     /// The revision that a watch reads in parts. That watch is not in `behind`.
@@ -60,7 +60,7 @@ pub struct WatchStream {
     history_next: bool,
 }
 
-/// What a watch needs while it is behind.
+/// The state of a watch that is behind.
 struct Behind {
     /// Reads its next revision, if that is too large for a queue.
     reader: Option<HeldReader>,
@@ -114,13 +114,13 @@ impl WatchStream {
         self.queue.len() < if has_room { QUEUE_MAX } else { QUEUE_SMALL_MAX }
     }
 
-    /// How much may wait for the client beside what waits already: `bytes`, or little if its
-    /// connection has used up its share of the memory.
+    /// How many more bytes may be queued for the client: `bytes`, or few if its connection has used
+    /// up its share of the memory.
     pub fn bytes_max(&self, bytes: usize) -> usize {
         self.share.as_ref().map_or(bytes, |share| share.limit(bytes))
     }
 
-    /// `frame`, which counts as memory of the connection until it is written to the socket.
+    /// Charges `frame` to the connection's memory until it is written to the socket.
     pub fn counted(&self, frame: Vec<u8>) -> Bytes {
         match &self.share {
             Some(share) => share.counted(frame),
@@ -330,15 +330,14 @@ impl WatchStream {
         self.watches.get(&id).is_some_and(|watcher| watcher.number == number)
     }
 
-    /// Lets a watch read history when it is its turn. The `reader` reads the first revision, if
-    /// there is one.
+    /// Queues a watch for reading history. The `reader` reads the first revision, if there is one.
     fn fell_behind(&mut self, id: i64, number: u64, reader: Option<HeldReader>) {
         if self.has(id, number) {
             self.behind.insert(id, Behind { reader, pace: Pace::default() });
         }
     }
 
-    /// Takes the watch whose turn it is to read history: the next one by its id.
+    /// Takes the next watch that reads history, round robin by id.
     fn take_turn(&mut self) -> Option<(Arc<Watcher>, Behind)> {
         let later = (Bound::Excluded(self.last_turn), Bound::Unbounded);
         let next = self.behind.range(later).next().or_else(|| self.behind.first_key_value());
@@ -419,7 +418,7 @@ impl WatchStream {
             Ok(response) => response,
             Err(_) if parts.are_begun() => return Err(Error::HistoryLost),
             Err(_) => {
-                // What is left of the revision may be readable without the previous values.
+                // The rest of the revision may be readable without the previous values.
                 self.fell_behind(id, number, None);
                 return Ok(None);
             }

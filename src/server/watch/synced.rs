@@ -19,20 +19,20 @@ use super::readers::{HeldReader, HeldReaders};
 use super::watcher::Watcher;
 use super::{NO_WATCH, SharedEvent, WatchLimits, WatchResponse};
 
-/// The largest number of revisions, and the approximate number of events, that are read while the
-/// store is locked once.
+/// The maximum number of revisions, and the approximate number of events, read under one hold of
+/// the store's lock.
 const STEP_REVISIONS: usize = 64;
 const STEP_EVENTS: usize = 512;
 
-/// The approximate number of matches before others have their turn. An event matches once for each
-/// watch that contains its key.
+/// The approximate number of matches before the hub yields. An event matches once for each watch
+/// that contains its key.
 const STEP_MATCHES: usize = 4096;
 
-/// The number of responses after which the streams are woken that have received some of them. It
-/// takes some tens of microseconds.
+/// The number of queued responses after which their streams are woken. That takes some tens of
+/// microseconds.
 const WAKE_RESPONSES: usize = 256;
 
-/// The member whose changes are delivered, and what has been delivered.
+/// The member whose changes are delivered, and the state of the delivery.
 pub(super) struct Source {
     pub(super) handle: Handle,
     pub(super) limits: WatchLimits,
@@ -67,8 +67,8 @@ pub(super) struct Stream {
     pub(super) requires_leader: bool,
     /// The number of synced watches.
     synced: usize,
-    /// The numbers of the synced watches that began at a later revision, each behind that revision.
-    /// Some of those revisions may have come since.
+    /// The numbers of the synced watches that start at a future revision, each paired with that
+    /// revision. The store may have reached some of them since.
     later: BTreeSet<(i64, u64)>,
 }
 
@@ -83,17 +83,17 @@ impl Stream {
 struct NewRevision {
     revision: i64,
     events: Vec<Event>,
-    /// The watches that want more of its events than a queue takes.
+    /// The watches for which it has more events than a queue takes.
     overrun: Vec<Arc<Watcher>>,
 }
 
-/// What is the same for all revisions that are delivered together.
+/// The state shared by all revisions that are delivered together.
 struct Delivery<'a> {
     source: &'a Source,
     term: Term,
     /// Pins the revisions.
     begin: &'a ChangeReader,
-    /// The streams that waited for what they have received since streams were woken last.
+    /// The waiting streams that have received responses since the last wake-up.
     wakers: Vec<Waker>,
     /// The number of responses since then.
     responses: usize,
@@ -193,7 +193,7 @@ impl Synced {
             let revision = source.handle.with_store(Store::revision);
             return self.tell_progress_to(stream, watches, revision);
         });
-        // One step, however much is new: others have to have their turn.
+        // Only one step, however large the backlog, so that other tasks can run.
         self.step(source);
         if let Some(told) = self.changes.as_ref().map(ChangeReader::revision) {
             self.tell_progress_to(stream, watches, told);
@@ -226,7 +226,7 @@ impl Synced {
         let (index, events_max) = (&self.index, source.limits.queue_events);
         let prev_kv = self.prev_kv > 0;
         let (mut read, mut events, mut matches) = (Vec::new(), 0, 0);
-        // Pins what is read here until it is delivered.
+        // Pins the events that are read here until they are delivered.
         let begin = changes.clone();
         let outcome = source.handle.with_store(|store| {
             while read.len() < STEP_REVISIONS && events < STEP_EVENTS && matches < STEP_MATCHES {
@@ -271,7 +271,7 @@ impl Synced {
         if std::mem::replace(&mut self.auth_revision, auth_revision) == auth_revision {
             return;
         }
-        // The store is free in between, since there may be very many watches.
+        // The store's lock is released in between, since there may be very many watches.
         let mut denied = Vec::new();
         self.index.visit_all(|watcher| {
             denied.extend(check(handle, watcher).err().map(|why| (Arc::clone(watcher), why)));
@@ -351,7 +351,7 @@ impl Synced {
     }
 
     /// Makes a synced watch read history from `revision` on, of which it wants more events than a
-    /// queue takes. The revision is pinned, and so is what the watch gets.
+    /// queue takes. The revision stays pinned for the watch.
     fn leave_to_history(&mut self, watcher: &Arc<Watcher>, revision: i64, delivery: &Delivery<'_>) {
         if watcher.next() > revision || !self.index.contains(&watcher.keys, watcher) {
             return;

@@ -1,5 +1,5 @@
-//! What the member keeps of a watch (etcd: `watcher`). Its stream and the hub share the record.
-//! There may be hundreds of thousands, so it has no field that only a few of them need.
+//! The state of a watch (etcd: `watcher`). Its stream and the hub share the record. There may be
+//! hundreds of thousands, so it has no field that only a few of them need.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::queue::Queue;
 pub(super) struct Watcher {
     /// The number of its stream.
     pub(super) stream: u64,
-    /// Its number in the stream. A client may use the id of a watch again that has ended.
+    /// Its number in the stream. A client may reuse the id of a watch that has ended.
     pub(super) number: u64,
     pub(super) id: i64,
     pub(super) keys: KeySet,
@@ -37,7 +37,7 @@ impl Watcher {
     /// The first revision that the watch had yet to receive when it became synced or fell behind.
     ///
     /// The hub sets it while the watch is synced, and the stream while it is behind. One hands the
-    /// watch to the other under a lock, so no order of memory is needed here.
+    /// watch to the other under a lock, so no memory ordering is needed here.
     pub(super) fn next(&self) -> i64 {
         self.next.load(atomic::Ordering::Relaxed)
     }

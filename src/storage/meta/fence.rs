@@ -1,5 +1,5 @@
 //! The fence: a small text file that keeps a member from serving its data directory, at this start
-//! and at every later one. It goes when the cluster rebuilds the member, or when the operator
+//! and at every later one. It is removed when the cluster rebuilds the member, or when the operator
 //! deletes it.
 
 use std::fmt::Write;
@@ -43,7 +43,7 @@ impl FenceReason {
         (Self::Unknown, "unknown"),
     ];
 
-    /// The word for it in the file and in the log.
+    /// Its name in the file and in the log.
     pub fn as_str(self) -> &'static str {
         Self::NAMES.iter().find(|(reason, _)| *reason == self).expect("each has a name").1
     }
@@ -59,7 +59,8 @@ impl FenceReason {
 pub struct Fence {
     /// Why the directory must not be served.
     pub reason: FenceReason,
-    /// Peer addresses of the cluster that showed it. The configuration may name none of them.
+    /// Peer addresses of the cluster that revealed the fault. The configuration may name none of
+    /// them.
     pub contacts: Vec<String>,
 }
 
@@ -105,7 +106,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn a_fence_is_read_as_written_and_holds_when_damaged() {
+    fn fence_round_trips_and_holds_when_damaged() {
         let disk = SimDisk::new(1);
         assert_eq!(Fence::read(&disk).expect("reads"), None);
         for (reason, _) in FenceReason::NAMES {

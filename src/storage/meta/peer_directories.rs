@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 /// The directory of each peer.
 pub type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
 
-/// How a member begins again that lost its data directory, as its cluster told it.
+/// The terms on which a member rejoins its cluster after it lost its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejoined {
     /// The cluster.
@@ -55,9 +55,9 @@ pub struct DirectoriesFile {
 pub struct PeerDirectories<D: Disk> {
     disk: D,
     content: DirectoriesFile,
-    /// Those that the configuration in force names.
+    /// The directories that the configuration in force names.
     named: DirectoryIds,
-    /// Later directories than the known ones, of members that have shown who they are since the
+    /// Directories newer than the known ones, of members that have proven their identity since the
     /// start. The log that names them has not arrived yet.
     later: DirectoryIds,
 }
@@ -103,13 +103,13 @@ impl<D: Disk> PeerDirectories<D> {
         self.content.rejoined
     }
 
-    /// The first directory that was met of each peer.
+    /// The first recorded directory of each peer.
     pub fn met(&self) -> &DirectoryIds {
         &self.content.recorded
     }
 
     /// The directory by which `peer` is known: the one that the configuration names, or else the
-    /// first one that was met.
+    /// first one recorded.
     pub fn known(&self, peer: NodeId) -> Option<DirectoryId> {
         self.named.get(&peer).or(self.content.recorded.get(&peer)).copied()
     }
@@ -128,9 +128,9 @@ impl<D: Disk> PeerDirectories<D> {
         ids.filter(differs).copied().collect()
     }
 
-    /// Decides whether the other side of a connection is the member that it says it is, and speaks
-    /// from its present data directory: the one that the configuration names, or else the first one
-    /// that was met.
+    /// Checks that the other side of a connection is the member that it claims to be, with its
+    /// present data directory: the one that the configuration names, or else the first one
+    /// recorded.
     ///
     /// The first directory of a member is recorded, durably when this returns. That of any other
     /// caller is not: a host that reaches the port could fill the disk with invented ids, or block
@@ -138,8 +138,7 @@ impl<D: Disk> PeerDirectories<D> {
     ///
     /// # Errors
     ///
-    /// If it cannot be recorded. Nothing has changed then: without room on the disk, this may be
-    /// tried again.
+    /// If it cannot be recorded. Nothing has changed then: on a full disk, the call may be retried.
     pub fn verify(&mut self, claim: &Claim) -> Result<ClaimCheck, Error> {
         let Claim { id, directory, is_member, is_proven } = *claim;
         let first = self.content.recorded.get(&id).copied();
@@ -183,8 +182,7 @@ impl<D: Disk> PeerDirectories<D> {
     }
 }
 
-/// The data directories of the peers that this directory's member has met. None if that cannot be
-/// read.
+/// The recorded data directories of the peers. None if they cannot be read.
 pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
     read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
 }
@@ -213,9 +211,10 @@ fn render(content: &DirectoriesFile) -> String {
 pub(crate) fn read<D: Disk>(disk: &D) -> Result<Option<DirectoriesFile>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
-    parse(&text).filter(|content| text == render(content)).map(Some).ok_or_else(|| {
-        small_file::unreadable(disk, FILE, &text, "the directory ids are not what was written")
-    })
+    parse(&text)
+        .filter(|content| text == render(content))
+        .map(Some)
+        .ok_or_else(|| small_file::unreadable(disk, FILE, &text, "the directory ids are damaged"))
 }
 
 fn parse(text: &str) -> Option<DirectoriesFile> {
@@ -245,7 +244,7 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    /// A member that names this directory and has shown who it is.
+    /// A member that names this directory and has proven its identity.
     fn proven(peer: u64, directory: u64) -> Claim {
         let directory = Some(DirectoryId(directory));
         Claim { id: id(peer), directory, is_member: true, is_proven: true }
@@ -261,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_that_is_met_is_the_only_one_across_restarts() {
+    fn first_recorded_directory_stays_across_restarts() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -284,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_alone_takes_no_members_place() {
+    fn unproven_claim_is_not_recorded() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -302,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_names_the_directory_that_took_the_place_of_a_lost_one() {
+    fn configuration_overrides_a_lost_directory() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -322,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_begins_again_knows_its_cluster_and_its_term() {
+    fn reset_directory_keeps_its_cluster_and_term() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -336,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_no_member_is_not_remembered() {
+    fn non_member_is_not_recorded() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -353,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_and_not_guessed() {
+    fn damaged_peer_file_is_an_error() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");

@@ -36,9 +36,9 @@ fn read_file<D: Disk>(disk: &D, name: &str) -> Result<u64, Error> {
     let Some(bytes) = small_file::read(disk, name, FILE_BYTES_MAX)? else { return Ok(0) };
     let text = String::from_utf8_lossy(&bytes);
     let count = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
-    count.filter(|count| text == render(name, *count)).ok_or_else(|| {
-        small_file::unreadable(disk, name, &text, "the count of restarts is not what was written")
-    })
+    count
+        .filter(|count| text == render(name, *count))
+        .ok_or_else(|| small_file::unreadable(disk, name, &text, "the restart count is damaged"))
 }
 
 #[cfg(test)]
@@ -47,7 +47,7 @@ mod tests {
     use crate::storage::RealDisk;
 
     #[test]
-    fn each_opening_has_a_number_of_its_own() {
+    fn each_start_gets_a_new_number() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         for expected in 1..=3 {
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_count_is_told_and_not_guessed() {
+    fn damaged_restart_count_is_an_error() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         count(&disk).expect("counts");

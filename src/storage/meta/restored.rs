@@ -19,7 +19,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     match (number(), number()) {
         (Some(hash), Some(sum)) if sum == checksum(hash) => Ok(Some(hash)),
         _ => {
-            let what = "it does not say which file the member began with";
+            let what = "the fingerprint of the backup is damaged";
             Err(Error::corrupt(disk.path(FILE), 0, what))
         }
     }

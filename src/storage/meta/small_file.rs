@@ -83,7 +83,7 @@ mod tests {
     use crate::storage::RealDisk;
 
     #[test]
-    fn a_file_is_replaced_whole_whatever_a_crash_left() {
+    fn replace_is_atomic_despite_crash_leftovers() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         assert_eq!(read(&disk, "note", 9).expect("reads"), None);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_format_is_told_from_damage() {
+    fn newer_format_is_distinguished_from_damage() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         replace(&disk, "note", "version 2\nanything\n").expect("writes");

@@ -7,10 +7,10 @@ use super::rng::Rng;
 /// Written whole or not at all.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// What becomes of a sector's next sync.
+/// The fault of a sector's next sync.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lie {
-    /// It is reported done, and was not.
+    /// It is reported as done, but nothing is written.
     Lost,
     /// It goes to another sector of the file.
     Misdirected { to_sector: u64 },
@@ -19,9 +19,9 @@ pub(super) enum Lie {
 /// A file without its names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
-    /// What reads see.
+    /// The content that reads return.
     pub content: Vec<u8>,
-    /// What a power cut leaves for sure.
+    /// The content that survives any power cut.
     pub durable: Vec<u8>,
     /// The sectors that differ, or may, with every content they had since the last sync: any of
     /// them may have reached the platters.
@@ -31,12 +31,12 @@ pub(super) struct Inode {
     pub handles: usize,
 }
 
-/// How much of what was not synced a power cut leaves.
+/// How much unsynced data survives a power cut.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Keep {
     Nothing,
     Everything,
-    /// Sector by sector, one in two.
+    /// Each sector with a probability of one half.
     Some,
 }
 
@@ -56,7 +56,7 @@ impl Inode {
         self.content[offset..end].copy_from_slice(bytes);
     }
 
-    /// The sectors of a write will lie.
+    /// Plants a fault in the sectors of a write.
     pub(super) fn lie(&mut self, offset: usize, length: usize, lie: impl Fn(u64) -> Lie) {
         for sector in sectors(offset, length) {
             self.lies.insert(sector, lie(sector));
@@ -77,8 +77,8 @@ impl Inode {
         }
     }
 
-    /// A sync fails as Linux has it fail: some sectors arrive, the others do not, and all count as
-    /// clean from now on, so that the next sync has nothing to do and succeeds.
+    /// Fails a sync as Linux does: some sectors arrive, the others do not, and all count as clean
+    /// from now on, so that the next sync has nothing to do and succeeds.
     pub(super) fn fail_sync(&mut self, rng: &mut Rng) {
         for sector in std::mem::take(&mut self.dirty).into_keys() {
             if rng.one_in(2) {
@@ -87,7 +87,7 @@ impl Inode {
         }
     }
 
-    /// The power goes: what is not durable is there or not, as it happens.
+    /// Cuts the power: unsynced data survives at random.
     pub(super) fn power_cut(&mut self, keep: Keep, rng: &mut Rng) {
         for (sector, mut versions) in std::mem::take(&mut self.dirty) {
             versions.push(sector_of(&self.content, sector).to_vec());
@@ -97,7 +97,7 @@ impl Inode {
                 Keep::Some => rng.one_in(2),
             };
             if kept {
-                // Mostly the last one, at times one that was overwritten before any sync.
+                // Mostly the last version, sometimes one that was overwritten before any sync.
                 let older = matches!(keep, Keep::Some) && rng.one_in(4);
                 let at = if older {
                     rng.below(versions.len() as u64) as usize
@@ -107,7 +107,7 @@ impl Inode {
                 put_sector(&mut self.durable, sector, &versions[at]);
             }
         }
-        // A length may arrive without the data that made it.
+        // A new length may be durable without its data.
         if self.durable.len() < self.content.len() && rng.one_in(3) {
             self.durable.resize(self.content.len(), 0);
         }
@@ -116,7 +116,7 @@ impl Inode {
         self.content = self.durable.clone();
     }
 
-    /// Changes both what is seen and what lasts.
+    /// Corrupts both the visible and the durable content.
     pub(super) fn rot(&mut self, change: impl Fn(&mut Vec<u8>)) {
         change(&mut self.content);
         change(&mut self.durable);

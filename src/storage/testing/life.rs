@@ -11,11 +11,11 @@ use super::sim_disk::SimDisk;
 use crate::raft::types::{Entry, Index, NodeId};
 use crate::storage::{DataDir, Error, Options, SnapshotInfo, SpareJob, SpareSegment};
 
-/// A member, from start to start, and what it has written.
+/// A member across restarts, and everything that it has written.
 pub struct Life {
     /// Its disk.
     pub disk: SimDisk,
-    /// Decides what it does.
+    /// Chooses its operations.
     pub rng: Rng,
     /// The sizes of its log.
     pub options: Options,
@@ -51,7 +51,7 @@ impl Life {
         let (dir, found) = recover(&self.disk.for_process(), self.options)?;
         let written = self.accept(&found).unwrap_or_else(|what| panic!("{what}"));
         assert!(found.hard_state.commit <= written.hard_state.commit);
-        // From now on the member acts on what it found.
+        // From now on the member relies on the recovered state.
         self.history = vec![found];
         self.floor = 0;
         self.dir = Some(dir);
@@ -106,7 +106,7 @@ impl Life {
         Ok(())
     }
 
-    /// Appends a few entries, at times those of a new leader.
+    /// Appends a few entries, sometimes from a new leader.
     pub fn append(&mut self) -> Result<(), Error> {
         let count = 1 + self.rng.below(4);
         self.append_entries(count, 1200)
@@ -122,7 +122,7 @@ impl Life {
         let last = state.last();
         let mut first = last.index.0 + 1;
         if self.rng.one_in(5) {
-            // A new leader, with another idea of the end of the log.
+            // A new leader, whose log has another tail.
             state.hard_state.term.0 += 1;
             state.hard_state.vote = None;
             let fixed = state.hard_state.commit.max(state.base.last.index).0;
@@ -161,7 +161,7 @@ impl Life {
         self.dir().wal.append(hard_state, None, &[])
     }
 
-    /// So many snapshots of our own, all written before the first is released.
+    /// Several local snapshots, all written before the first is released.
     fn snapshot(&mut self, count: usize) -> Result<(), Error> {
         let mut infos: Vec<SnapshotInfo> = Vec::new();
         for _ in 0..count {
@@ -225,7 +225,7 @@ impl Life {
         store.adopt(info)
     }
 
-    /// Moves the making of a segment on by one step: asked for, made, handed over.
+    /// Advances the creation of a segment by one stage: requested, created, handed over.
     fn spare(&mut self) -> Result<(), Error> {
         if let Some(spare) = self.spare.take() {
             self.dir().wal.add_spare(spare);

@@ -58,7 +58,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
     SnapshotMeta { last: id(index, term), config }
 }
 
-/// Segments so small that everything happens soon.
+/// Tiny segments, so that a few writes fill one.
 pub fn small() -> Options {
     Options {
         segment_bytes: 4096,
@@ -68,12 +68,12 @@ pub fn small() -> Options {
     }
 }
 
-/// What a log holds.
+/// The content of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Model {
     /// Term, vote and commit.
     pub hard_state: HardState,
-    /// What the log begins after.
+    /// The snapshot after which the log begins.
     pub base: SnapshotMeta,
     /// The entries after that.
     pub entries: Vec<Entry>,
@@ -140,7 +140,7 @@ pub fn open<D: Disk>(disk: &D, options: Options) -> Result<OpenedDataDir<D>, Err
     crate::storage::open(disk, options, identity(), &members())
 }
 
-/// Opens the directory and says what it holds, its snapshot read to the end.
+/// Opens the directory and returns its content. Reads the snapshot to its end.
 pub fn recover<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model), Error> {
     let opening = open(disk, options)?;
     let mut model = Model { base: opening.base().clone(), ..Model::new() };
@@ -165,7 +165,7 @@ pub fn recover<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model
     Ok((dir, model))
 }
 
-/// What the machine of the tests is, as of `meta`.
+/// The content of the tests' state machine as of `meta`.
 pub fn snapshot_content(meta: &SnapshotMeta) -> Vec<u8> {
     let word = meta.last.index.0 * 31 + meta.last.term.0;
     (0..200 + word % 700).flat_map(|at| (word ^ at).to_le_bytes()).collect()

@@ -19,7 +19,7 @@ impl Rng {
         self.next() % bound
     }
 
-    /// True once in so many times.
+    /// True with a probability of `1 / times`.
     pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

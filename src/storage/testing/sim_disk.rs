@@ -16,16 +16,16 @@ use super::rng::Rng;
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::sync::MutexExt;
 
-/// What happens at an operation.
+/// A fault of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// It fails, perhaps half done.
     Fail(io::ErrorKind),
-    /// The power goes while it is under way; nothing works until [`SimDisk::power_cut`].
+    /// The power fails during the operation. Nothing works until [`SimDisk::power_cut`].
     PowerCut,
     /// A write that is acknowledged and never reaches the platters.
     LoseWrite,
-    /// A write that reaches the platters so many sectors further on.
+    /// A write that lands some sectors further on.
     MisdirectWrite {
         /// How far.
         sectors: u64,
@@ -36,7 +36,7 @@ pub enum Fault {
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
-    /// The life of the process that holds this clone; `None` for the world outside.
+    /// The generation of the process that holds this clone. `None` for the test itself.
     life: Option<u64>,
 }
 
@@ -48,9 +48,9 @@ struct State {
     /// As the running system sees it.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// What leads from the one to the other.
+    /// The changes of names that are not durable yet.
     pending_names: Vec<NameChange>,
-    /// Counts deaths: a handle of an earlier life is dead.
+    /// The generation of the process. Handles of earlier generations are dead.
     life: u64,
     powered: bool,
     locked: bool,
@@ -69,7 +69,7 @@ enum NameChange {
 }
 
 impl SimDisk {
-    /// An empty directory whose fate is decided by `seed`.
+    /// An empty directory whose faults `seed` determines.
     pub fn new(seed: u64) -> Self {
         Self {
             life: None,
@@ -92,7 +92,7 @@ impl SimDisk {
         }
     }
 
-    /// The directory for one process: dead, as its files are, when the process is.
+    /// A handle for one process. It and its files die with the process.
     #[must_use]
     pub fn for_process(&self) -> Self {
         Self { state: Arc::clone(&self.state), life: Some(self.state().life) }
@@ -126,13 +126,12 @@ impl SimDisk {
         state.read_faults.clear();
     }
 
-    /// No more than that fits; `None` is no limit.
+    /// Sets the capacity. `None` means no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().capacity_bytes = bytes;
     }
 
-    /// The process dies, the system lives: everything written stays visible, nothing more of it is
-    /// durable.
+    /// Kills the process. Its writes stay visible, but do not become durable.
     pub fn kill(&self) {
         let mut state = self.state();
         state.life += 1;
@@ -143,7 +142,7 @@ impl SimDisk {
         }
     }
 
-    /// The power goes and comes back.
+    /// Cuts and restores the power.
     pub fn power_cut(&self) {
         self.kill();
         let state = &mut *self.state();
@@ -181,7 +180,7 @@ impl SimDisk {
         Some(state.inodes[inode].content.clone())
     }
 
-    /// Turns a bit over, for good.
+    /// Flips a bit, durably.
     pub fn flip_bit(&self, name: &str, bit: usize) {
         self.rot(name, |content| {
             // What was never synced may not be on the platters at all.
@@ -191,14 +190,14 @@ impl SimDisk {
         });
     }
 
-    /// Changes a file behind everyone's back, for good.
+    /// Corrupts a file, durably.
     pub fn rot(&self, name: &str, change: impl Fn(&mut Vec<u8>)) {
         let mut state = self.state();
         let inode = *state.names.get(name).expect("the test names a file that is there");
         state.inodes.get_mut(&inode).expect("names lead to inodes").rot(change);
     }
 
-    /// Removes a file behind everyone's back, for good.
+    /// Deletes a file, durably.
     pub fn lose_file(&self, name: &str) {
         let mut state = self.state();
         state.names.remove(name);
@@ -210,7 +209,7 @@ impl SimDisk {
         });
     }
 
-    /// An independent copy, to try something on.
+    /// An independent copy.
     #[must_use]
     pub fn fork(&self) -> Self {
         let state = self.state();
@@ -248,7 +247,7 @@ impl SimDisk {
 }
 
 impl State {
-    /// Counts an operation and says what is to go wrong with it.
+    /// Counts an operation and returns its fault, if any.
     fn operate(&mut self) -> io::Result<Option<Fault>> {
         if !self.powered {
             return Err(io::Error::other("the power is off"));
@@ -261,7 +260,7 @@ impl State {
         Ok(fault)
     }
 
-    /// For operations that are done or not: does them, unless they are to fail.
+    /// Runs an atomic operation, unless it has a fault.
     fn operate_whole(&mut self) -> io::Result<()> {
         match self.operate()? {
             Some(Fault::Fail(kind)) => Err(kind.into()),
@@ -271,7 +270,7 @@ impl State {
         }
     }
 
-    /// Fails if the power went during the operation that was just done.
+    /// Fails if the power was cut during the last operation.
     fn survive(&self) -> io::Result<()> {
         if self.powered { Ok(()) } else { Err(io::Error::other("the power went")) }
     }
@@ -286,7 +285,8 @@ impl State {
         let pending = std::mem::take(&mut self.pending_names);
         let ordered = self.rng.one_in(2);
         let kept = self.rng.below(pending.len() as u64 + 1) as usize;
-        // Changes that share no name may arrive in any order; a lost one holds back its like.
+        // Changes that share no name may become durable in any order. A lost one blocks later
+        // changes of its names.
         let mut lost: Vec<String> = Vec::new();
         for (at, change) in pending.iter().enumerate() {
             let names = match change {
@@ -438,7 +438,7 @@ pub struct SimFile {
 }
 
 impl SimFile {
-    /// The state, if this handle is of this life.
+    /// The state, if this handle is of the current generation.
     fn living(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
         if state.life == self.life { Ok(state) } else { Err(io::Error::other("a dead handle")) }
@@ -478,7 +478,7 @@ impl DiskFile for SimFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let sectors = bytes.len().div_ceil(SECTOR_BYTES) as u64;
-        // A failing write got some way; where it stopped is a sector's boundary.
+        // A failing write completes a prefix that ends at a sector boundary.
         let done = match fault {
             Some(Fault::Fail(_)) => {
                 let some = state.rng.below(sectors + 1) as usize * SECTOR_BYTES;

@@ -38,13 +38,13 @@ fn example_meta() -> SnapshotMeta {
 }
 
 #[test]
-fn the_segment_in_the_dump_is_what_is_written() {
+fn segment_matches_its_dump() {
     let (disk, _dir) = example();
     compare("wal-0000000001", &disk);
 }
 
 #[test]
-fn the_release_and_the_received_snapshot_in_the_dump_are_what_is_written() {
+fn release_and_received_snapshot_match_their_dump() {
     let (disk, mut dir) = example();
     let end = used(&disk.content("wal-0000000001").unwrap());
     let info = write_snapshot(&dir.snapshots, &example_meta()).unwrap();
@@ -62,7 +62,7 @@ fn the_release_and_the_received_snapshot_in_the_dump_are_what_is_written() {
 }
 
 #[test]
-fn the_masked_group_in_the_dump_is_what_is_written() {
+fn masked_group_matches_its_dump() {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 4096, ..Options::default() };
     let (mut dir, _) = recover(&disk, options).unwrap();
@@ -75,7 +75,7 @@ fn the_masked_group_in_the_dump_is_what_is_written() {
 }
 
 #[test]
-fn the_seal_in_the_dump_is_what_is_written() {
+fn seal_matches_its_dump() {
     let (disk, mut dir) = example();
     dir.wal.append(hard_state(2, 3, 3), None, &[command(4, 2, vec![7; 1500])]).unwrap();
     dir.wal.sync().unwrap();
@@ -83,7 +83,7 @@ fn the_seal_in_the_dump_is_what_is_written() {
 }
 
 #[test]
-fn the_identity_in_the_dump_is_what_is_written() {
+fn identity_matches_its_dump() {
     let (disk, _dir) = example();
     for name in ["identity", "restarts"] {
         let text = String::from_utf8(disk.content(name).unwrap()).unwrap();
@@ -92,7 +92,7 @@ fn the_identity_in_the_dump_is_what_is_written() {
 }
 
 #[test]
-fn the_snapshot_in_the_dump_is_what_is_written() {
+fn snapshot_matches_its_dump() {
     let (disk, dir) = example();
     let mut writer = dir.snapshots.create(&example_meta()).unwrap();
     writer.write(b"the state of ").unwrap();
@@ -130,7 +130,7 @@ fn compare(name: &str, disk: &SimDisk) {
     assert_bytes(&shown, &content);
 }
 
-/// The dump shows all that was written from its first offset on.
+/// The dump shows all bytes written from its first offset on.
 fn assert_bytes(shown: &[(usize, Vec<u8>, String)], content: &[u8]) {
     let from = shown[0].0;
     let bytes: Vec<u8> = shown.iter().flat_map(|line| line.1.clone()).collect();

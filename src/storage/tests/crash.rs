@@ -4,7 +4,7 @@ use super::model::*;
 use crate::storage::Error;
 use crate::storage::testing::{Fault, Life, SimDisk};
 
-/// A life of some length, cut off at operation `at`; `false` if it ended before.
+/// Runs a member until a power cut at operation `at`. False if it ended before.
 fn live_until_cut(life: &mut Life, at: u64, steps: usize) -> bool {
     life.disk.fault_at(at, Fault::PowerCut);
     let mut cut = life.start().is_err();
@@ -26,7 +26,7 @@ fn a_power_cut_at_any_operation_loses_nothing_that_was_synced() {
             }
             life.disk.power_cut();
             life.start().unwrap();
-            // What was recovered is durable by now, and new writes go well with it.
+            // The recovered state is durable by now, and accepts new writes.
             life.stop();
             life.disk.power_cut();
             life.start().unwrap();
@@ -65,7 +65,7 @@ fn a_power_cut_during_recovery_loses_nothing() {
 }
 
 #[test]
-fn many_lives_on_one_disk() {
+fn repeated_crashes_on_one_disk_lose_nothing() {
     for seed in 1000..1400 {
         let mut life = Life::new(seed);
         life.start().unwrap();
@@ -107,7 +107,7 @@ fn many_lives_on_one_disk() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_life() {
+fn crash_test_is_deterministic() {
     let run = |seed| {
         let mut life = Life::new(seed);
         live_until_cut(&mut life, 150, 80);
@@ -119,10 +119,10 @@ fn the_same_seed_is_the_same_life() {
     assert_ne!(run(5), run(6));
 }
 
-/// What a kill leaves in memory counts as found; if the power goes after the next start it must
-/// still be there, even if the sync before the kill had failed and the pages look clean.
+/// Data that a kill leaves in the page cache is recovered. It must then survive a power cut, even
+/// if the sync before the kill had failed and the pages look clean.
 #[test]
-fn what_was_found_after_a_failed_sync_is_made_durable() {
+fn recovery_makes_data_durable_after_a_failed_sync() {
     for seed in 0..30 {
         let mut life = Life::new(seed);
         life.start().unwrap();
@@ -144,7 +144,7 @@ fn what_was_found_after_a_failed_sync_is_made_durable() {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_is_begun_again() {
+fn interrupted_first_start_is_redone() {
     for at in 0.. {
         let disk = SimDisk::new(at);
         disk.fault_at(at, Fault::PowerCut);

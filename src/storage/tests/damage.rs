@@ -9,9 +9,8 @@ use super::model::*;
 
 const LAST_GROUPS: [usize; 3] = [3, 300, 1100];
 
-/// A log of some segments, a snapshot, and a last group of `last_bytes` bytes of data that was
-/// acknowledged; with or without a word on the disk that it was. And what the log held before
-/// that group, and in the end.
+/// A log of some segments, a snapshot, and an acknowledged last group of `last_bytes`, with or
+/// without a durability marker. Also returns the log's content before and after that group.
 fn small_log(last_bytes: usize, marked: bool) -> (SimDisk, Model, Model) {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = recover(&disk, small()).unwrap();
@@ -48,7 +47,7 @@ fn is_damage(error: &Error) -> bool {
 }
 
 #[test]
-fn any_flipped_bit_is_found_or_does_no_harm() {
+fn flipped_bit_is_detected_or_harmless() {
     for last_bytes in LAST_GROUPS {
         for marked in [true, false] {
             let (disk, _, model) = small_log(last_bytes, marked);
@@ -56,18 +55,18 @@ fn any_flipped_bit_is_found_or_does_no_harm() {
             let segments = names.iter().filter(|name| name.starts_with("wal-")).count();
             assert!(segments >= 2 && names.len() == segments + 3, "{names:?}");
             for name in names {
-                // What comes before the last group is the same in all of them.
+                // All of them are equal up to the last group.
                 if name != newest(&disk) && (last_bytes, marked) != (300, true) {
                     continue;
                 }
                 let content = disk.content(&name).unwrap();
-                // A seal is no data: a start writes it again.
+                // A seal is not data: a start writes it again.
                 let is_sealed = name.starts_with("wal-") && name != newest(&disk);
                 let data = &content[..content.len() - if is_sealed { 64 } else { 0 }];
                 let used = data.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 let mut found = 0;
                 for bit in 0..content.len() * 8 {
-                    // Far in the blank part one bit is like another.
+                    // Deep in the blank part, all bits are equivalent.
                     if bit > (used + 1024) * 8 && bit % 37 != 0 {
                         continue;
                     }
@@ -91,10 +90,10 @@ fn any_flipped_bit_is_found_or_does_no_harm() {
     }
 }
 
-/// Whole sectors of zeros look like a write that never arrived. With a word that the group was
-/// durable it is known for damage; without, it is cut: `docs/wal.md` says so.
+/// Whole sectors of zeros look like a torn write. With a durability marker they count as damage,
+/// and without one they are cut (`docs/wal.md`).
 #[test]
-fn a_blanked_sector_of_the_last_group_is_distinguished_from_a_torn_one_by_a_marker() {
+fn marker_distinguishes_a_zeroed_sector_from_a_torn_write() {
     for (marked, found) in [(true, true), (false, false)] {
         let (disk, before, _) = small_log(1100, marked);
         let name = newest(&disk);
@@ -113,12 +112,12 @@ fn a_blanked_sector_of_the_last_group_is_distinguished_from_a_torn_one_by_a_mark
 }
 
 #[test]
-fn a_lost_write_that_was_acknowledged_is_found() {
+fn lost_acknowledged_write_is_detected() {
     for (lie, marked) in [
         (Fault::LoseWrite, true),
         (Fault::MisdirectWrite { sectors: 4 }, true),
         (Fault::MisdirectWrite { sectors: 1 }, true),
-        // Where it arrived instead, it is not taken for what belongs there.
+        // At its wrong position, the group is not accepted either.
         (Fault::MisdirectWrite { sectors: 2 }, false),
     ] {
         let disk = SimDisk::new(3);
@@ -179,7 +178,7 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     drop(dir);
     let (_, model) = recover(&disk, small()).unwrap();
     assert_eq!(model.last(), id(1, 2));
-    // Should the zeros be lost after all, the old groups do not pass for the new one's successors.
+    // Even if the zeros are lost, the old groups are not accepted as successors of the new one.
     disk.rot(&name, |content| {
         let now = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         let now = now.next_multiple_of(64);
@@ -191,9 +190,9 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     }
 }
 
-/// Two members' worth of history under one name: every group is good, each in its right place.
+/// Two histories mixed in one log: every group is valid and at its own position.
 #[test]
-fn groups_of_another_history_are_found() {
+fn groups_of_another_history_are_detected() {
     let base = SimDisk::new(2);
     let (mut dir, _) = recover(&base, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
@@ -224,7 +223,7 @@ fn groups_of_another_history_are_found() {
 }
 
 #[test]
-fn a_missing_or_foreign_file_is_found() {
+fn missing_or_foreign_file_is_detected() {
     let (disk, ..) = small_log(500, true);
     let segments: Vec<_> =
         disk.names().into_iter().filter(|name| name.starts_with("wal-")).collect();
@@ -252,7 +251,7 @@ fn a_missing_or_foreign_file_is_found() {
     let swapped = disk.fork();
     let other = disk.content(newest).unwrap();
     swapped.rot(&segments[0], |content| content.clone_from(&other));
-    assert_corrupt(&swapped, &segments[0], "here lies the group of segment");
+    assert_corrupt(&swapped, &segments[0], "found a misplaced group of segment");
 
     let short = disk.fork();
     short.rot(newest, |content| content.truncate(1024));
@@ -261,7 +260,7 @@ fn a_missing_or_foreign_file_is_found() {
 
 /// The last segment lost: an entry in a blank next one must not make the loss look like an end.
 #[test]
-fn a_hole_before_a_blank_segment_is_found() {
+fn gap_before_a_blank_segment_is_detected() {
     let (disk, ..) = small_log(500, true);
     let last = newest(&disk);
     let blank = disk.fork();
@@ -271,7 +270,7 @@ fn a_hole_before_a_blank_segment_is_found() {
 }
 
 #[test]
-fn a_directory_of_a_later_release_is_refused_by_name() {
+fn directory_of_a_newer_release_is_refused_as_such() {
     let (disk, ..) = small_log(30, true);
     let name = newest(&disk);
     disk.rot(&name, |content| {
@@ -295,9 +294,9 @@ fn a_directory_of_a_later_release_is_refused_by_name() {
     assert!(matches!(error, Error::Version { found: 2, .. }), "{error}");
 }
 
-/// A bug of some writer, or a forger: the checksums are good, the records are nonsense.
+/// A buggy writer or a forger: the checksums are valid, but the records are not.
 #[test]
-fn nonsense_under_a_good_checksum_is_an_error_and_no_panic() {
+fn invalid_record_with_a_valid_checksum_is_an_error() {
     let (disk, _, model) = small_log(1100, false);
     let mut rng = Rng::new(12);
     let mut refused = 0;
@@ -318,7 +317,7 @@ fn nonsense_under_a_good_checksum_is_an_error_and_no_panic() {
             forged.rot(&name, |content| {
                 content[group.0..group.0 + bytes.len()].copy_from_slice(&bytes);
             });
-            // Whatever it says: an answer.
+            // Any result is acceptable, but no panic.
             match crate::storage::open(&forged, small(), identity(), &members()) {
                 Err(_) => refused += 1,
                 Ok(opening) => match opening.replay(|_| Ok::<(), Error>(())) {

@@ -7,7 +7,7 @@ use crate::storage::Error;
 use crate::storage::testing::{Fault, Life, SimDisk};
 
 #[test]
-fn any_failure_is_told_and_loses_nothing() {
+fn every_disk_error_is_reported_and_loses_nothing() {
     for kind in [ErrorKind::Other, ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem] {
         for at in 0.. {
             let mut life = Life::new(77);
@@ -40,7 +40,7 @@ fn any_failure_is_told_and_loses_nothing() {
 }
 
 #[test]
-fn a_failed_log_takes_nothing_more() {
+fn failed_log_refuses_further_writes() {
     for fail_sync in [true, false] {
         let disk = SimDisk::new(5);
         let (mut dir, _) = recover(&disk, small()).unwrap();
@@ -59,7 +59,7 @@ fn a_failed_log_takes_nothing_more() {
 }
 
 #[test]
-fn a_full_disk_is_told_and_a_start_with_more_room_goes_on() {
+fn full_disk_is_reported_and_restart_succeeds_with_space() {
     let mut life = Life::new(6);
     life.start().unwrap();
     for _ in 0..20 {
@@ -75,7 +75,7 @@ fn a_full_disk_is_told_and_a_start_with_more_room_goes_on() {
     assert!(error.is_full(), "{error}");
     life.stop();
     life.disk.kill();
-    // A start needs room for a few bytes of its own.
+    // A start needs a few free bytes.
     assert!(life.start().unwrap_err().is_full());
     life.stop();
     life.disk.set_capacity(None);
@@ -86,7 +86,7 @@ fn a_full_disk_is_told_and_a_start_with_more_room_goes_on() {
 }
 
 #[test]
-fn a_failed_read_is_an_error_and_no_damage() {
+fn read_error_is_not_reported_as_corruption() {
     let mut life = Life::new(9);
     life.start().unwrap();
     for _ in 0..60 {

@@ -18,7 +18,7 @@ fn ready(disk: &SimDisk) -> DataDir<SimDisk> {
     dir
 }
 
-/// Appends one entry after the other until there is no room; how many are in.
+/// Appends entries until the disk is full. Returns their number.
 fn fill(dir: &mut DataDir<SimDisk>) -> u64 {
     for index in dir.wal.last().index.0 + 1.. {
         let entry = [command(index, 1, "x".repeat(200))];
@@ -34,20 +34,20 @@ fn fill(dir: &mut DataDir<SimDisk>) -> u64 {
 }
 
 #[test]
-fn a_log_without_room_goes_on_in_its_reserve_and_then_waits() {
+fn full_disk_uses_the_reserve_and_then_waits() {
     let disk = SimDisk::new(5);
     let mut dir = ready(&disk);
     disk.set_capacity(Some(disk.used_bytes()));
     let count = fill(&mut dir);
     assert!(!dir.wal.has_reserve() && !disk.names().contains(&"reserve".to_owned()));
     assert_eq!(fill(&mut dir), count, "and it is not broken");
-    // What was said to be durable is.
+    // Every acknowledged entry is durable.
     let after_cut = disk.fork();
     after_cut.power_cut();
     after_cut.set_capacity(None);
     let (found, _) = recover(&after_cut, small()).unwrap();
     assert_eq!(found.wal.last().index.0, count);
-    // With room it goes on as if nothing had happened.
+    // With free space, the log continues normally.
     disk.set_capacity(Some(disk.used_bytes() + 2 * small().urgent_segment_bytes));
     assert!(fill(&mut dir) > count);
     disk.set_capacity(None);
@@ -57,7 +57,7 @@ fn a_log_without_room_goes_on_in_its_reserve_and_then_waits() {
 }
 
 #[test]
-fn a_segment_made_ahead_of_need_never_takes_the_last_room() {
+fn spare_segment_never_takes_the_last_free_space() {
     let Options { segment_bytes, .. } = small();
     let disk = SimDisk::new(6);
     let (mut dir, _) = recover(&disk, small()).unwrap();
@@ -79,7 +79,7 @@ fn a_segment_made_ahead_of_need_never_takes_the_last_room() {
 }
 
 #[test]
-fn a_reserve_is_found_again_and_needs_no_room() {
+fn reserve_is_reused_after_a_restart() {
     let disk = SimDisk::new(7);
     drop(ready(&disk));
     disk.kill();
@@ -95,7 +95,7 @@ fn a_reserve_is_found_again_and_needs_no_room() {
 }
 
 #[test]
-fn a_start_without_room_takes_what_it_needs_from_the_reserve() {
+fn start_on_a_full_disk_uses_the_reserve() {
     let disk = SimDisk::new(8);
     drop(ready(&disk));
     disk.kill();
@@ -105,7 +105,7 @@ fn a_start_without_room_takes_what_it_needs_from_the_reserve() {
 }
 
 #[test]
-fn a_directory_without_room_is_begun_again() {
+fn directory_can_be_reset_on_a_full_disk() {
     let disk = SimDisk::new(10);
     drop(ready(&disk));
     disk.kill();
@@ -116,7 +116,7 @@ fn a_directory_without_room_is_begun_again() {
 }
 
 #[test]
-fn a_member_met_without_room_is_met_again_later() {
+fn recording_a_peer_is_retried_after_disk_full() {
     let disk = SimDisk::new(9);
     let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).unwrap();
     let member = |directory| {

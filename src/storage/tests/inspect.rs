@@ -1,4 +1,4 @@
-//! What an inspection says of a directory is what a start would do with it.
+//! An inspection finds the same in a directory as a start does.
 
 use super::model::*;
 use crate::storage::inspect::{self, DirectoryReport};
@@ -29,7 +29,7 @@ fn filled() -> (SimDisk, Model) {
 }
 
 #[test]
-fn a_sound_directory_is_told_as_it_is_and_left_as_it_is() {
+fn inspect_reports_a_sound_directory_without_changing_it() {
     let (disk, model) = filled();
     let (operations, names) = (disk.operations(), disk.names());
     let report = inspected(&disk);
@@ -50,7 +50,7 @@ fn a_sound_directory_is_told_as_it_is_and_left_as_it_is() {
 }
 
 #[test]
-fn damage_is_found_where_a_start_finds_it() {
+fn inspect_and_startup_find_the_same_damage() {
     let (disk, _) = filled();
     let names: Vec<_> = disk.names().into_iter().filter(|name| name != "lock").collect();
     let mut rng = Rng::new(3);
@@ -89,7 +89,7 @@ fn a_missing_file_is_named() {
 
 /// As while the member runs, and as after a crash.
 #[test]
-fn a_write_that_was_cut_off_is_no_damage() {
+fn torn_write_is_not_damage() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     for index in 1..=2 {

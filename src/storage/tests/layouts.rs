@@ -30,9 +30,9 @@ fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, V
     (config, bytes)
 }
 
-/// What follows a configuration decides whether a reading in the wrong layout fits.
+/// The bytes after a configuration decide whether the wrong layout would also parse.
 #[test]
-fn both_layouts_are_read_whatever_follows() {
+fn both_layouts_are_read_despite_trailing_bytes() {
     let shapes: [(&[u64], &[u64]); 4] = [(&[3], &[]), (&[], &[4]), (&[3], &[1, 4]), (&[], &[])];
     let sequences = [0, 1, 2, 3, 4, 5].map(|low| if low == 0 { 0 } else { (1 << 40) + low });
     for ((removed, addresses), sequence) in shapes.iter().flat_map(|s| sequences.map(|q| (*s, q))) {
@@ -61,7 +61,7 @@ fn both_layouts_are_read_whatever_follows() {
 }
 
 #[test]
-fn unknown_layout_is_no_damage() {
+fn unknown_layout_is_not_damage() {
     fn segment(content: &mut Vec<u8>) {
         let frame::HeaderBytes::Valid(header) =
             frame::Header::decode(content[..64].try_into().unwrap())
@@ -108,7 +108,7 @@ fn unknown_layout_is_no_damage() {
 
 /// The ids of requests contain the number of the start, and those in the log must not repeat.
 #[test]
-fn starts_are_counted_on_from_the_former_file() {
+fn restart_count_continues_from_the_legacy_file() {
     let disk = SimDisk::new(1);
     small_file::replace(&disk, "openings", &small_file::with_checksum("openings 5\n")).unwrap();
     for expected in [6, 7] {

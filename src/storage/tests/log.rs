@@ -25,7 +25,7 @@ fn a_conflicting_entry_replaces_the_tail() {
 }
 
 #[test]
-fn a_received_snapshot_restarts_the_log_and_frees_what_was_before() {
+fn received_snapshot_resets_the_log_and_frees_old_segments() {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = recover(&disk, small()).unwrap();
     for index in 1..=20 {
@@ -35,7 +35,7 @@ fn a_received_snapshot_restarts_the_log_and_frees_what_was_before() {
         dir.wal.sync().unwrap();
     }
     assert!(segments(&disk) > 5);
-    // Below what the log holds: its end is not what the leader has.
+    // A snapshot below the end of the log, whose tail conflicts with the leader's.
     let snapshot = meta(7, 2);
     let info = write_snapshot(&dir.snapshots, &snapshot).unwrap();
     let after = [command(8, 2, "after")];
@@ -52,7 +52,7 @@ fn a_received_snapshot_restarts_the_log_and_frees_what_was_before() {
 }
 
 #[test]
-fn the_membership_of_the_first_start_is_the_logs_own() {
+fn log_keeps_the_membership_of_the_first_start() {
     let disk = SimDisk::new(1);
     recover(&disk, small()).unwrap();
     let others = Configuration::of_voters([node(5)]);
@@ -61,9 +61,9 @@ fn the_membership_of_the_first_start_is_the_logs_own() {
     assert!(!opening.is_first_start());
 }
 
-/// A member without data knows no other, and nobody misses what it has.
+/// A member without data knows no peer, and no peer relies on it.
 #[test]
-fn a_vote_and_the_first_entry_are_no_data() {
+fn vote_and_first_entry_do_not_count_as_data() {
     let disk = SimDisk::new(1);
     let has_data = || crate::storage::has_data(&disk);
     assert!(!has_data(), "it is empty");
@@ -84,7 +84,7 @@ fn a_vote_and_the_first_entry_are_no_data() {
 }
 
 #[test]
-fn every_kind_of_entry_comes_back() {
+fn every_kind_of_entry_round_trips() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     let joint = Configuration {
@@ -108,7 +108,7 @@ fn every_kind_of_entry_comes_back() {
 }
 
 #[test]
-fn the_commit_index_rides_along_and_costs_nothing_alone() {
+fn commit_index_alone_causes_no_write() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[command(1, 1, "a")]).unwrap();
@@ -128,7 +128,7 @@ fn the_commit_index_rides_along_and_costs_nothing_alone() {
 }
 
 #[test]
-fn full_segments_are_used_again_and_their_number_stays_bounded() {
+fn segments_are_recycled_and_bounded_in_number() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     let mut created = 0;
@@ -228,7 +228,7 @@ fn replay_stops_at_the_visitors_first_error() {
 }
 
 #[test]
-fn the_volume_since_the_snapshot_is_known_across_restarts() {
+fn bytes_since_the_snapshot_survive_a_restart() {
     let disk = SimDisk::new(1);
     let options = Options { segment_bytes: 1 << 20, urgent_segment_bytes: 1 << 19, ..small() };
     let (mut dir, _) = recover(&disk, options).unwrap();

@@ -11,7 +11,7 @@ use crate::storage::{self, Disk as _, Error, Identity, Options, RealDisk, Rejoin
 use super::model::*;
 
 #[test]
-fn what_is_written_is_read_after_a_restart() {
+fn log_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path().join("deep/data")).unwrap();
     let options = Options {
@@ -83,7 +83,7 @@ fn a_directory_in_use_is_refused() {
 }
 
 #[test]
-fn anothers_directory_is_refused() {
+fn directory_of_another_member_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     recover(&disk, small()).unwrap();
@@ -101,7 +101,7 @@ fn anothers_directory_is_refused() {
 
 /// It would count as damaged, and its data would be removed.
 #[test]
-fn anothers_directory_is_refused_although_its_member_had_lost_an_earlier_one() {
+fn replacement_directory_of_another_member_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let rejoined = Rejoined { cluster_id: identity().cluster_id, term: Term(7) };
@@ -113,12 +113,12 @@ fn anothers_directory_is_refused_although_its_member_had_lost_an_earlier_one() {
 }
 
 #[test]
-fn a_directory_without_permission_is_named() {
+fn permission_error_names_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     recover(&disk, small()).unwrap();
     fs::set_permissions(dir.path().join("identity"), fs::Permissions::from_mode(0o000)).unwrap();
-    // Root may read it all the same.
+    // Root can read it regardless.
     if let Err(error) = open(&disk, small()) {
         let Error::Io { path, op, source } = &error else { panic!("{error}") };
         assert_eq!((source.kind(), *op), (ErrorKind::PermissionDenied, "open"));
@@ -131,7 +131,7 @@ fn a_directory_without_permission_is_named() {
 }
 
 #[test]
-fn any_file_says_whose_the_data_are_where_the_identity_is_damaged() {
+fn damaged_identity_is_read_from_other_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     assert_eq!(storage::cluster(&disk).unwrap(), None, "it is empty");
@@ -150,7 +150,7 @@ fn any_file_says_whose_the_data_are_where_the_identity_is_damaged() {
 }
 
 #[test]
-fn what_is_not_the_members_stays_when_it_begins_again() {
+fn reset_keeps_foreign_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (mut data, _) = recover(&disk, small()).unwrap();
@@ -173,7 +173,7 @@ fn what_is_not_the_members_stays_when_it_begins_again() {
 }
 
 #[test]
-fn a_removed_file_loses_its_name_at_once_and_is_freed_by_the_receiver() {
+fn removed_file_is_unlinked_at_once_and_freed_by_the_receiver() {
     let dir = tempfile::tempdir().unwrap();
     let (removed, files) = std::sync::mpsc::sync_channel(1);
     let disk = RealDisk::open(dir.path()).unwrap().with_deferred_freeing(removed);

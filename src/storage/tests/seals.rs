@@ -74,7 +74,7 @@ fn start_seals_segments_without_a_seal() {
 }
 
 #[test]
-fn crash_at_a_change_of_segments_is_no_damage() {
+fn crash_during_a_segment_switch_is_not_damage() {
     for (at, seed) in (0..40).flat_map(|at| (0..8).map(move |seed| (at, seed))) {
         let disk = SimDisk::new(seed);
         let (mut dir, _) = recover(&disk, small()).unwrap();

@@ -6,7 +6,7 @@ use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::{CHUNK_BYTES, Error};
 
 #[test]
-fn any_length_of_content_comes_back() {
+fn snapshot_of_any_length_round_trips() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
@@ -36,7 +36,7 @@ fn any_length_of_content_comes_back() {
 }
 
 #[test]
-fn a_snapshot_given_up_leaves_nothing() {
+fn abandoned_snapshot_leaves_no_file() {
     let disk = SimDisk::new(1);
     let (dir, _) = recover(&disk, small()).unwrap();
     let names = disk.names();
@@ -49,7 +49,7 @@ fn a_snapshot_given_up_leaves_nothing() {
 }
 
 #[test]
-fn a_disk_too_full_for_a_snapshot_leaves_the_log_well() {
+fn full_disk_during_a_snapshot_leaves_the_log_intact() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     disk.set_capacity(Some(20_000));
@@ -62,7 +62,7 @@ fn a_disk_too_full_for_a_snapshot_leaves_the_log_well() {
 }
 
 #[test]
-fn one_that_the_log_does_not_name_is_ignored_and_removed() {
+fn snapshot_unknown_to_the_log_is_removed() {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = recover(&disk.for_process(), small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
@@ -70,7 +70,7 @@ fn one_that_the_log_does_not_name_is_ignored_and_removed() {
     model.append(hard_state(1, 1, 9), None, &entries);
     take_snapshot(&mut dir.wal, &dir.snapshots, &meta(4, 1)).unwrap();
     model.release(&meta(4, 1));
-    // A crash before the log heard of it; one half written.
+    // One that the log never referred to, and one that is half written.
     write_snapshot(&dir.snapshots, &meta(6, 1)).unwrap();
     let mut half = dir.snapshots.create(&meta(7, 1)).unwrap();
     half.write(&[1; 10]).unwrap();
@@ -85,7 +85,7 @@ fn one_that_the_log_does_not_name_is_ignored_and_removed() {
 }
 
 #[test]
-fn an_older_one_that_is_being_read_stays_readable() {
+fn replaced_snapshot_stays_readable_while_open() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
@@ -102,7 +102,7 @@ fn an_older_one_that_is_being_read_stays_readable() {
 }
 
 #[test]
-fn a_received_one_counts_when_it_is_claimed_and_goes_when_it_is_ignored() {
+fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
     let disk = SimDisk::new(1);
     let files = || disk.names().iter().filter(|name| name.starts_with("snapshot")).count();
     let (mut dir, _) = recover(&disk.for_process(), small()).unwrap();
@@ -134,7 +134,7 @@ fn a_received_one_counts_when_it_is_claimed_and_goes_when_it_is_ignored() {
 }
 
 #[test]
-fn chunks_out_of_place_are_found() {
+fn misplaced_chunks_are_detected() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
@@ -175,7 +175,7 @@ fn chunks_out_of_place_are_found() {
 }
 
 #[test]
-fn anothers_snapshot_is_refused() {
+fn snapshot_of_another_member_is_refused() {
     let disk = SimDisk::new(1);
     let (mut dir, _) = recover(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
@@ -192,7 +192,7 @@ fn anothers_snapshot_is_refused() {
     assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
 }
 
-/// The name may come to stand without the content only if a sync was left out.
+/// The name can be durable without the content only if a sync is missing.
 #[test]
 fn a_finished_snapshot_survives_a_power_cut() {
     for seed in 0..40 {

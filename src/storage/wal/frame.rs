@@ -17,9 +17,9 @@ use bytes::Bytes;
 
 use crate::testpoints::{Mark, mark, mutate};
 
-/// What the disk writes atomically.
+/// The unit that the disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
-/// Where groups start. Divides a sector, and is the size of a header.
+/// The alignment of groups. It divides a sector, and is the size of a header.
 pub(crate) const ALIGN_BYTES: usize = 64;
 /// The header of a group.
 pub(crate) const HEADER_BYTES: usize = 64;
@@ -58,7 +58,7 @@ pub(crate) struct Header {
     pub mask: u32,
 }
 
-/// What the 64 bytes at a place are.
+/// The classification of the 64 bytes at a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderBytes {
     /// Nothing was written, or the write is incomplete.
@@ -125,7 +125,7 @@ impl Header {
     }
 }
 
-/// What the bytes of a body are.
+/// The classification of a body.
 #[derive(Debug)]
 pub(crate) enum Body {
     /// As written.

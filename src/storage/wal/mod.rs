@@ -79,7 +79,7 @@ pub(super) struct Active<D: Disk> {
 }
 
 impl<D: Disk> Active<D> {
-    /// What is left for groups.
+    /// The bytes left for groups.
     fn room_bytes(&self) -> u64 {
         self.file_bytes.saturating_sub(self.place.offset_bytes + SEAL_BYTES)
     }
@@ -113,7 +113,7 @@ pub(super) struct SpareSegments<D: Disk> {
     pub counter: u64,
 }
 
-/// What a [`SpareJob`] is to make.
+/// The file that a [`SpareJob`] creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpareKind {
     /// The next segment.
@@ -195,7 +195,8 @@ impl<D: Disk> Wal<D> {
         self.guarded(|wal| {
             let covered = wal.sealed.iter().filter(|sealed| sealed.last <= base.last.index);
             let keep_from = covered.map(|sealed| sealed.number + 1).max();
-            mutate!(ReleaseTooMuch => let keep_from = wal.sealed.back().map(|sealed| sealed.number + 1));
+            mutate!(ReleaseTooMuch
+                => let keep_from = wal.sealed.back().map(|sealed| sealed.number + 1));
             let keep_from = keep_from.unwrap_or(0).max(wal.state.keep_from);
             wal.begin_group();
             record::put_release(&mut wal.buffer, base, keep_from);
@@ -264,7 +265,7 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Takes what a [`SpareJob`] made.
+    /// Takes the result of a [`SpareJob`].
     pub fn add_spare(&mut self, spare: SpareSegment<D>) {
         let reserve = spare.name == segment::RESERVE;
         self.spares.reserve_exists |= reserve;
@@ -277,7 +278,7 @@ impl<D: Disk> Wal<D> {
 
     /// A [`SpareJob`] failed; the next call of [`spare_job`](Self::spare_job) repeats it.
     pub fn spare_failed(&mut self) {
-        // If there is no room for the one, there may be for the other.
+        // If one kind does not fit on the disk, the other may.
         self.spares.preferred = match self.spares.awaited.take() {
             Some(SpareKind::Next) => SpareKind::Reserve,
             Some(SpareKind::Reserve) => {
@@ -420,7 +421,7 @@ impl<D: Disk> Wal<D> {
         let start = self.state.start(self.identity, self.active.place.offset_bytes);
         let start_bytes = frame::group_bytes(start_group(&start).len() - HEADER_BYTES);
         let room_bytes = start_bytes + group_bytes + SEAL_BYTES;
-        // First of all: if there is none, nothing has been written.
+        // The spare comes first, so that a failure leaves nothing written.
         let blank = self.next_segment(room_bytes)?;
         mark(Mark::SegmentRolled);
         self.sync_active()?;

@@ -25,7 +25,7 @@ const PAYLOAD_CONFIG: u8 = 2;
 
 /// In place of a count: the configuration contains more than voters and learners.
 const FULL_CONFIG: u16 = u16::MAX;
-/// The same, and at its end the data directories of members that lost an earlier one.
+/// Like [`FULL_CONFIG`], followed by the data directories of members that lost an earlier one.
 const REJOINED_CONFIG: u16 = u16::MAX - 1;
 
 /// The first record of a segment: the state of the log at its start, so that earlier segments can
@@ -128,7 +128,7 @@ fn put_hard_state_fields(out: &mut Vec<u8>, hard_state: HardState) {
     put_u64(out, hard_state.commit.0);
 }
 
-/// Also what a snapshot file's header holds.
+/// The header of a snapshot file uses it too.
 pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &SnapshotMeta) {
     put_u64(out, meta.last.index.0);
     put_u64(out, meta.last.term.0);
@@ -225,7 +225,7 @@ pub(crate) fn decode(body: &Bytes) -> Option<Vec<LogRecord>> {
     in_either_layout(read, |records| records.iter().filter_map(LogRecord::config).all(is_plausible))
 }
 
-/// What [`put_meta`] wrote; `None` in an unknown layout.
+/// The inverse of [`put_meta`]. `None` for an unknown layout.
 pub(crate) fn decode_meta(body: &Bytes) -> Option<SnapshotMeta> {
     let read = |layout| {
         let mut reader = Reader { body, at: 0, layout };

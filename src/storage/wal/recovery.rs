@@ -109,7 +109,7 @@ impl<D: Disk> Recovery<D> {
         self.state.hard_state
     }
 
-    /// What the log begins after.
+    /// The snapshot or first configuration after which the log begins.
     pub fn base(&self) -> &SnapshotMeta {
         &self.state.base
     }
@@ -157,7 +157,7 @@ impl<D: Disk> Recovery<D> {
         let handed_out = replay.handed_out == self.state.last.index;
         if replay.state != self.state || previous != Some(self.end) || !handed_out {
             let path = self.disk.path(&segment::name(self.end.segment));
-            let what = "the log reads otherwise than a moment ago";
+            let what = "the log changed between two reads";
             return Err(Error::corrupt(path, self.end.offset_bytes, what).into());
         }
         let Replay { mut volume, .. } = replay;
@@ -326,14 +326,14 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
         other => other,
     })?;
     let Next::Group(group) = reader.next()? else {
-        return Err(reader.corrupt(0, "the segment has no beginning"));
+        return Err(reader.corrupt(0, "the segment has no start record"));
     };
     let Some(LogRecord::Start(start)) = group.records.into_iter().next() else {
-        return Err(reader.corrupt(0, "the segment begins with something else"));
+        return Err(reader.corrupt(0, "the segment does not begin with a start record"));
     };
     identity.check(disk, &segment::name(number), start.identity)?;
     if start.keep_from > number {
-        return Err(reader.corrupt(0, "the segment does not need itself"));
+        return Err(reader.corrupt(0, "the segment's start record releases the segment itself"));
     }
     if start.segment_bytes != reader.file_bytes() {
         let what = format!("the file was {} bytes long", start.segment_bytes);
@@ -367,7 +367,7 @@ impl<V> Replay<V> {
     {
         let number = reader.place().segment;
         let Next::Group(first) = reader.next()? else {
-            return Err(reader.corrupt(0, "the segment has no beginning").into());
+            return Err(reader.corrupt(0, "the segment has no start record").into());
         };
         if previous.is_some_and(|previous| previous.previous != first.header.place.previous) {
             return Err(reader.corrupt(0, "the segment does not continue the one before").into());

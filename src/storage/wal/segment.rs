@@ -163,7 +163,7 @@ impl<D: Disk> GroupReader<D> {
         self.disk.path(&self.name)
     }
 
-    /// The group at the place, and on to the next; at an end, stays.
+    /// Returns the next group, and advances past it. At the end it does not advance.
     pub(crate) fn next(&mut self) -> Result<Next, Error> {
         let at = self.place.offset_bytes;
         if at + HEADER_BYTES as u64 > self.limit_bytes() {
@@ -276,5 +276,5 @@ fn displaced(found: Place, expected: Place) -> String {
     if (found.segment, found.offset_bytes) == (expected.segment, expected.offset_bytes) {
         return "a group does not continue the one before it".to_owned();
     }
-    format!("here lies the group of segment {} byte {}", found.segment, found.offset_bytes)
+    format!("found a misplaced group of segment {} byte {}", found.segment, found.offset_bytes)
 }

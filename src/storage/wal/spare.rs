@@ -78,7 +78,7 @@ impl<D: Disk> SpareJob<D> {
         }
         let path = || disk.path(&name);
         if !reuse {
-            let free_bytes = disk.free_bytes().context("ask for the room left for", path)?;
+            let free_bytes = disk.free_bytes().context("get the free space for", path)?;
             if free_bytes < bytes + left_bytes {
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(Error::Io { path: path(), op: "make", source });

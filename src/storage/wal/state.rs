@@ -32,7 +32,7 @@ impl LogState {
         }
     }
 
-    /// What the next segment begins with; the length is filled in with its file.
+    /// The first record of the next segment. Its length is filled in once its file is known.
     pub(crate) fn start(&self, identity: Identity, previous_end_bytes: u64) -> Start {
         Start {
             identity,
@@ -48,13 +48,13 @@ impl LogState {
     /// Follows `record`, which lies in `segment`.
     pub(crate) fn apply(&mut self, record: &LogRecord, segment: u64) -> Result<(), &'static str> {
         match record {
-            LogRecord::Start(_) => return Err("a segment begins twice"),
+            LogRecord::Start(_) => return Err("a segment has two start records"),
             LogRecord::HardState(next) => {
                 if next.term < self.hard_state.term {
-                    return Err("the term goes back");
+                    return Err("the term decreases");
                 }
                 if next.commit < self.hard_state.commit {
-                    return Err("the commit index goes back");
+                    return Err("the commit index decreases");
                 }
                 self.hard_state = *next;
             }
@@ -69,7 +69,7 @@ impl LogState {
             }
             LogRecord::Snapshot(base) => {
                 if base.last.index < self.base.last.index {
-                    return Err("the snapshot goes back");
+                    return Err("the snapshot index decreases");
                 }
                 self.last = base.last;
                 self.base = base.clone();
@@ -78,7 +78,7 @@ impl LogState {
             LogRecord::Release { base, keep_from } => {
                 let within = self.base.last.index..=self.last.index;
                 if !within.contains(&base.last.index) {
-                    return Err("a snapshot covers what the log does not hold");
+                    return Err("a snapshot covers entries that the log lacks");
                 }
                 if !(self.keep_from..=segment).contains(keep_from) {
                     return Err("a snapshot releases segments that are still needed");

@@ -9,7 +9,7 @@ use crate::raft::{
     ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, Change, MEMBERS_MAX, REMOVED_MAX, TargetRole,
 };
 
-/// Most members in one configuration: voters, outgoing voters and learners.
+/// Maximum number of members in one configuration: voters, outgoing voters and learners.
 const LISTED_MAX: usize = 3 * MEMBERS_MAX;
 
 /// Decodes a configuration.
@@ -87,7 +87,7 @@ fn directory(frame: &wire::Directory) -> Result<(NodeId, DirectoryId), Error> {
 }
 
 fn attributes(frame: &wire::Attributes) -> Result<(NodeId, Attributes), Error> {
-    let id = node_id("member that says something", frame.id)?;
+    let id = node_id("publishing member", frame.id)?;
     for text in [&frame.name, &frame.client_address] {
         bounded("bytes of a name or address", text.len(), ATTRIBUTE_BYTES_MAX)?;
     }

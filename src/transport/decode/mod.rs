@@ -26,7 +26,7 @@ use membership::{change_in, config};
 
 mod membership;
 
-/// Most entries, proposals or refused requests in one frame.
+/// Maximum number of entries, proposals or refused requests in one frame.
 pub const ITEMS_MAX: usize = 65_536;
 
 /// Why a frame was refused.
@@ -41,7 +41,7 @@ pub enum Error {
         ours: u64,
     },
     /// The sender begins the cluster without data, but this cluster has data.
-    #[error("the cluster of node {me} has data, and an id that comes with them")]
+    #[error("the cluster of node {me} has data, and therefore another cluster id")]
     ClusterHasData {
         /// This member.
         me: NodeId,
@@ -68,7 +68,7 @@ pub enum Error {
         /// This member.
         me: NodeId,
     },
-    /// The sender calls for the first time, and nothing shows yet who it is.
+    /// The sender calls for the first time, and has not proven its identity yet.
     #[error(
         "node {me} has not reached node {from} at its address yet, and cannot tell whether this is \
          it: if this lasts, check RAFT_PEER_ADVERTISE of node {from}, and whether node {me} can \
@@ -80,9 +80,9 @@ pub enum Error {
         /// This member.
         me: NodeId,
     },
-    /// The sender calls for the first time, and this member has no room on its disk to record its
+    /// The sender calls for the first time, and this member has no space on its disk to record its
     /// data directory.
-    #[error("node {me} has no room on its disk to record the data directory of node {from}")]
+    #[error("node {me} has no disk space to record the data directory of node {from}")]
     DirectoryUnrecorded {
         /// The id of the sender.
         from: NodeId,
@@ -122,7 +122,7 @@ pub enum Error {
     /// A number is invalid.
     #[error("{what} cannot be {value}")]
     OutOfBounds {
-        /// What the number is.
+        /// The name of the field.
         what: &'static str,
         /// The value.
         value: u64,
@@ -130,7 +130,7 @@ pub enum Error {
     /// There are more items than a frame may have.
     #[error("{count} {what}, at most {max} fit a frame")]
     TooMany {
-        /// What the items are.
+        /// The name of the items.
         what: &'static str,
         /// How many there are.
         count: usize,
@@ -140,7 +140,7 @@ pub enum Error {
     /// Items are out of order.
     #[error("{what} {found} follows {before}")]
     Disorder {
-        /// What the items are.
+        /// The name of the items.
         what: &'static str,
         /// The previous one.
         before: u64,
@@ -458,7 +458,7 @@ fn append_in(term: Term, append: wire::Append) -> Result<Body, Error> {
         before = entry.id;
         entries.push(entry);
     }
-    // The last term is the highest, and no leader holds entries of terms to come.
+    // The last term is the highest, and no leader holds entries of future terms.
     if before.term > term {
         return Err(Error::OutOfBounds { what: "term of an entry", value: before.term.0 });
     }

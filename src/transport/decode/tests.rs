@@ -74,7 +74,7 @@ fn payloads() -> impl Strategy<Value = Payload> {
     ]
 }
 
-/// Entries of terms that do not fall, behind `prev`.
+/// Entries after `prev`, with terms that do not decrease.
 fn appends() -> impl Strategy<Value = Body> {
     (places(), numbers(), vec((0..2u64, payloads()), 0..5)).prop_map(|(prev, commit, items)| {
         let mut id = prev;
@@ -138,10 +138,10 @@ fn messages() -> impl Strategy<Value = Message> {
     })
 }
 
-/// Reads bytes as one kind of frame: gives nothing, if they are none.
+/// Decodes bytes as one kind of frame, or returns nothing.
 type Reader = fn(&[u8]) -> Option<Result<Message, Error>>;
 
-/// The bytes of a frame, and what reads them.
+/// The bytes of a frame, and their decoder.
 fn bytes_of(frame: &Frame) -> (Vec<u8>, Reader) {
     match frame {
         Frame::Call(Call::Vote(f)) => (f.encode_to_vec(), READERS[0]),
@@ -181,7 +181,7 @@ fn through(message: &Message) -> Option<Result<Message, Error>> {
 
 proptest! {
     #[test]
-    fn every_message_arrives_as_it_left(message in messages()) {
+    fn every_message_round_trips(message in messages()) {
         prop_assert_eq!(through(&message), Some(Ok(message)));
     }
 
@@ -192,10 +192,9 @@ proptest! {
         }
     }
 
-    /// What passes the decoder after damage is a message that could have been sent: it leaves and
-    /// arrives again as itself.
+    /// A damaged frame that the decoder accepts is a valid message: it round-trips.
     #[test]
-    fn damaged_frames_are_refused_or_sound(
+    fn damaged_frames_are_refused_or_valid(
         message in messages(),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),
@@ -236,7 +235,7 @@ fn append(prev: (u64, u64), entries: &[(u64, u64)]) -> wire::AppendRequest {
 }
 
 #[test]
-fn entries_that_do_not_follow_each_other_are_refused() {
+fn non_consecutive_entries_are_refused() {
     let read = |frame| decoder().append_request(frame).map(drop);
     assert_eq!(read(append((1, 3), &[(1, 4), (2, 5)])), Ok(()));
     let gap = Error::Disorder { what: "entry", before: 4, found: 6 };
@@ -254,7 +253,7 @@ fn entries_that_do_not_follow_each_other_are_refused() {
 }
 
 #[test]
-fn frames_of_strangers_and_for_others_are_refused() {
+fn foreign_and_misaddressed_frames_are_refused() {
     let read = |cluster, from, to| {
         let mut frame = append((0, 0), &[]);
         frame.route = Some(wire::Route { cluster, from, to });
@@ -272,7 +271,7 @@ fn frames_of_strangers_and_for_others_are_refused() {
 }
 
 #[test]
-fn requests_are_passed_on_only_by_the_member_they_came_in_at() {
+fn only_the_origin_may_forward_a_request() {
     let read = |ids: &[(u64, u64)]| {
         let proposals = ids.iter().map(|&(origin, sequence)| wire::Proposal {
             id: Some(wire::RequestId { origin, sequence }),
@@ -318,7 +317,7 @@ fn configurations_without_voters_or_with_double_roles_are_refused() {
 }
 
 #[test]
-fn configurations_speak_of_no_more_members_than_there_can_be() {
+fn oversized_configurations_are_refused() {
     type Fill = fn(&mut wire::Configuration, u64);
     let fills: [Fill; 4] = [
         |config, id| config.promoting.push(wire::Promotion { id, replaces: 0 }),

@@ -1,4 +1,4 @@
-//! Callers that speak the bare protocol, and what is refused of their frames.
+//! Callers that speak the raw protocol, and the refusal of their invalid frames.
 
 use tonic::transport::Channel;
 use tonic::{Code, Response, Streaming};
@@ -8,7 +8,7 @@ use crate::proto::raft::raft_client::RaftClient;
 use crate::transport::decode::Lane;
 use crate::transport::encode::{append_hello, route, snapshot_header};
 
-/// A client of the bare protocol. It says of itself what is in `config`.
+/// A client of the raw protocol, with the identity in `config`.
 pub(super) struct Bare {
     pub(super) client: RaftClient<Channel>,
     config: Config,
@@ -40,14 +40,14 @@ impl Bare {
         Ok(BareStream { _frames: sender, replies })
     }
 
-    /// Opens a bulk stream with these frames; gives how it ended.
+    /// Opens a bulk stream with these frames. Returns its final status.
     pub(super) async fn stream(&mut self, frames: Vec<wire::AppendRequest>) -> Result<(), Status> {
         self.open(frames).await?.end().await
     }
 }
 
 impl BareStream {
-    /// Waits until the member ends it; gives how.
+    /// Waits until the member ends the stream. Returns its status.
     pub(super) async fn end(mut self) -> Result<(), Status> {
         timeout(PATIENCE, self.replies.get_mut().message()).await.expect("ends in time").map(drop)
     }
@@ -93,7 +93,7 @@ fn frames_of_other_clusters_and_of_removed_members_are_refused() {
 }
 
 #[test]
-fn entries_lost_with_their_connection_alone_are_news_too() {
+fn loss_of_only_the_entries_connection_is_reported() {
     let (mut one, two) = pair([Store::default(), Store::default()]);
     // Another stream takes the place of the one that carries the entries of node 1.
     let handle = two.runtime.handle().clone();

@@ -1,4 +1,4 @@
-//! Which callers are accepted: members that show who they are, and inbound-only peers, but no
+//! Which callers are accepted: members that prove their identity, and inbound-only peers, but no
 //! member that lost its data directory.
 
 use tonic::Code;
@@ -22,7 +22,7 @@ fn survivor() -> (Member, SocketAddr) {
     (one, addr)
 }
 
-/// Neither can tell who calls until it has dialled the other one.
+/// Neither can verify the other until it has dialled it.
 #[test]
 fn two_members_that_never_met_accept_each_other() {
     let ([one, two], peers) = two_listeners();
@@ -39,7 +39,7 @@ fn two_members_that_never_met_accept_each_other() {
     }
 }
 
-/// How `member` refuses a host that says it is member 2, with this data directory.
+/// The refusal that `member` gives a host that claims to be member 2, with this data directory.
 fn refusal(member: &Member, directory_id: u64) -> Status {
     member.runtime.block_on(async {
         let mut bare = Bare::to(member, Config { directory_id, ..config(2) }).await;
@@ -48,7 +48,7 @@ fn refusal(member: &Member, directory_id: u64) -> Status {
 }
 
 #[test]
-fn a_host_under_the_id_of_a_member_that_was_not_met_gets_nothing_and_keeps_nobody_out() {
+fn impostor_of_an_unknown_member_is_refused_and_blocks_no_one() {
     let ([one, two], peers) = two_listeners();
     let mut one = Member::start(1, one, &peers, Store::default());
     let later = DirectoryId::new(u16::MAX, 99).0;
@@ -97,7 +97,7 @@ fn an_inbound_only_peer_gets_replies_and_keeps_its_streams_when_it_becomes_a_mem
 
 /// Any host could have opened them, to wait until there is a member with this id.
 #[test]
-fn without_proof_the_streams_of_an_inbound_only_peer_end_when_it_becomes_a_member() {
+fn unproven_streams_end_when_their_peer_becomes_a_member() {
     let ([one, two], peers) = two_listeners();
     let mut one = Member::start(1, one, &peers, Store::default());
     let mut two = Member::start(2, two, &[], Store::default());
@@ -108,19 +108,19 @@ fn without_proof_the_streams_of_an_inbound_only_peer_end_when_it_becomes_a_membe
     two.transport.update_peers(peers);
     handle.block_on(waiting.end()).expect("it is closed");
     until("the member is connected", || two.transport.connected(node(1)));
-    // It may hear that its own streams have ended.
+    // It may first be notified that its own streams have ended.
     while one.next_within(Duration::from_millis(100)).is_some() {}
     acquaint(&mut one, &mut two);
 }
 
 #[test]
-fn a_member_that_lost_its_directory_is_refused_by_those_who_met_it() {
+fn member_with_a_lost_directory_is_refused_by_peers_that_recorded_it() {
     let (mut one, addr) = survivor();
     let peers = [(node(1), one.addr.to_string()), (node(2), addr.to_string())];
     let emptied = Config { directory_id: 21, ..config(2) };
     let mut wiped = Member::start_with(emptied, listen_again(addr), &peers, Store::default());
     let rejected = Delivery::Rejected { by: node(1), why: PeerRejection::OtherDirectory };
-    // It may hear before that how the other hangs up.
+    // It may first be notified that the peer has disconnected.
     while wiped.next() != rejected {}
     one.say(2, beat(1));
     wiped.say(1, beat(1));
@@ -131,7 +131,7 @@ fn a_member_that_lost_its_directory_is_refused_by_those_who_met_it() {
 /// A new node that is restarted before it has the log accepts every caller. If it was a member
 /// before, a leader must not count on it.
 #[test]
-fn a_lost_directory_is_noticed_although_its_member_knows_no_other() {
+fn lost_directory_is_detected_when_its_member_knows_no_peers() {
     let (mut one, addr) = survivor();
     let before = one.transport.counters().refused;
     let emptied = Config { directory_id: 21, ..config(2) };
@@ -142,9 +142,9 @@ fn a_lost_directory_is_noticed_although_its_member_knows_no_other() {
     assert!(!one.transport.connected(node(2)));
 }
 
-/// It was away while the caller became a member, and knows nobody here.
+/// It was down while the caller became a member, and knows no peer.
 #[test]
-fn the_known_directory_is_recognised_although_its_member_does_not_know_the_caller() {
+fn recorded_directory_is_recognised_when_its_member_does_not_know_the_caller() {
     let (one, addr) = survivor();
     let mut two = Member::start(2, listen_again(addr), &[], Store::default());
     until("it is recognised", || one.transport.connected(node(2)));
@@ -152,7 +152,7 @@ fn the_known_directory_is_recognised_although_its_member_does_not_know_the_calle
 }
 
 #[test]
-fn a_known_member_names_its_directory_and_that_of_an_inbound_only_peer_is_not_recorded() {
+fn directory_is_required_of_members_and_not_recorded_for_others() {
     let (one, _two) = pair([Store::default(), Store::default()]);
     Runtime::new().unwrap().block_on(async {
         // A host that calls as the member, and does not know its directory id.
@@ -175,7 +175,7 @@ fn a_known_member_names_its_directory_and_that_of_an_inbound_only_peer_is_not_re
 }
 
 #[test]
-fn a_member_of_a_cluster_that_was_left_is_told_so() {
+fn member_of_an_abandoned_cluster_is_notified() {
     let ([one, two], peers) = two_listeners();
     let alone = Config { left_clusters: vec![3, CLUSTER], ..Config::new(7, node(1)) };
     let mut alone = Member::start_with(alone, one, &[], Store::default());
@@ -186,7 +186,7 @@ fn a_member_of_a_cluster_that_was_left_is_told_so() {
 }
 
 #[test]
-fn a_host_that_guesses_the_cluster_is_not_told_which_it_is() {
+fn wrong_cluster_id_does_not_reveal_the_right_one() {
     let ([one, _], peers) = two_listeners();
     let one = Member::start(1, one, &peers, Store::default());
     Runtime::new().unwrap().block_on(async {

@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::raft::Change;
 
-/// A way to `target` that can be taken away, with all its connections.
+/// A TCP relay to `target`. Dropping it breaks all its connections.
 struct Relay {
     runtime: Runtime,
     addr: SocketAddr,
@@ -71,7 +71,7 @@ fn all_answers(to: u64) -> Vec<Body> {
 }
 
 #[test]
-fn a_member_that_cannot_dial_says_everything_over_what_its_peer_dialled() {
+fn member_that_cannot_dial_uses_inbound_connections() {
     let (mut one, mut two, relay) = relayed_pair();
     relay.cut();
     until("the breakage is noticed", || !two.transport.connected(node(1)));
@@ -83,7 +83,7 @@ fn a_member_that_cannot_dial_says_everything_over_what_its_peer_dialled() {
     }
 }
 
-/// What the members of these tests answer: each lease lives for as many seconds as its id says.
+/// The reply of the members in these tests: each lease has as many seconds left as its id.
 pub(super) fn lease_times(questions: &[wire::LeaseQuestion]) -> Vec<wire::LeaseTime> {
     let time = |one: &wire::LeaseQuestion| wire::LeaseTime {
         found: true,
@@ -94,7 +94,7 @@ pub(super) fn lease_times(questions: &[wire::LeaseQuestion]) -> Vec<wire::LeaseT
 }
 
 #[test]
-fn a_leader_that_cannot_be_dialled_answers_for_leases() {
+fn undiallable_leader_still_serves_lease_requests() {
     let (_one, two, relay) = relayed_pair();
     let questions: Vec<_> =
         [3, 5].map(|lease| wire::LeaseQuestion { lease, renews: true }).to_vec();
@@ -110,7 +110,7 @@ fn a_leader_that_cannot_be_dialled_answers_for_leases() {
 }
 
 #[test]
-fn a_peer_is_lost_with_its_last_connection_and_not_before() {
+fn peer_is_lost_only_with_its_last_connection() {
     let (one, mut two, relay) = relayed_pair();
     relay.cut();
     until("the breakage is noticed", || !two.transport.connected(node(1)));

@@ -31,7 +31,7 @@ mod detours;
 mod votes;
 
 const CLUSTER: u64 = 0xBEE;
-/// Far longer than anything takes that works.
+/// A generous timeout.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn node(id: u64) -> NodeId {
@@ -43,7 +43,7 @@ fn config(id: u64) -> Config {
     Config { directory_id: 10 * id, ..Config::new(CLUSTER, node(id)) }
 }
 
-/// The same where all members share a secret, so that every caller is one.
+/// Like `config`, but all members share a secret, so every caller is authenticated.
 fn trusting(id: u64) -> Config {
     let secret = PeerSecret::parse(b"a-secret-of-the-cluster").unwrap();
     Config { secret: Some(secret), ..config(id) }
@@ -67,7 +67,7 @@ impl Mailbox {
 
 impl Inbox for Mailbox {
     async fn deliver(&self, delivery: Delivery) {
-        // Comes with each connection, at any place among the rest.
+        // Reported for each connection, in any order with the other deliveries.
         if matches!(delivery, Delivery::PeerReached { .. }) {
             return;
         }
@@ -90,13 +90,13 @@ impl Inbox for Mailbox {
     }
 }
 
-/// Snapshots of `bytes` bytes each of which follows from its place.
+/// Snapshots of `bytes` bytes, whose content is a function of the offset.
 #[derive(Clone, Default)]
 struct Store {
     bytes: u64,
     read: Arc<AtomicU64>,
     written: Arc<AtomicU64>,
-    /// The most that was ever read and not yet written.
+    /// The peak number of bytes that were read and not yet written.
     lead_max: Arc<AtomicU64>,
     finished: Arc<AtomicBool>,
     received: Arc<Mutex<Option<SnapshotMeta>>>,
@@ -161,7 +161,7 @@ struct Member {
     addr: SocketAddr,
     runtime: Runtime,
     transport: Transport,
-    /// Dropped: the peer port takes no more, and drains.
+    /// When this is dropped, the peer port stops accepting, and drains.
     stop: oneshot::Sender<()>,
     port: JoinHandle<()>,
     inbox: mpsc::Receiver<Delivery>,
@@ -172,8 +172,7 @@ fn listeners(count: usize) -> Vec<TcpListener> {
     (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect()
 }
 
-/// Where a member was killed, once the last of its sockets is gone: a runtime takes its time to
-/// drop what it held.
+/// Listens on the address of a killed member, once its runtime has closed all sockets.
 fn listen_again(addr: SocketAddr) -> TcpListener {
     let began = std::time::Instant::now();
     loop {
@@ -230,7 +229,7 @@ impl Member {
         Self { id, addr, runtime, transport, stop, port, inbox, entries_wait }
     }
 
-    /// All sockets closed, nothing said.
+    /// Closes all sockets without notice.
     fn kill(self) -> SocketAddr {
         self.runtime.shutdown_background();
         self.addr
@@ -248,7 +247,7 @@ impl Member {
         }
     }
 
-    /// What is delivered within `wait`, if anything.
+    /// The next delivery within `wait`, if any.
     fn next_within(&mut self, wait: Duration) -> Option<Delivery> {
         self.runtime.block_on(async { timeout(wait, self.inbox.recv()).await }).ok().flatten()
     }
@@ -367,14 +366,14 @@ fn entries_arrive_in_order_and_whole_however_large_their_frames() {
 }
 
 #[test]
-fn a_killed_peer_is_reported_once_and_at_once_and_found_again_when_it_returns() {
+fn killed_peer_is_reported_once_and_reconnected() {
     let (mut one, two) = pair([Store::default(), Store::default()]);
     let addr = two.kill();
     let killed = Instant::now();
     assert_eq!(one.next(), Delivery::PeerLost(node(2)));
     assert!(killed.elapsed() < Duration::from_secs(1), "took {:?}", killed.elapsed());
     until("the loss is known", || !one.transport.connected(node(2)));
-    // Dials fail meanwhile, and none of them is news.
+    // Dials fail meanwhile, and none of them is reported.
     let before = one.transport.counters().dials_failed;
     until("dials fail", || one.transport.counters().dials_failed > before + 4);
     assert_eq!(one.next_within(Duration::from_millis(100)), None);
@@ -389,7 +388,7 @@ fn a_killed_peer_is_reported_once_and_at_once_and_found_again_when_it_returns() 
 }
 
 #[test]
-fn a_peer_that_closes_in_order_is_reported_too_and_its_port_drains() {
+fn graceful_close_is_reported_and_drains_the_port() {
     let (mut one, two) = pair([Store::default(), Store::default()]);
     two.transport.close();
     assert_eq!(one.next(), Delivery::PeerLost(node(2)));
@@ -420,7 +419,7 @@ fn a_removed_peer_is_refused_and_a_new_one_is_dialled() {
 }
 
 #[test]
-fn entries_that_wait_do_not_delay_heartbeats_and_are_bounded() {
+fn queued_entries_are_bounded_and_do_not_delay_heartbeats() {
     let (one, mut two) = pair([Store::default(), Store::default()]);
     let wait = two.runtime.block_on(Arc::clone(&two.entries_wait).acquire_owned()).unwrap();
     let mut index = 1;
@@ -481,7 +480,7 @@ fn a_snapshot_that_cannot_be_sent_is_reported_and_not_installed() {
 }
 
 #[test]
-fn a_snapshot_is_asked_of_a_member_that_has_none() {
+fn sending_a_missing_snapshot_fails() {
     let (mut one, _two) = pair([Store::default(), Store::default()]);
     one.transport.send_snapshot(node(2));
     let none = Delivery::SnapshotSent { to: node(2), upto: Index(0), ok: false };
@@ -491,7 +490,7 @@ fn a_snapshot_is_asked_of_a_member_that_has_none() {
 
 /// The metrics may outlive the node that they count for.
 #[test]
-fn those_who_count_keep_no_snapshots() {
+fn peer_calls_do_not_keep_snapshots_alive() {
     let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[one.try_clone().unwrap(), two]);
     let store = Store::default();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn votes_come_back_to_the_calls_that_asked_for_them() {
+fn vote_replies_reach_the_matching_calls() {
     let (mut one, mut two) = pair([Store::default(), Store::default()]);
     let ask = |member: &Member, term: u64, pre_vote| {
         let body = Body::RequestVote { last: EntryId::default(), pre_vote, transfer: false };
@@ -14,7 +14,7 @@ fn votes_come_back_to_the_calls_that_asked_for_them() {
         ask(&one, term, pre_vote);
         two.next_message();
     }
-    // The vote of term 5 stays unanswered: the answer for 6 must not be lost to it.
+    // The vote of term 5 stays unanswered: it must not consume the reply for term 6.
     for (term, granted, pre_vote) in [(6, true, false), (8, false, true)] {
         let body = Body::Vote { granted, pre_vote };
         let vote = Message { from: node(2), to: node(1), term: Term(term), body };
@@ -24,7 +24,7 @@ fn votes_come_back_to_the_calls_that_asked_for_them() {
 }
 
 #[test]
-fn a_vote_requested_on_behalf_of_a_member_is_that_of_the_requested_term() {
+fn proxied_vote_reply_matches_the_requested_term() {
     let (mut one, two) = pair([Store::default(), Store::default()]);
     let (sender, mut requests) = mpsc::channel(4);
     let inbox = Mailbox::new(sender);
@@ -56,7 +56,7 @@ fn a_vote_requested_on_behalf_of_a_member_is_that_of_the_requested_term() {
 }
 
 #[test]
-fn a_vote_asked_for_before_the_connection_stands_leaves_with_it() {
+fn early_vote_request_is_sent_once_connected() {
     let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[one.try_clone().unwrap(), two.try_clone().unwrap()]);
     let one = Member::start(1, one, &peers, Store::default());

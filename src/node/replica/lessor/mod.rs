@@ -32,14 +32,14 @@ use crate::testpoints::{Mark, mark, mutate};
 
 use super::pending::Tick;
 
-/// Leases looked at in one tick: about a millisecond of work.
+/// Maximum number of leases examined in one tick: about a millisecond of work.
 const LOOKED_AT_MAX: usize = 1024;
 
 /// The delay before a refused proposal is repeated.
 const RETRY_TICKS: Tick = 2;
 
-/// The delay before an expiry is repeated that an alarm forbade. Each repetition costs an entry of
-/// the log, and an alarm can last for hours.
+/// The delay before retrying an expiry that an alarm blocked. Each repetition costs an entry of the
+/// log, and an alarm can last for hours.
 const ALARM_RETRY_S: u64 = 60;
 
 /// The settings of a lessor.
@@ -47,7 +47,7 @@ const ALARM_RETRY_S: u64 = 60;
 pub struct LessorConfig {
     /// How long a tick lasts.
     pub tick_us: u64,
-    /// What a new leader adds to the remaining time of every lease: an election timeout.
+    /// The extension of every lease by a new leader: an election timeout.
     pub extension_ticks: u32,
     /// A checkpoint is due this long after the last checkpoint, grant or keep-alive.
     pub checkpoint_interval_s: u64,
@@ -75,16 +75,16 @@ pub enum Renewal {
     Done(LeaseTime),
     /// There is no such lease, or it has expired for good.
     Missing,
-    /// It is not known yet: see [`Lessor::settled`].
+    /// The outcome is not known yet: see [`Lessor::settled`].
     Waits,
 }
 
-/// What is to be proposed.
+/// The expiries and checkpoints to propose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Due {
     /// These leases have expired.
     pub expired: Vec<LeaseId>,
-    /// These leases have so much time left.
+    /// These leases, with their remaining time.
     pub checkpoints: Vec<LeaseCheckpoint>,
 }
 
@@ -95,7 +95,7 @@ struct Lease {
     checkpoint_s: i64,
     /// Only valid while this member leads, like the fields below.
     expires: Tick,
-    /// When the lease had its whole time, or its last checkpoint was made.
+    /// The tick of the last grant, keep-alive or checkpoint.
     noted: Tick,
     /// The log has, or will have, a checkpoint with less than the remaining time.
     checkpointed: bool,
@@ -107,12 +107,13 @@ struct Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Live,
-    /// It was kept alive, and its checkpoint is to be reset, next at this tick; `None` while that
-    /// is proposed.
+    /// It was kept alive, so its checkpoint has to be reset. Holds the tick of the next attempt, or
+    /// `None` while the reset is proposed.
     Restoring(Option<Tick>),
-    /// It has expired, which is to be proposed, next at this tick; `None` while it is.
+    /// It has expired. Holds the tick of the next attempt to revoke it, or `None` while that is
+    /// proposed.
     Expiring(Option<Tick>),
-    /// It has expired, and an alarm forbids that it goes. Proposed again at this tick.
+    /// It has expired, but an alarm blocks its revocation. Holds the tick of the next attempt.
     Expired(Tick),
 }
 
@@ -129,7 +130,7 @@ impl Lease {
         }
     }
 
-    /// When there is something to do; none: only once something else happens.
+    /// The next deadline, if any.
     fn next(&self, config: &LessorConfig) -> Option<Tick> {
         match self.stage {
             Stage::Live => {
@@ -149,7 +150,7 @@ impl Lease {
         LeaseTime { granted_ttl_s: self.ttl_s, remaining_s }
     }
 
-    /// For a checkpoint: rounded up, and 0 where that is all of it.
+    /// The remaining time for a checkpoint, rounded up. 0 stands for the whole TTL.
     fn remaining_s(&self, config: &LessorConfig, now: Tick) -> i64 {
         let seconds = self.left_us(config, now).div_ceil(1_000_000);
         let remaining_s = i64::try_from(seconds).unwrap_or(i64::MAX).max(1);
@@ -248,7 +249,7 @@ impl Lessor {
             LeaseChange::Checkpointed(LeaseCheckpoint { id, remaining_s }) => {
                 let Some(lease) = self.leases.get_mut(&id) else { return };
                 lease.checkpoint_s = remaining_s;
-                // It may be an earlier leader's.
+                // The change may be from an earlier leader.
                 lease.checkpointed |= remaining_s != 0;
                 if remaining_s == 0 && lease.stage == Stage::Restoring(None) {
                     (lease.stage, lease.checkpointed) = (Stage::Live, false);
@@ -265,13 +266,13 @@ impl Lessor {
         }
     }
 
-    /// How many of the next ticks no lease needs.
+    /// The number of ticks until a lease needs work.
     pub fn idle_ticks(&self, now: Tick) -> u32 {
         let next = self.queue.first().map_or(Tick::MAX, |(at, _)| *at);
         u32::try_from(next.saturating_sub(now + 1)).unwrap_or(u32::MAX)
     }
 
-    /// What is to be proposed now.
+    /// The expiries and checkpoints that are due now.
     pub fn due(&mut self, now: Tick) -> Due {
         let mut due = Due::default();
         for _ in 0..LOOKED_AT_MAX {

@@ -37,7 +37,7 @@ fn checkpoint(id: i64, remaining_s: i64) -> LeaseCheckpoint {
 }
 
 #[test]
-fn a_lease_expires_when_its_time_is_over_and_not_before() {
+fn lease_expires_exactly_at_its_deadline() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 5, 0)), 3);
     lessor.applied(LeaseChange::Granted(lease(2, 2, 0)), 3);
@@ -47,7 +47,7 @@ fn a_lease_expires_when_its_time_is_over_and_not_before() {
 }
 
 #[test]
-fn a_lease_that_is_kept_alive_lives_on() {
+fn keep_alive_extends_the_lease() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 5, 0)), 0);
     for now in (0..1000).step_by(45) {
@@ -64,7 +64,7 @@ fn a_lease_that_is_kept_alive_lives_on() {
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_its_due_and_an_election_timeout() {
+fn new_leader_extends_leases_by_an_election_timeout() {
     let mut lessor = Lessor::new(config(), [lease(1, 5, 0), lease(2, 1000, 3)]);
     assert_eq!(lessor.due(1 << 40), Due::default(), "only a leader's clock counts");
     lessor.begin(Term(3), 100);
@@ -76,7 +76,7 @@ fn a_new_leader_gives_every_lease_its_due_and_an_election_timeout() {
 }
 
 #[test]
-fn an_expiry_that_was_refused_is_made_again() {
+fn refused_expiry_is_retried() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1, 0)), 0);
     for _ in 0..3 {
@@ -87,7 +87,7 @@ fn an_expiry_that_was_refused_is_made_again() {
 }
 
 #[test]
-fn a_lease_that_an_alarm_keeps_is_gone_for_its_client_and_ends_later() {
+fn expiry_blocked_by_an_alarm_is_reported_and_retried() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1, 0)), 0);
     let (mut at, due) = next(&mut lessor, 0);
@@ -104,13 +104,13 @@ fn a_lease_that_an_alarm_keeps_is_gone_for_its_client_and_ends_later() {
 }
 
 #[test]
-fn what_a_long_lease_has_left_is_written_down_and_taken_back_by_a_keep_alive() {
+fn long_lease_is_checkpointed_and_keep_alive_clears_it() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 1000, 0)), 0);
     let (at, due) = next(&mut lessor, 0);
     let written = checkpoint(1, 940);
     assert_eq!((at, &due.checkpoints[..]), (60 * SECOND, &[written][..]));
-    // Under way already, it counts.
+    // A checkpoint that is already proposed counts too.
     assert_eq!(lessor.renew(LeaseId(1), at + 1), Renewal::Waits);
     assert_eq!(lessor.due(at + 1).checkpoints, [checkpoint(1, 0)]);
     lessor.applied(LeaseChange::Checkpointed(written), at + 2);
@@ -124,7 +124,7 @@ fn what_a_long_lease_has_left_is_written_down_and_taken_back_by_a_keep_alive() {
 }
 
 #[test]
-fn a_lease_that_is_kept_alive_often_is_never_written_down() {
+fn frequently_renewed_lease_is_never_checkpointed() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 150, 0)), 0);
     for now in 0..10_000 {
@@ -136,7 +136,7 @@ fn a_lease_that_is_kept_alive_often_is_never_written_down() {
 }
 
 #[test]
-fn the_longest_lease_overflows_nothing() {
+fn maximum_ttl_does_not_overflow() {
     let mut lessor = leader();
     lessor.applied(LeaseChange::Granted(lease(1, 9_000_000_000, 0)), 1);
     assert!(matches!(lessor.renew(LeaseId(1), 2), Renewal::Done(_)));
@@ -147,7 +147,7 @@ fn the_longest_lease_overflows_nothing() {
 }
 
 #[test]
-fn many_that_expire_at_once_are_dealt_with_over_several_ticks() {
+fn mass_expiry_is_spread_over_ticks() {
     let mut lessor = leader();
     let many = 3 * i64::try_from(LOOKED_AT_MAX).unwrap();
     for id in 1..=many {

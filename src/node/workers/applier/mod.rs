@@ -41,22 +41,22 @@ use super::throttle::Throttle;
 #[cfg(test)]
 mod tests;
 
-/// Entries applied under one hold of the store's lock.
+/// Maximum number of entries applied under one hold of the store's lock.
 const SLICE_MAX: usize = 64;
 
-/// A slice also ends with the entry that makes it so large: the store copies each value.
+/// A slice also ends once it reaches this size, since the store copies each value.
 const SLICE_BYTES: usize = 1 << 20;
 
-/// Between two attempts at a compaction that a reader holds back.
+/// The pause between two attempts at a compaction that a reader blocks.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
 
-/// Changes looked at by one step of compaction while there is nothing else to do.
+/// Changes examined by one step of compaction while the thread is idle.
 const COMPACT_CHANGES: usize = 1000;
 
-/// The same with each slice of entries: more than a slice of small commands adds.
+/// Changes examined after each slice of entries: more than a slice of small commands adds.
 const COMPACT_WITH_SLICE: usize = 2 * SLICE_MAX;
 
-/// Entries that are applied on the spot, at most, and their bytes: a fraction of a millisecond.
+/// Maximum number and bytes of entries that are applied inline: a fraction of a millisecond.
 const AT_ONCE_MAX: usize = SLICE_MAX;
 const AT_ONCE_BYTES_MAX: usize = 32 << 10;
 
@@ -70,11 +70,11 @@ pub enum Job<T> {
     Apply(Entries<T>),
     /// Replace the state by this snapshot, which is on disk.
     Restore(Box<SnapshotMeta>),
-    /// Let a snapshot of the state as of now be written.
+    /// Start a snapshot of the current state.
     SaveSnapshot,
 }
 
-/// The state machine and where it stands in the log.
+/// The state machine and its position in the log.
 pub struct Applier<D: Disk> {
     /// The state.
     pub machine: Arc<RwLock<Machine>>,
@@ -82,7 +82,7 @@ pub struct Applier<D: Disk> {
     pub applied: EntryId,
     /// The membership as of that entry.
     pub config: Configuration,
-    /// Where received snapshots are found.
+    /// The store of received snapshots.
     pub snapshots: SnapshotStore<D>,
     /// For the time that applying takes.
     pub metrics: Arc<Metrics>,
@@ -90,7 +90,7 @@ pub struct Applier<D: Disk> {
     pub revisions: watch::Sender<i64>,
     /// The entry after `applied`, if this version does not understand it.
     pub halted: Option<UnknownCommand>,
-    /// What became of leases since the last [`report`](Self::report).
+    /// Changes of leases since the last [`report`](Self::report).
     pub leases: Vec<LeaseChange>,
 }
 
@@ -100,14 +100,14 @@ pub struct Applier<D: Disk> {
 pub struct UnknownCommand {
     /// The entry.
     pub id: EntryId,
-    /// What is not understood.
+    /// The decoding error.
     pub source: DecodeError,
 }
 
-/// Entries under way into the state machine.
+/// Entries that are being applied.
 pub type Batch<T> = vec::IntoIter<(Entry, Option<T>)>;
 
-/// What came of a slice of entries.
+/// The result of applying a slice of entries.
 #[derive(Debug)]
 pub struct Slice<T> {
     /// The callers whose commands were applied, and their answers.
@@ -164,7 +164,7 @@ impl<D: Disk> Applier<D> {
             }
             self.applied = entry.id;
         }
-        // Keeps pace with what a compaction has to free, however busy the log is.
+        // Keeps physical compaction going, however busy the log is.
         machine.compact_step(COMPACT_WITH_SLICE);
         let revision = machine.store().revision();
         drop(machine);
@@ -181,7 +181,7 @@ impl<D: Disk> Applier<D> {
     ///
     /// # Errors
     ///
-    /// When the snapshot cannot be read, or makes no state.
+    /// If the snapshot cannot be read or decoded.
     pub fn restore(
         &mut self,
         meta: &SnapshotMeta,
@@ -207,7 +207,7 @@ impl<D: Disk> Applier<D> {
         self.applied = meta.last;
         self.config = meta.config.clone();
         if let Some(unknown) = self.halted.take() {
-            info!(index = unknown.id.index.0, "apply goes on: a snapshot holds the entry");
+            info!(index = unknown.id.index.0, "apply resumed: a snapshot covers the unknown entry");
         }
         Ok(())
     }
@@ -224,20 +224,20 @@ impl<D: Disk> Applier<D> {
         snapshotter::Job { meta, cursor: SnapshotCursor::new(self.lock().store()) }
     }
 
-    /// How far it has come, for the replica.
+    /// The progress report for the replica.
     pub fn report<T: Replies>(&mut self) -> Event<T> {
         let leases = std::mem::take(&mut self.leases);
         Event::Applied { index: self.applied.index, data_bytes: self.data_bytes(), leases }
     }
 
-    /// The size of the data. This waits for no reader: the driver asks too.
+    /// The size of the data. It never waits for a reader, since the driver calls it too.
     pub fn data_bytes(&self) -> u64 {
         let machine = self.machine.read_locked();
         machine.store().size_bytes()
     }
 
-    /// Frees some of what a compaction has left behind. Returns true when nothing is left of it. To
-    /// be called when nothing else is to be done.
+    /// Runs one step of physical compaction, while the thread is idle. Returns true when it is
+    /// complete.
     pub fn compact_step(&self) -> bool {
         self.lock().compact_step(COMPACT_CHANGES)
     }
@@ -299,14 +299,14 @@ pub struct ApplierHandle<D: Disk, T: Replies = ReplyChannels> {
     applier: Arc<Mutex<Applier<D>>>,
     jobs: Sender<Job<T::Proposal>>,
     replies: UnboundedSender<ReplyBatch<T::Proposal>>,
-    /// Jobs that the thread has not reported done. Order is kept because nothing is applied on the
-    /// spot before this is none.
+    /// Jobs that the thread has not completed. To keep the order, entries are applied inline only
+    /// when this is 0.
     unreported: usize,
 }
 
 impl<D: Disk, T: Replies> ApplierHandle<D, T> {
-    /// To the thread that [`run`]s with the same applier and takes these jobs. The replies go to
-    /// the [`reply_batcher`](crate::node::client::reply_batcher).
+    /// A handle to the thread that [`run`]s with the same applier and takes these jobs. The replies
+    /// go to the [`reply_batcher`](crate::node::client::reply_batcher).
     pub fn new(
         applier: Arc<Mutex<Applier<D>>>,
         jobs: Sender<Job<T::Proposal>>,
@@ -315,8 +315,8 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         Self { applier, jobs, replies, unreported: 0 }
     }
 
-    /// Does `job`. If that is quick, it is done here, and the report is returned. Otherwise the
-    /// thread does it, and reports to the driver.
+    /// Executes `job`. A quick job runs inline, and its report is returned. Otherwise the thread
+    /// runs it, and reports to the driver.
     pub fn submit(&mut self, job: Job<T::Proposal>) -> Option<Event<T>> {
         let job = match job {
             Job::Apply(entries) => match self.apply_at_once(entries) {
@@ -356,7 +356,7 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Err(entries),
         };
-        // A reader that comes in between holds the store for one chunk at the most.
+        // A reader that arrives in between holds the lock for at most one chunk.
         if applier.is_read() {
             return Err(entries);
         }
@@ -388,21 +388,21 @@ pub struct Channels {
     pub snapshotter: Sender<snapshotter::Job>,
     /// The driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
-    /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many replies as there are
-    /// proposals.
+    /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many
+    /// replies as there are proposals.
     pub replies: UnboundedSender<ReplyBatch>,
 }
 
-/// Runs until the senders of the jobs or the driver are gone. What it leaves undone then, the next
-/// start does: the log and the snapshots on disk have everything.
+/// Runs until the senders of the jobs or the driver are gone. The next start completes any
+/// unfinished work: the log and the snapshots on disk have everything.
 ///
 /// # Errors
 ///
-/// When the state cannot go on as the log says.
+/// If the state machine cannot follow the log.
 pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
     let mut shrinking = false;
     while !channels.done.is_closed() {
-        // Leftovers of a compaction go away while there is nothing else to do.
+        // Physical compaction runs while the thread is idle.
         let job = match channels.jobs.try_recv() {
             Ok(job) => job,
             Err(_) if !lock(applier).compact_step() => {
@@ -414,8 +414,8 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
                     let data_bytes = lock(applier).data_bytes();
                     let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
                 }
-                // A reader holds back the rest. No job tells when it is done, and while the quota
-                // is full there may be no job at all.
+                // A reader blocks the rest. No job signals its end, and at the quota there may be
+                // no job at all.
                 let is_held = lock(applier).is_compacting();
                 match channels.jobs.recv_timeout(if is_held { HELD_PAUSE } else { Duration::MAX }) {
                     Ok(job) => job,
@@ -463,8 +463,7 @@ fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
     applier.locked()
 }
 
-/// Applies all of it, as far as it is understood, from `began` on. Where it halted, if it did so
-/// now.
+/// Applies the batch, which began at `began`. Returns the entry before which it halted, if it did.
 fn apply<D: Disk, T>(
     applier: &mut Applier<D>,
     mut batch: Batch<T>,
@@ -489,7 +488,7 @@ fn apply<D: Disk, T>(
                 term = id.term.0,
                 reason = %source,
                 "apply halted: a committed entry is not understood by this version. Start the \
-                 release that wrote it, or a later one, on this member: it goes on there. Until \
+                 release that wrote it, or a later one, on this member: it resumes at that entry. Until \
                  then it serves no clients, and counts in quorums"
             );
             halted_before = Some(id.index);

@@ -69,7 +69,7 @@ impl Desk {
         (vec![(Entry { id, payload }, Some(reply))], answer)
     }
 
-    /// Puts `command` before the event loop's end; what went to the thread stays in `jobs`.
+    /// Submits `command` as the event loop does. Jobs for the thread stay in `jobs`.
     fn put_forward(&mut self, command: &Command) -> (bool, Answer) {
         let (entries, answer) = self.entry(&command.encode());
         let at_once = self.handle.submit(Job::Apply(entries)).is_some();
@@ -77,14 +77,14 @@ impl Desk {
         (at_once, answer)
     }
 
-    /// What the task of the callers would do.
+    /// Stands in for the reply batcher.
     fn send_replies(&mut self) {
         while let Ok(batch) = self.replies.try_recv() {
             reply_batcher::send(batch);
         }
     }
 
-    /// What the thread would do.
+    /// Stands in for the thread.
     fn thread_works(&mut self) {
         while let Ok(job) = self.jobs.try_recv() {
             let Job::Apply(entries) = job else { panic!("only entries were given") };
@@ -112,7 +112,7 @@ fn index(answer: &mut Answer) -> u64 {
 }
 
 #[test]
-fn a_single_put_is_answered_on_the_spot() {
+fn single_put_is_applied_inline() {
     let mut desk = Desk::new();
     let (at_once, mut answer) = desk.put_forward(&put("a"));
     assert!(at_once);
@@ -120,7 +120,7 @@ fn a_single_put_is_answered_on_the_spot() {
 }
 
 #[test]
-fn nothing_overtakes_what_the_thread_was_given() {
+fn inline_work_never_overtakes_the_worker() {
     let mut desk = Desk::new();
     let (at_once, mut first) = desk.put_forward(&delete_all());
     assert!(!at_once, "a range can take long");
@@ -135,7 +135,7 @@ fn nothing_overtakes_what_the_thread_was_given() {
 }
 
 #[test]
-fn what_can_take_long_is_for_the_thread() {
+fn slow_commands_go_to_the_worker() {
     let mut desk = Desk::new();
     let compact = Command::Compact(CompactionRequest { revision: 1 });
     assert!(!desk.put_forward(&compact).0);
@@ -152,7 +152,7 @@ fn what_can_take_long_is_for_the_thread() {
 }
 
 #[test]
-fn the_event_loop_waits_for_no_reader_and_not_for_the_thread() {
+fn event_loop_never_blocks_on_readers_or_the_worker() {
     let mut desk = Desk::new();
     let machine = Arc::clone(&desk.machine);
     let reader = machine.read().expect("nobody panicked");
@@ -178,7 +178,7 @@ fn received(seq: u64, meta: &SnapshotMeta) -> persister::Job<SimDisk> {
     })
 }
 
-/// What a later version would write.
+/// A command of a later release.
 fn unknown() -> Bytes {
     Bytes::from_static(&[9, 9, 9])
 }
@@ -188,7 +188,7 @@ fn fate(answer: &mut Answer) -> Result<u64, RequestError> {
 }
 
 #[test]
-fn a_command_that_is_not_understood_halts_in_front_of_its_entry_and_all_that_follow() {
+fn unknown_command_halts_apply_before_its_entry() {
     let mut desk = Desk::new();
     let (mut batch, mut before) = desk.entry(&put("a").encode());
     let (poison, mut at) = desk.entry(&unknown());
@@ -216,7 +216,7 @@ fn a_command_that_is_not_understood_halts_in_front_of_its_entry_and_all_that_fol
     assert_eq!(machine.store().revision(), 2, "what follows the entry has no effect");
 }
 
-/// An applier, and snapshots up to `indexes` that came in and count before it gets to the first.
+/// An applier, and snapshots up to `indexes` that were all installed before it restores the first.
 fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [SnapshotMeta; N]) {
     let disk = SimDisk::new(1);
     let node_id = NodeId::new(1).expect("not zero");
@@ -252,7 +252,7 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
 }
 
 #[test]
-fn a_snapshot_is_restored_though_a_newer_one_has_taken_its_place_on_disk() {
+fn snapshot_is_restored_even_if_superseded_on_disk() {
     let (mut applier, metas) = with_received([5, 9]);
     applier.halted = Some(UnknownCommand {
         id: EntryId { index: Index(1), term: Term(1) },
@@ -266,16 +266,16 @@ fn a_snapshot_is_restored_though_a_newer_one_has_taken_its_place_on_disk() {
 }
 
 #[test]
-fn the_end_of_the_node_does_not_wait_for_a_snapshot() {
+fn shutdown_does_not_wait_for_a_snapshot() {
     let (mut applier, [meta]) = with_received([5]);
     applier.restore(&meta, || false).expect("a sound disk");
     assert_eq!(applier.applied, EntryId::default(), "the state is what it was");
 }
 
 #[test]
-fn the_end_of_the_node_does_not_wait_for_what_a_compaction_has_to_free() {
+fn shutdown_does_not_wait_for_physical_compaction() {
     let mut desk = Desk::new();
-    // More than is freed beside other work.
+    // More than one step of compaction frees.
     let puts = 1000;
     for _ in 0..puts {
         assert!(desk.put_forward(&put("a")).0);
@@ -283,7 +283,7 @@ fn the_end_of_the_node_does_not_wait_for_what_a_compaction_has_to_free() {
     desk.put_forward(&Command::Compact(CompactionRequest { revision: puts }));
     desk.thread_works();
     let Desk { machine, applier, handle, jobs, to_callers: replies, .. } = desk;
-    // The driver goes, with its ends of the channels.
+    // The driver ends, and drops its ends of the channels.
     drop(handle);
     let (snapshotter, _) = thread_channel::channel();
     let (done, _) = mpsc::channel(1);
@@ -292,7 +292,7 @@ fn the_end_of_the_node_does_not_wait_for_what_a_compaction_has_to_free() {
 }
 
 #[test]
-fn the_lessor_is_told_what_an_alarm_keeps() {
+fn lessor_learns_of_revocations_blocked_by_an_alarm() {
     let mut desk = Desk::new();
     let grant = LeaseGrantRequest { id: LeaseId(7), ttl_s: 9 };
     let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
@@ -310,7 +310,7 @@ fn the_lessor_is_told_what_an_alarm_keeps() {
 }
 
 #[test]
-fn readers_wait_for_few_large_values_at_a_time() {
+fn write_lock_is_released_between_large_values() {
     let mut desk = Desk::new();
     let value = vec![b'v'; SLICE_BYTES / 2].into();
     let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();

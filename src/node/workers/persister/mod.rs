@@ -47,16 +47,16 @@ pub enum Job<D: Disk> {
     LogIdle,
     /// Free space is short: delete files that are kept for reuse, and try the held batches again.
     DiskSpaceShort,
-    /// The end. This thread and the one that makes segments hold each other's senders, so neither
-    /// would end by itself.
+    /// Ends the thread. This thread and the one that makes segments hold each other's senders, so
+    /// neither would end by itself.
     End,
 }
 
-/// Batches under one sync. Bounds how long the first of them waits for the last.
+/// Maximum number of batches in one sync. Bounds how long the first of them waits for the last.
 pub const GROUP_MAX: usize = 256;
 
-/// Bytes under one sync past which no batch is added: a sync of tens of megabytes would delay the
-/// next batch, perhaps a vote, for as long as an election takes.
+/// No batch is added to a sync beyond this size: a sync of tens of megabytes would delay the next
+/// batch, perhaps a vote, for as long as an election takes.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The delay after a blank segment could not be made.
@@ -69,11 +69,11 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// group has the same effect, and the marker would cost time.
 const MARK_AFTER: Duration = Duration::from_millis(2);
 
-/// The largest batch that the driver writes itself.
+/// The largest batch that the driver writes inline.
 const AT_ONCE_MAX: usize = 128;
 const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
-/// The driver writes nothing itself if the last sync took longer.
+/// The driver writes nothing inline if the last sync took longer than this.
 const QUICK: Duration = Duration::from_millis(3);
 
 /// The log, and the jobs since its last sync.
@@ -100,12 +100,12 @@ pub struct Persister<D: Disk> {
     failed: Option<storage::Error>,
 }
 
-/// The state of making segments in advance.
+/// The state of segment preallocation.
 #[derive(Default)]
 struct Ahead {
     /// There was no space for the next segment or the reserve, and one of them is still missing.
     lacks_segment: bool,
-    /// The last try failed, just now.
+    /// The last attempt has just failed.
     failed: bool,
     /// The last failure was logged, and none has succeeded since.
     failure_logged: bool,
@@ -121,7 +121,7 @@ struct Group {
     bytes: usize,
     /// Snapshots at which the log restarts.
     received: Vec<SnapshotInfo>,
-    /// Snapshots of our own.
+    /// Local snapshots.
     released: VecDeque<SnapshotMeta>,
     ended: bool,
 }
@@ -148,7 +148,7 @@ impl<D: Disk> Persister<D> {
         }
     }
 
-    /// The same, which reports to `disk_space` whether the log lacks space.
+    /// Reports to `disk_space` whether the log lacks space.
     #[must_use]
     pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
         Self { disk_space, ..self }
@@ -159,7 +159,8 @@ impl<D: Disk> Persister<D> {
         &self.wal
     }
 
-    /// The last sync took this long. The driver writes nothing itself while the disk is slow.
+    /// Records the duration of the last sync. The driver writes nothing inline while the disk is
+    /// slow.
     pub fn synced_in(&mut self, took: Duration) {
         self.last_sync = took;
     }
@@ -169,7 +170,7 @@ impl<D: Disk> Persister<D> {
         self.group.is_full()
     }
 
-    /// The making of a blank segment, if one is wanted. `now` counts from any fixed point.
+    /// A job that creates a blank segment, if one is needed. `now` counts from any fixed point.
     pub fn spare_job(&mut self, now: Duration) -> Option<SpareJob<D>> {
         if std::mem::take(&mut self.ahead.failed) {
             self.ahead.due = now + SPARE_RETRY;
@@ -177,7 +178,7 @@ impl<D: Disk> Persister<D> {
         if now < self.ahead.due { None } else { self.wal.spare_job() }
     }
 
-    /// Does a job; what it writes is durable after the next [`sync`](Self::sync).
+    /// Executes a job. Its writes are durable after the next [`sync`](Self::sync).
     ///
     /// # Errors
     ///
@@ -210,7 +211,7 @@ impl<D: Disk> Persister<D> {
             }
             Job::Spare(Err(error)) => {
                 if !std::mem::replace(&mut self.ahead.failure_logged, true) {
-                    warn!(%error, "no segment made ahead");
+                    warn!(%error, "cannot preallocate a log segment");
                 }
                 self.ahead.lacks_segment |= error.is_full();
                 self.wal.spare_failed();
@@ -321,7 +322,7 @@ pub struct WalHandle<D: Disk> {
 }
 
 impl<D: Disk> WalHandle<D> {
-    /// To the thread that [`run`]s with the same persister and takes these jobs.
+    /// A handle to the thread that [`run`]s with the same persister and takes these jobs.
     pub fn new(
         persister: Arc<Mutex<Persister<D>>>,
         jobs: Sender<Job<D>>,
@@ -330,9 +331,9 @@ impl<D: Disk> WalHandle<D> {
         Self { persister, jobs, given: None, ticks_since_own_write: None, metrics }
     }
 
-    /// Makes `persist` durable. If the caller `may_wait` and the disk is quick, that is done here,
-    /// and the number of the batch is returned. Otherwise the thread does it, and reports to the
-    /// driver.
+    /// Makes `persist` durable. If the caller `may_wait` and the disk is quick, that is done
+    /// inline, and the number of the batch is returned. Otherwise the thread does it, and reports
+    /// to the driver.
     pub fn submit(&mut self, persist: Persist, may_wait: bool) -> Option<PersistSeq> {
         let written = if may_wait { self.write_at_once(&persist) } else { None };
         if written.is_none() {

@@ -53,8 +53,8 @@ impl Desk {
         }
     }
 
-    /// Puts a batch before the event loop's end; what went to the thread stays in `jobs`. However
-    /// long the sync before took this test, the disk counts as quick.
+    /// Submits a batch as the event loop does. Jobs for the thread stay in `jobs`. The disk counts
+    /// as quick, however long the last sync took.
     fn write(&mut self) -> bool {
         self.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
         let persist = self.batch();
@@ -64,7 +64,7 @@ impl Desk {
         true
     }
 
-    /// What the thread would do with what it was given.
+    /// Stands in for the thread.
     fn thread_works(&mut self) -> Result<(), storage::Error> {
         let mut persister = self.persister.lock().expect("nobody panicked");
         for job in self.jobs.try_iter() {
@@ -80,7 +80,7 @@ impl Desk {
 }
 
 #[test]
-fn what_is_written_on_the_spot_is_durable_when_it_is_reported() {
+fn inline_write_is_durable_when_reported() {
     let mut desk = Desk::new();
     assert!(desk.write() && desk.write());
     let Desk { disk, .. } = desk;
@@ -89,7 +89,7 @@ fn what_is_written_on_the_spot_is_durable_when_it_is_reported() {
 }
 
 #[test]
-fn nothing_overtakes_what_the_thread_was_given() {
+fn inline_work_never_overtakes_the_worker() {
     let mut desk = Desk::new();
     let first = desk.batch();
     assert!(desk.wal_handle.submit(first, false).is_none());
@@ -99,7 +99,7 @@ fn nothing_overtakes_what_the_thread_was_given() {
 }
 
 #[test]
-fn a_disk_that_was_slow_is_waited_for_by_the_thread_alone() {
+fn slow_disk_disables_inline_writes() {
     let mut desk = Desk::new();
     assert!(desk.write());
     desk.persister.lock().expect("nobody panicked").last_sync = 2 * QUICK;
@@ -108,7 +108,7 @@ fn a_disk_that_was_slow_is_waited_for_by_the_thread_alone() {
 }
 
 #[test]
-fn what_makes_a_segment_or_is_large_is_for_the_thread() {
+fn large_batches_and_segment_switches_go_to_the_worker() {
     let mut desk = Desk::new();
     let written = (0..64).take_while(|_| desk.write()).count();
     assert!((2..63).contains(&written), "a segment is full after {written} batches");
@@ -125,7 +125,7 @@ fn what_makes_a_segment_or_is_large_is_for_the_thread() {
 }
 
 #[test]
-fn a_sync_is_not_put_off_for_the_sake_of_many_bytes() {
+fn group_commit_is_bounded_in_bytes() {
     let mut desk = Desk::new();
     let (small, mut large) = (desk.batch(), desk.batch());
     let id = crate::raft::RequestId { origin: NodeId::new(1).expect("not zero"), sequence: 1 };
@@ -141,7 +141,7 @@ fn a_sync_is_not_put_off_for_the_sake_of_many_bytes() {
 }
 
 #[test]
-fn the_thread_tells_what_failed_on_the_spot() {
+fn worker_reports_a_failed_inline_write() {
     let mut desk = Desk::new();
     assert!(desk.write());
     desk.disk.fault_at(desk.disk.operations(), Fault::Fail(std::io::ErrorKind::Other));
@@ -151,7 +151,7 @@ fn the_thread_tells_what_failed_on_the_spot() {
 }
 
 #[test]
-fn a_log_that_is_left_alone_is_handed_over_to_be_marked_as_durable() {
+fn idle_log_gets_a_durability_marker() {
     let mut desk = Desk::new();
     assert!(desk.write());
     desk.wal_handle.tick();
@@ -166,7 +166,7 @@ fn a_log_that_is_left_alone_is_handed_over_to_be_marked_as_durable() {
 }
 
 #[test]
-fn what_finds_no_room_waits_and_so_does_what_comes_after_it() {
+fn full_disk_holds_a_batch_and_its_successors() {
     let mut desk = Desk::new();
     let disk_space = DiskSpace::default();
     {
@@ -206,7 +206,7 @@ fn what_finds_no_room_waits_and_so_does_what_comes_after_it() {
 }
 
 #[test]
-fn an_own_snapshot_that_a_received_one_replaced_is_no_damage() {
+fn local_snapshot_superseded_by_a_received_one_is_not_an_error() {
     let mut desk = Desk::new();
     for _ in 0..4 {
         let next = desk.batch();
@@ -234,7 +234,7 @@ fn an_own_snapshot_that_a_received_one_replaced_is_no_damage() {
     persister.take(Job::Release(own.clone())).expect("the disk is sound");
     assert_eq!(persister.sync().expect("the disk is sound"), Some(PersistSeq(5)));
     assert_eq!(persister.release().expect("it is not needed"), Some(own));
-    // One that is finished later takes no room either.
+    // A snapshot that completes later is removed too.
     let late = snapshot(&persister, 5);
     persister.take(Job::Release(late.clone())).expect("the disk is sound");
     assert_eq!(persister.release().expect("it is not needed"), Some(late));

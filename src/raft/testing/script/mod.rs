@@ -31,11 +31,11 @@ mod membership;
 
 type Outcome = Result<(), Box<dyn Error>>;
 
-/// A cluster in the hands of a script.
+/// A cluster that a script controls.
 #[derive(Default)]
 struct Script {
     members: Vec<Member>,
-    /// What each was, for "x → y".
+    /// The previous role of each member, for "x → y".
     roles: BTreeMap<NodeId, Role>,
     network: Vec<Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -371,7 +371,7 @@ impl Script {
         writeln!(self.output, "n{id}: {line}").expect("a string");
     }
 
-    /// Gives a member an input, and prints what it asks for.
+    /// Gives a member an input, and prints its output.
     fn act(&mut self, at: usize, act: impl FnOnce(&mut RaftNode)) {
         let Some(node) = &mut self.members[at].node else {
             self.say(at, "is down");
@@ -530,7 +530,7 @@ fn list(text: &str) -> Result<Vec<NodeId>, Box<dyn Error>> {
 }
 
 #[test]
-fn stories() {
+fn golden_scripts() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/raft/testdata");
     let mut paths: Vec<_> = std::fs::read_dir(folder)
         .expect("the scripts lie beside the module")

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn a_long_history_comes_at_once_or_in_small_steps_while_clients_write() {
+async fn long_history_is_paced_only_while_clients_write() {
     const REVISIONS: usize = 5000;
     for clients_write in [false, true] {
         let member = member();
@@ -32,7 +32,7 @@ async fn a_long_history_comes_at_once_or_in_small_steps_while_clients_write() {
 }
 
 #[tokio::test]
-async fn a_stream_that_ends_with_a_watch_behind_leaves_nothing() {
+async fn closing_a_stream_frees_its_unsynced_watches() {
     let member = member();
     member.put("a", "1");
     let mut stream = member.open();
@@ -44,7 +44,7 @@ async fn a_stream_that_ends_with_a_watch_behind_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_watch_with_the_id_of_another_gets_none_of_its_history() {
+async fn reused_watch_id_gets_no_history_of_its_predecessor() {
     let member = member();
     member.put("a", "1");
     let mut stream = member.open();

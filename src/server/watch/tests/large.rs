@@ -22,7 +22,7 @@ impl Member {
         while self.server.watches().step() {}
     }
 
-    /// Whether compacted history is still kept, after all that is free was removed.
+    /// Whether compacted history is still pinned after a full physical compaction.
     fn keeps_history(&self) -> bool {
         while !self.machine.write().expect("no test panics with it").compact_step(100) {}
         self.machine.read().expect("no test panics with it").store().compaction_pending()
@@ -30,7 +30,7 @@ impl Member {
 }
 
 #[tokio::test]
-async fn a_large_revision_comes_in_parts_with_nothing_in_between() {
+async fn large_revision_arrives_in_consecutive_parts() {
     let member = member();
     member.put_keys();
     let mut stream = member.open();
@@ -68,7 +68,7 @@ async fn a_large_revision_comes_in_parts_with_nothing_in_between() {
 }
 
 #[tokio::test]
-async fn a_watch_that_wants_little_of_a_large_revision_gets_it_at_once() {
+async fn narrow_watch_gets_a_large_revision_in_one_response() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();
@@ -83,14 +83,14 @@ async fn a_watch_that_wants_little_of_a_large_revision_gets_it_at_once() {
 }
 
 #[tokio::test]
-async fn a_compaction_takes_nothing_of_a_large_revision_from_a_synced_watch() {
+async fn synced_watch_gets_all_of_a_large_revision_despite_compaction() {
     let member = member();
     member.put_keys();
     let mut stream = member.open();
     stream.create(&WatchRequest { prev_kv: true, ..from("k", "l", 0) });
     assert_eq!(created(&mut stream).await, 0);
     let deleted = member.delete_keys();
-    // Not a turn for the hub in between.
+    // The hub does not run in between.
     member.compact(deleted);
     let (mut told, mut more) = (0, true);
     while more {
@@ -105,7 +105,7 @@ async fn a_compaction_takes_nothing_of_a_large_revision_from_a_synced_watch() {
 }
 
 #[tokio::test]
-async fn history_is_kept_for_a_response_in_parts_but_not_for_ever() {
+async fn multipart_response_pins_history_for_a_limited_time() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();
@@ -124,7 +124,7 @@ async fn history_is_kept_for_a_response_in_parts_but_not_for_ever() {
 }
 
 #[tokio::test]
-async fn a_connection_without_room_for_events_reads_them_from_history() {
+async fn connection_out_of_event_memory_catches_up_from_history() {
     let member = member();
     let client = Some(ConnectionId(7));
     let share = member.server.watches().memory().share(client);

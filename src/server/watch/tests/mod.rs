@@ -130,7 +130,7 @@ fn seen(revision: i64, key: &str, value: &str) -> (i64, String, String) {
 }
 
 #[tokio::test]
-async fn a_watch_is_told_what_comes_and_if_it_wants_what_was() {
+async fn watch_gets_new_events_and_requested_history() {
     let member = member();
     member.put("a", "0");
     let mut now = member.open();
@@ -152,7 +152,7 @@ async fn a_watch_is_told_what_comes_and_if_it_wants_what_was() {
 }
 
 #[tokio::test]
-async fn all_events_of_a_revision_come_together_and_filters_leave_some_out() {
+async fn events_of_a_revision_arrive_together_and_filtered() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("k", "l", 0));
@@ -216,7 +216,7 @@ async fn ids_and_ranges_are_checked_as_by_etcd() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_loses_nothing_and_holds_little() {
+async fn slow_client_loses_no_event_and_uses_bounded_memory() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));
@@ -265,7 +265,7 @@ async fn a_watch_whose_history_is_compacted_is_cancelled_with_the_revision() {
 }
 
 #[tokio::test]
-async fn a_watch_that_compaction_ended_has_its_id_until_its_client_cancels_it() {
+async fn compacted_watch_keeps_its_id_until_cancelled() {
     let member = member();
     member.put("a", "1");
     let revision = member.put("a", "2");
@@ -289,7 +289,7 @@ async fn a_watch_that_compaction_ended_has_its_id_until_its_client_cancels_it() 
 }
 
 #[tokio::test]
-async fn a_watch_keeps_its_keys_and_not_the_message_that_they_came_in() {
+async fn watch_does_not_retain_the_request_buffer() {
     let member = member();
     let mut stream = member.open();
     let message = Bytes::from(vec![b'a'; 1 << 20]);
@@ -348,7 +348,7 @@ fn a_watch_takes_little_memory() {
 }
 
 #[tokio::test]
-async fn the_first_watch_is_told_of_writes_since_it_read_history() {
+async fn first_watch_gets_writes_made_during_its_catch_up() {
     let member = member();
     member.put("a", "1");
     member.put("a", "2");
@@ -360,7 +360,7 @@ async fn the_first_watch_is_told_of_writes_since_it_read_history() {
 }
 
 #[tokio::test]
-async fn a_watch_that_does_not_become_synced_pins_no_history() {
+async fn unsynced_watch_pins_no_history() {
     let member = member();
     let by_member = |command| member.apply(Envelope { origin: Origin::Member, command });
     let compact = |revision| {
@@ -392,14 +392,14 @@ async fn a_watch_that_does_not_become_synced_pins_no_history() {
 }
 
 #[tokio::test]
-async fn a_compaction_comes_between_no_change_and_those_who_watch() {
+async fn synced_watch_misses_no_event_to_compaction() {
     let member = member();
     member.put("a", "0");
     let mut stream = member.open();
     stream.create(&WatchRequest { prev_kv: true, ..from("a", "", 0) });
     created(&mut stream).await;
     for number in 1..200 {
-        // Not a turn for the hub in between.
+        // The hub does not run in between.
         member.put("a", &number.to_string());
         let revision = member.put("a", &number.to_string());
         member.compact(revision);
@@ -424,7 +424,7 @@ async fn a_compaction_comes_between_no_change_and_those_who_watch() {
 }
 
 #[tokio::test]
-async fn progress_is_told_behind_the_events_and_only_when_all_are_synced() {
+async fn progress_follows_events_and_requires_all_watches_synced() {
     let member = member();
     let mut stream = member.open();
     stream.request_progress();
@@ -453,7 +453,7 @@ async fn progress_is_told_behind_the_events_and_only_when_all_are_synced() {
 }
 
 #[tokio::test]
-async fn an_idle_watch_that_asked_for_it_is_told_its_progress_now_and_then() {
+async fn idle_watch_gets_periodic_progress_on_request() {
     let member = member();
     let server = member.server.clone().with_progress_interval(Duration::from_millis(20));
     let mut stream = server.watch(false).expect("it does not stop");
@@ -472,7 +472,7 @@ async fn an_idle_watch_that_asked_for_it_is_told_its_progress_now_and_then() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_replaced_goes_on_where_the_old_one_was() {
+async fn watch_resumes_after_the_store_is_replaced() {
     let member = member();
     member.put("a", "1");
     let mut stream = member.open();
@@ -505,7 +505,7 @@ async fn a_store_that_is_replaced_goes_on_where_the_old_one_was() {
 }
 
 #[tokio::test]
-async fn streams_end_with_the_member_and_those_that_want_a_leader_without_one() {
+async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
     let member = member();
     let mut patient = member.open();
     let mut led = member.server.watch(true).expect("there is a leader");
@@ -522,7 +522,7 @@ async fn streams_end_with_the_member_and_those_that_want_a_leader_without_one() 
 }
 
 #[tokio::test]
-async fn streams_end_with_a_member_that_applies_nothing_more() {
+async fn streams_end_when_apply_halts() {
     let member = member();
     let mut stream = member.open();
     stream.create(&from("a", "", 0));
@@ -534,7 +534,7 @@ async fn streams_end_with_a_member_that_applies_nothing_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn watches_that_begin_anywhere_at_any_time_miss_and_repeat_nothing() {
+async fn random_watches_miss_and_repeat_no_event() {
     const WRITES: i64 = 3000;
     let member = Arc::new(member());
     let writer = {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A stream with so many watches of `a`.
+/// A stream with the given number of watches of `a`.
 async fn watched(member: &Member, watches: usize) -> WatchStream {
     let mut stream = member.open();
     for _ in 0..watches {
@@ -15,7 +15,7 @@ async fn watched(member: &Member, watches: usize) -> WatchStream {
 }
 
 #[tokio::test]
-async fn a_stream_may_have_more_watches_of_a_key_than_its_queue_takes_events() {
+async fn watches_of_one_key_may_exceed_the_queue_capacity() {
     const WATCHES: usize = 1100;
     let member = member();
     let mut stream = watched(&member, WATCHES).await;
@@ -30,7 +30,7 @@ async fn a_stream_may_have_more_watches_of_a_key_than_its_queue_takes_events() {
 }
 
 #[tokio::test]
-async fn others_have_their_turn_between_revisions_that_very_many_are_told_of() {
+async fn hub_yields_between_revisions_with_many_watchers() {
     const WATCHES: usize = 5000;
     let member = member();
     let stream = watched(&member, WATCHES).await;
@@ -42,7 +42,7 @@ async fn others_have_their_turn_between_revisions_that_very_many_are_told_of() {
 }
 
 #[tokio::test]
-async fn a_request_for_progress_does_not_wait_for_all_that_is_new() {
+async fn progress_request_does_not_wait_for_the_whole_backlog() {
     let member = member();
     let mut stream = watched(&member, 1).await;
     let mut newest = 0;
