@@ -1,25 +1,14 @@
 //! One member of the cluster: the event loop, and the threads that write the log and apply it.
 //!
-//! | files | subject |
+//! | module | subject |
 //! |---|---|
-//! | [`replica`] | the member as a synchronous state machine without I/O: [`Event`]s in, [`Effect`]s out |
-//! | [`pending`], [`pending_proposals`], [`reads`] | requests that wait for their outcome; parts of the replica |
-//! | [`lessor`] | when leases expire; a part of the replica |
-//! | [`intake`], `committed` | validation of commands that other members forward; commands in committed entries |
-//! | [`driver`], [`event`], [`clock`] | the event loop; its inputs and outputs; ticks |
-//! | [`persister`] | the thread that writes the log (group commit) |
-//! | [`applier`] | the thread that applies entries to the state machine |
-//! | [`snapshotter`], [`snapshot_stream`], [`received`], [`throttle`] | snapshots: writing, format, receiving; pacing of background work |
-//! | [`disk_space`] | free space on the disk |
+//! | [`replica`] | the member as a state machine without I/O: [`Event`]s in, [`Effect`]s out |
+//! | [`driver`], [`event`], [`clock`] | the event loop, its inputs and outputs, and its ticks |
+//! | `workers` | the threads that write the log, apply it, and write snapshots |
+//! | `client` | the side of the callers: [`Handle`], admission control, batching |
 //! | [`startup`] | whether a member may take part with the data directory that it has |
 //! | [`recovery`] | restoring a member from its data directory |
-//! | [`handle`], [`reply`], [`error`] | requests from the rest of the process, and their replies |
-//! | [`status`], [`members`] | what probes, operators and clients see of this member and the others |
-//! | [`admission`], [`read_batcher`], [`reply_batcher`] | on the clients' threads: a limit for writes under way; one read index for many reads; replies to many writes |
-//! | [`large_writes`] | large writes give way to small requests |
-//! | `report`, `timeouts` | log lines about elections |
-//! | [`timeline`], [`load`] | what the status page shows of the past |
-//! | [`entry_times`] | when the latest entries were written and applied, for traces |
+//! | [`status`] | the state that probes, metrics, the log and the status page show |
 //!
 //! The threads report by events, and the driver does not wait for them, with two exceptions that it
 //! documents. Messages leave through [`driver::PeerSender`]: the transport is not known here.
