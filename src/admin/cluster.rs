@@ -1,4 +1,4 @@
-//! `/cluster`: a stream of server-sent events for the status page. Each event contains the whole
+//! `/cluster`: a stream of server-sent events for the console. Each event contains the whole
 //! cluster as this member sees it. The first one has the load samples of the last 15 minutes, and
 //! later ones have only new samples.
 
@@ -13,9 +13,10 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Serialize;
 
-use crate::node::{CallSample, LoadSample, MemberReport, TimelineEvent};
+use crate::node::load::CountedSample;
+use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
-use crate::server::{ClusterView, MemberView};
+use crate::server::{ClusterView, MemberView, Overview};
 
 use super::Admin;
 use super::health::alarm_name;
@@ -26,6 +27,8 @@ struct Cluster {
     /// The member that sent the event. Ids are strings, because JavaScript has no numbers of 64
     /// bits.
     by: String,
+    /// By its clock, which the times of events are nearer to than the browser's may be.
+    now_ms: u64,
     alarms: Vec<&'static str>,
     members: Vec<MemberOfCluster>,
 }
@@ -39,9 +42,17 @@ struct MemberOfCluster {
     /// How long it has not sent a report, and why.
     silent_ms: Option<u64>,
     silent_why: Option<String>,
+    /// The earlier times in which it was not reached.
+    outages: Vec<OutageView>,
     report: Option<Report>,
     /// The load from clients since the last event.
     samples: Vec<LoadView>,
+}
+
+#[derive(Debug, Serialize)]
+struct OutageView {
+    from_ms: u64,
+    to_ms: u64,
 }
 
 /// The last report of a member.
@@ -74,13 +85,14 @@ struct TimelineView {
     text: String,
 }
 
-/// A [`LoadSample`].
+/// A [`CountedSample`].
 #[derive(Debug, Serialize)]
 struct LoadView {
     at_ms: u64,
     reads: CallsView,
     writes: CallsView,
     syncs: CallsView,
+    failed_calls: u64,
     connections: u64,
     watches: u64,
     leases: u64,
@@ -109,7 +121,8 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
             let stops = admin.server.handle().status().shutting_down;
             let alarms = admin.server.known_alarms();
             let alarms = alarms.into_iter().map(|alarm| alarm_name(alarm.kind)).collect();
-            let event = Event::default().json_data(cluster(&view, alarms, &mut seen)).ok()?;
+            let cluster = cluster(&view, &admin.overview, alarms, &mut seen);
+            let event = Event::default().json_data(cluster).ok()?;
             Some((Ok::<_, Infallible>(event), (!stops).then_some((views, seen))))
         }
     });
@@ -117,17 +130,23 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     ([(header::CACHE_CONTROL, NO_STORE)], events).into_response()
 }
 
-fn cluster(view: &ClusterView, alarms: Vec<&'static str>, seen: &mut Seen) -> Cluster {
+fn cluster(
+    view: &ClusterView,
+    overview: &Overview,
+    alarms: Vec<&'static str>,
+    seen: &mut Seen,
+) -> Cluster {
     seen.retain(|id, _| view.members.iter().any(|view| view.member.id == *id));
-    let members = view.members.iter().map(|view| member(view, seen)).collect();
-    Cluster { by: view.by.to_string(), alarms, members }
+    let members = view.members.iter().map(|view| member(view, overview, seen)).collect();
+    Cluster { by: view.by.to_string(), now_ms: clock::unix_ms(), alarms, members }
 }
 
-fn member(view: &MemberView, seen: &mut Seen) -> MemberOfCluster {
+fn member(view: &MemberView, overview: &Overview, seen: &mut Seen) -> MemberOfCluster {
     let MemberView { member, report, load, silent } = view;
     let seen_ms = seen.entry(member.id).or_default();
-    let samples = load.after(*seen_ms);
-    *seen_ms = samples.last().map_or(*seen_ms, |last| last.at_ms);
+    let samples = load.counted_after(*seen_ms);
+    *seen_ms = samples.last().map_or(*seen_ms, |last| last.load.at_ms);
+    let outages = overview.outages(member.id).into_iter();
     MemberOfCluster {
         id: member.id.to_string(),
         name: member.name.clone(),
@@ -135,6 +154,7 @@ fn member(view: &MemberView, seen: &mut Seen) -> MemberOfCluster {
         learner: member.learner,
         silent_ms: silent.as_ref().map(|(time, _)| time.as_millis() as u64),
         silent_why: silent.as_ref().map(|(_, why)| why.clone()),
+        outages: outages.map(|ms| OutageView { from_ms: ms.start, to_ms: ms.end }).collect(),
         report: report.as_deref().map(shown),
         samples: samples.into_iter().map(load_view).collect(),
     }
@@ -167,13 +187,14 @@ fn shown(report: &MemberReport) -> Report {
     }
 }
 
-fn load_view(sample: LoadSample) -> LoadView {
+fn load_view(CountedSample { load: sample, failed_calls }: CountedSample) -> LoadView {
     let calls = |CallSample { calls, p50_us, p99_us }| CallsView { calls, p50_us, p99_us };
     LoadView {
         at_ms: sample.at_ms,
         reads: calls(sample.reads),
         writes: calls(sample.writes),
         syncs: calls(sample.syncs),
+        failed_calls,
         connections: sample.connections,
         watches: sample.watches,
         leases: sample.leases,

@@ -1,25 +1,34 @@
-//! The status of the whole cluster as this member sees it, for the status page.
+//! The status of the whole cluster as this member sees it, for the console.
 //!
-//! Other members are called only while there are subscribers. Each member has at most one call in
-//! progress, so one that does not respond delays no other. It is shown as silent after
-//! [`REPORT_TIMEOUT`].
+//! Other members are called often while there are subscribers, and seldom without. So the events
+//! and last values of a member outlive it, even if the console is opened only after its death.
+//!
+//! Each member has at most one call in progress, so one that does not respond delays no other. It
+//! is shown as silent after [`REPORT_TIMEOUT`].
 
-use std::collections::BTreeMap;
-use std::pin::pin;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::node::{Handle, LoadHistory, Member, MemberReport};
+use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::NodeId;
 use crate::sync::MutexExt;
 
 /// The time between two views.
 const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two rounds of calls without subscribers.
+const UNWATCHED_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many events and outages of each other member are kept.
+const PAST_MAX: usize = 64;
 
 /// The time in which a member has to report. It is shorter than two intervals, so that the second
 /// view after the call shows that a member does not answer: within a second of its death.
@@ -77,10 +86,49 @@ pub struct ClusterView {
 struct Heard {
     report: Option<Arc<MemberReport>>,
     load: LoadHistory,
-    /// The time and the reason of the first failure since the last report.
-    failed: Option<(Instant, String)>,
+    failed: Option<Failure>,
+    outages: VecDeque<Range<u64>>,
     /// Whether a call is in progress.
     called: bool,
+}
+
+/// The failed calls since the last report.
+#[derive(Debug)]
+struct Failure {
+    since: Instant,
+    why: String,
+    /// The member was not heard at all. A report that is only late is no outage.
+    is_outage: bool,
+}
+
+impl Heard {
+    fn reported(&mut self, mut report: MemberReport, now_ms: u64) {
+        // A member that has restarted has lost its events.
+        let first_ms = report.events.first().map_or(u64::MAX, |event| event.at_ms);
+        let known = self.report.iter().flat_map(|known| &known.events);
+        report.events.splice(..0, known.take_while(|event| event.at_ms < first_ms).cloned());
+        report.events.drain(..report.events.len().saturating_sub(PAST_MAX));
+        self.report = Some(Arc::new(report));
+        if let Some(Failure { since, is_outage: true, .. }) = self.failed.take() {
+            if self.outages.len() == PAST_MAX {
+                self.outages.pop_front();
+            }
+            let from_ms = now_ms.saturating_sub(since.elapsed().as_millis() as u64);
+            self.outages.push_back(from_ms..now_ms);
+        }
+    }
+
+    /// `unheard`: the time since the last contact, if the member is not reached.
+    fn fail(&mut self, why: String, unheard: Option<Duration>) {
+        let now = Instant::now();
+        let since = unheard.and_then(|unheard| now.checked_sub(unheard)).unwrap_or(now);
+        let earlier = self.failed.take();
+        self.failed = Some(Failure {
+            since: earlier.as_ref().map_or(since, |earlier| earlier.since.min(since)),
+            why,
+            is_outage: unheard.is_some() || earlier.is_some_and(|earlier| earlier.is_outage),
+        });
+    }
 }
 
 /// Collects the views. Clones are the same.
@@ -115,24 +163,27 @@ impl Overview {
         views
     }
 
-    /// Collects views while there are subscribers. To be spawned.
+    /// The times in which `member` was not reached and that have ended, oldest first, in
+    /// milliseconds since 1970.
+    pub(crate) fn outages(&self, member: NodeId) -> Vec<Range<u64>> {
+        self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
+    }
+
+    /// Collects reports, and makes views while there are subscribers. To be spawned.
     pub async fn run(self) {
         let mut calls = FuturesUnordered::new();
         loop {
             if self.0.views.receiver_count() == 0 {
-                calls.clear();
-                self.heard().clear();
-                self.0.wanted.notified().await;
+                while calls.next().await.is_some() {}
+                let _ = timeout(UNWATCHED_INTERVAL, self.0.wanted.notified()).await;
             }
+            let next_round = Instant::now() + INTERVAL;
             calls.extend(self.to_call().into_iter().map(|member| self.call(member.id)));
-            let mut interval = pin!(tokio::time::sleep(INTERVAL));
-            loop {
-                tokio::select! {
-                    () = &mut interval => break,
-                    Some(()) = calls.next() => {}
-                }
+            let _ = timeout_at(next_round, async { while calls.next().await.is_some() {} }).await;
+            if self.0.views.receiver_count() > 0 {
+                self.0.views.send_replace(Arc::new(self.view()));
+                sleep_until(next_round).await;
             }
-            self.0.views.send_replace(Arc::new(self.view()));
         }
     }
 
@@ -154,20 +205,21 @@ impl Overview {
     }
 
     async fn call(&self, id: NodeId) {
-        let load = self.heard().get(&id).map(|known| known.load.clone()).unwrap_or_default();
-        let report = self.0.peers.report(id, load);
-        let result = match tokio::time::timeout(REPORT_TIMEOUT, report).await {
-            Ok(result) => result,
-            Err(_) => Err("no answer".to_owned()),
+        let lost = || self.contacts().into_iter().find(|peer| peer.id == id && !peer.reached);
+        // A call would dial, only to learn an error that nobody reads.
+        let result = if self.0.views.receiver_count() == 0 && lost().is_some() {
+            Err("not connected".to_owned())
+        } else {
+            let load = self.heard().get(&id).map(|known| known.load.clone()).unwrap_or_default();
+            let report = timeout(REPORT_TIMEOUT, self.0.peers.report(id, load)).await;
+            report.unwrap_or_else(|_| Err("no answer".to_owned()))
         };
+        let unheard = result.is_err().then(lost).flatten().and_then(|peer| peer.last_contact);
         if let Some(known) = self.heard().get_mut(&id) {
             known.called = false;
             match result {
-                Ok(report) => (known.report, known.failed) = (Some(Arc::new(report)), None),
-                Err(why) => {
-                    let since = known.failed.take().map_or_else(Instant::now, |(since, _)| since);
-                    known.failed = Some((since, why));
-                }
+                Ok(report) => known.reported(report, clock::unix_ms()),
+                Err(why) => known.fail(why, unheard),
             }
         }
     }
@@ -187,7 +239,7 @@ impl Overview {
                 member,
                 report: known.and_then(|known| known.report.clone()),
                 load: known.map(|known| known.load.clone()).unwrap_or_default(),
-                silent: failed.map(|(since, why)| (since.elapsed(), why.clone())),
+                silent: failed.map(|failed| (failed.since.elapsed(), failed.why.clone())),
             }
         };
         ClusterView { by, members: self.0.handle.members().into_iter().map(view).collect() }
@@ -199,7 +251,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
-    use crate::node::LoadSample;
+    use crate::node::{LoadSample, TimelineEvent};
+    use crate::raft::Term;
 
     /// Member 3 reports what `own` does, and a sample. Member 2, which is called first, does not
     /// answer unless it is alive.
@@ -263,6 +316,41 @@ mod tests {
             }
         };
         assert!(later.members[2].silent.is_none() && later.members[1].report.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_report_is_kept_without_subscribers() {
+        let (own, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
+        let others = Others { own: own.clone(), second_lives: Arc::clone(&second_lives) };
+        let overview = Overview::new(own, Arc::new(others));
+        tokio::spawn(overview.clone().run());
+        tokio::time::sleep(UNWATCHED_INTERVAL + INTERVAL).await;
+        second_lives.store(false, Ordering::Relaxed);
+        let mut views = overview.subscribe();
+        let is_silent = |second: &MemberView| second.silent.is_some();
+        let view = views.wait_for(|view| view.members.get(1).is_some_and(is_silent)).await;
+        let second = view.expect("it runs").members[1].clone();
+        assert!(second.report.is_some());
+        assert_eq!(second.load.latest_ms(), 5000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn events_and_outage_survive_a_restart() {
+        let report = |times: &[u64]| {
+            let event = |&at_ms| TimelineEvent { at_ms, term: Term(1), text: String::new() };
+            MemberReport { events: times.iter().map(event).collect(), ..handle().report() }
+        };
+        let mut heard = Heard::default();
+        heard.reported(report(&[1]), 5000);
+        heard.fail("no answer".to_owned(), None);
+        heard.reported(report(&[1, 2]), 6000);
+        assert!(heard.outages.is_empty(), "a late report is no outage");
+        heard.fail("refused".to_owned(), Some(Duration::from_millis(300)));
+        tokio::time::advance(Duration::from_millis(700)).await;
+        heard.reported(report(&[8000]), 9000);
+        heard.reported(report(&[8000, 8001]), 9250);
+        assert_eq!(heard.report.expect("a report").events, report(&[1, 2, 8000, 8001]).events);
+        assert_eq!((heard.outages.len(), heard.outages.front()), (1, Some(&(8000..9000))));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! The load from clients on this member in the last 15 minutes, for the status page.
+//! The load from clients on this member in the last 15 minutes, for the console.
 //!
 //! The members keep these samples, not the page. So a page that is opened after an incident shows
 //! them, too.
@@ -45,17 +45,28 @@ pub struct LoadSample {
     pub leases: u64,
 }
 
+/// A [`LoadSample`], and how many of its reads and writes failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CountedSample {
+    pub(crate) load: LoadSample,
+    pub(crate) failed_calls: u64,
+}
+
 /// The latest samples of one member, in order of time. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct LoadHistory(Arc<Mutex<VecDeque<LoadSample>>>);
+pub struct LoadHistory(Arc<Mutex<VecDeque<CountedSample>>>);
 
 impl LoadHistory {
     /// Adds later samples.
     pub fn add(&self, later: impl IntoIterator<Item = LoadSample>) {
+        self.add_counted(later.into_iter().map(|load| CountedSample { load, failed_calls: 0 }));
+    }
+
+    pub(crate) fn add_counted(&self, later: impl IntoIterator<Item = CountedSample>) {
         let mut samples = self.0.locked();
         for sample in later {
             // The clock was set back, and these times come again.
-            while samples.back().is_some_and(|last| last.at_ms >= sample.at_ms) {
+            while samples.back().is_some_and(|last| last.load.at_ms >= sample.load.at_ms) {
                 samples.pop_back();
             }
             if samples.len() == SAMPLES_MAX {
@@ -68,15 +79,19 @@ impl LoadHistory {
     /// The samples after `at_ms`, the time of the latest one that the caller has. If the latest one
     /// here is older, the clock was set back since, and all samples are returned.
     pub fn after(&self, at_ms: u64) -> Vec<LoadSample> {
+        self.counted_after(at_ms).into_iter().map(|sample| sample.load).collect()
+    }
+
+    pub(crate) fn counted_after(&self, at_ms: u64) -> Vec<CountedSample> {
         let samples = self.0.locked();
-        let is_behind = samples.back().is_some_and(|last| last.at_ms < at_ms);
-        samples.iter().filter(|sample| is_behind || sample.at_ms > at_ms).copied().collect()
+        let is_behind = samples.back().is_some_and(|last| last.load.at_ms < at_ms);
+        samples.iter().filter(|sample| is_behind || sample.load.at_ms > at_ms).copied().collect()
     }
 
     /// The time of the latest sample in milliseconds since 1970; 0 if there is none.
     pub fn latest_ms(&self) -> u64 {
         let samples = self.0.locked();
-        samples.back().map_or(0, |last| last.at_ms)
+        samples.back().map_or(0, |last| last.load.at_ms)
     }
 }
 

@@ -4,7 +4,7 @@
 //! `raft_node::raft`. `RAFT_LOG=warn,raft_node::raft=debug` shows only these, and warnings. Every
 //! line has the terms before and after the event: with only one of them, two members could seem to
 //! lead in the same term. Lines that can repeat quickly are limited. Changes of leader also go to
-//! the [`Timeline`].
+//! the [`Timeline`], in sentences that the console parses: `admin/console/cluster/history.js`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -58,6 +58,7 @@ pub struct Reporter {
 impl Reporter {
     /// A member that starts at `now`, whose ticks take `tick`.
     pub fn new(tick: Duration, now: Instant, timeline: Timeline) -> Self {
+        timeline.add(Term(0), "starts".to_owned());
         Self {
             tick,
             limit: LogLimit::new(BURST, PERIOD),

@@ -1,4 +1,4 @@
-//! The latest changes of leader that this member saw, for the status page. The log has all events
+//! The latest changes of leader that this member saw, for the console. The log has all events
 //! of elections, with details.
 
 use std::collections::VecDeque;
