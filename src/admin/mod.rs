@@ -1,15 +1,15 @@
-//! Probes, metrics and the status page, over HTTP/1.1.
+//! Probes, metrics and the console, over HTTP/1.1.
 //!
 //! They share the client port with gRPC: [`router`] is merged into the routes of `api`. `/health`,
 //! `/livez`, `/readyz` and `/version` have the paths and texts of etcd, so probes and dashboards
-//! for etcd work unchanged. `/`, `/status` and `/cluster` exist only here.
+//! for etcd work unchanged. `/`, `/console/`, `/status` and `/cluster` exist only here.
 //!
 //! All routes accept only GET, as in etcd; HEAD is rejected too. No route changes anything, and
 //! none authenticates its caller.
 
 mod cluster;
+mod console;
 mod health;
-mod page;
 mod probes;
 mod status;
 #[cfg(test)]
@@ -74,7 +74,8 @@ pub(crate) fn counting_router(
     checks: HealthChecks,
 ) -> Router {
     Router::new()
-        .route("/", get_only(page::show))
+        .route("/", get_only(console::page))
+        .route("/console/{*file}", get_only(console::file))
         .route("/status", get_only(status::show))
         .route("/cluster", get_only(cluster::show))
         .route("/health", get_only(health::show))

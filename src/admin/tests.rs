@@ -211,6 +211,7 @@ async fn every_path_answers_get_alone() {
     let routes = routes(|_| {});
     let paths = [
         "/",
+        "/console/app.js",
         "/status",
         "/health",
         "/livez",
@@ -251,6 +252,16 @@ async fn the_page_may_ask_nobody_but_its_own_member() {
     let response = routes.oneshot(request).await.expect("infallible");
     let policy = response.headers()[header::CONTENT_SECURITY_POLICY].to_str().expect("text");
     assert!(policy.contains("default-src 'none'") && policy.contains("connect-src 'self'"));
+    assert!(!policy.contains("unsafe"), "{policy}");
+}
+
+#[tokio::test]
+async fn only_listed_console_files_are_served() {
+    let routes = routes(|_| {});
+    assert_eq!(get(&routes, "/console/lib/dom.js").await.0, StatusCode::OK);
+    for path in ["/console/mod.rs", "/console/../status", "/console/lib"] {
+        assert_eq!(get(&routes, path).await.0, StatusCode::NOT_FOUND, "{path}");
+    }
 }
 
 #[test]

@@ -1,0 +1,223 @@
+// Makes elections and the roles of members over time from the events that each member recorded.
+//
+// Every witness records an election, so it is known while any of them is. Events are sentences,
+// which `node::status` writes; members of all releases write the same ones.
+
+import { nameOf } from "../lib/feed.js";
+import { listed, millis } from "../lib/format.js";
+
+/** @import { Cluster, Member } from "../lib/feed.js" */
+/**
+ * @typedef {object} Step
+ * @property {string} kind a name in `SENTENCES`, or "other"
+ * @property {string} member
+ * @property {number} at
+ * @property {number} term
+ * @property {string} text
+ * @property {string} [leader] the one that it follows, or has lost
+ * @property {number} [ms] the time without a leader, or without writes
+ * @property {string} [why]
+ * @property {Step} [before] the member's previous step
+ */
+/**
+ * @typedef {object} Election
+ * @property {number} term
+ * @property {string} leader
+ * @property {string} [former] the leader before
+ * @property {number} at
+ * @property {{from: number, to: number}} [gap] the time without writes
+ * @property {"handover" | "quorum" | "connection" | "timeout" | "unknown"} cause
+ * @property {Step[]} steps
+ */
+/** @typedef {"leader" | "follower" | "leaderless" | "unreachable"} Role */
+/** @typedef {{role: Role, from: number, to: number}} Period */
+
+const SENTENCES = Object.entries({
+  starts: /^starts$/,
+  leads: /^leads(?: after (?<ms>\d+) ms without a leader)?: (?<why>.*)$/,
+  follows: /^follows member (?<leader>\d+)(?: after (?<ms>\d+) ms without a leader)?$/,
+  lost: /^lost its leader, member (?<leader>\d+): (?<why>.*)$/,
+  commits: /^commits; nothing could be written for (?<ms>\d+) ms$/,
+});
+
+/** The first that any member names is the cause of an election. */
+const CAUSES = /** @type {const} */ ([
+  ["handover", "leadership transfer"],
+  ["quorum", "quorum lost"],
+  ["connection", "connection to the leader lost"],
+  ["timeout", "election timeout"],
+]);
+
+/** A member that learns of a leader later than this took no part in its election. */
+const WITNESS_MS = 1000;
+
+/** @param {Member} member */
+function stepsOf(member) {
+  /** @type {Step[]} */
+  const steps = [];
+  for (const { at_ms: at, term, text } of member.report?.events ?? []) {
+    const [kind, pattern] = SENTENCES.find(([, form]) => form.test(text)) ?? ["other", /^/];
+    const { leader, ms, why } = pattern.exec(text)?.groups ?? {};
+    const before = steps.at(-1);
+    steps.push({
+      kind, member: member.id, at, term, text, leader, why, before, ms: ms ? Number(ms) : undefined,
+    });
+  }
+  return steps;
+}
+
+/**
+ * @param {Step[]} steps of all members, in order of time
+ * @param {Step} first the first that names the leader of its term
+ * @returns {Election}
+ */
+function electionOf(steps, first) {
+  const { term } = first;
+  const ofTerm = steps.filter((step) => step.term === term);
+  const won = ofTerm.find((step) => step.kind === "leads") ?? first;
+  const witnesses = ofTerm.filter((step) =>
+    ["leads", "follows"].includes(step.kind) && step.at <= won.at + WITNESS_MS);
+  const losses = witnesses.flatMap(({ before }) => (before?.kind === "lost" ? [before] : []));
+  const commit = ofTerm.find((step) => step.kind === "commits");
+  // Without the leader's own measure, the shortest wait of a witness is the closest to it.
+  const measure = commit ?? witnesses.filter((step) => step.before?.kind === "lost")
+    .sort((one, other) => (one.ms ?? 0) - (other.ms ?? 0))[0];
+  const gap = measure && { from: measure.at - (measure.ms ?? 0), to: measure.at };
+  const [cause] = CAUSES.find(([, words]) => losses.some(({ why }) => why?.startsWith(words)))
+    ?? ["unknown"];
+  const parts = new Set([...losses, ...witnesses, commit]);
+  return {
+    term,
+    leader: won.leader ?? won.member,
+    former: losses[0]?.leader,
+    at: won.at,
+    gap,
+    cause,
+    steps: steps.filter((step) => parts.has(step)),
+  };
+}
+
+/**
+ * The times in which the page's member did not reach `member`. It notices their ends late, and is
+ * wrong if it was frozen itself: the steps of `member` correct both.
+ * @param {Member} member
+ * @param {Step[]} own its steps
+ * @param {number} now
+ */
+function outagesOf({ outages, silent_ms: silentMs }, own, now) {
+  const ended = outages.map(({ from_ms: from, to_ms: to }) => {
+    const during = own.filter(({ at, kind }) => at > from && at < to && kind !== "lost");
+    return { from, to: (during.find(({ kind }) => kind === "starts") ?? during[0])?.at ?? to };
+  });
+  if (silentMs === null) return ended;
+  return [...ended, { from: Math.max(now - silentMs, own.at(-1)?.at ?? 0), to: now }];
+}
+
+/**
+ * @param {Member} member
+ * @param {Step[]} own its steps
+ * @param {Election[]} elections
+ * @param {number} now
+ * @returns {Period[]}
+ */
+function periodsOf(member, own, elections, now) {
+  /** @type {{at: number, role: Role}[]} */
+  const changes = [];
+  for (const { kind, at, leader } of own) {
+    if (kind === "leads" || leader === member.id && kind === "follows") {
+      changes.push({ at, role: "leader" });
+    } else if (kind === "follows") changes.push({ at, role: "follower" });
+    else if (kind === "lost" || kind === "starts") changes.push({ at, role: "leaderless" });
+  }
+  for (const { leader, former, at, gap, cause, steps } of elections) {
+    if (steps.some((step) => step.member === member.id)) continue;
+    if (leader === member.id) changes.push({ at, role: "leader" });
+    else if (former === member.id && gap) {
+      changes.push({ at: gap.from, role: cause === "handover" ? "follower" : "unreachable" });
+    }
+  }
+  changes.sort((one, other) => one.at - other.at);
+  let periods = changes.map(({ at, role }, index) =>
+    ({ role, from: at, to: changes[index + 1]?.at ?? now }));
+  for (const { from, to } of outagesOf(member, own, now)) {
+    periods = [
+      ...periods.map((period) => ({ ...period, to: Math.min(period.to, from) })),
+      { role: /** @type {Role} */ ("unreachable"), from, to },
+      ...periods.map((period) => ({ ...period, from: Math.max(period.from, to) })),
+    ].filter((period) => period.from < period.to);
+  }
+  return periods.reduce((joined, period) => {
+    const last = joined.at(-1);
+    if (last?.role === period.role) last.to = period.to;
+    else joined.push(period);
+    return joined;
+  }, /** @type {Period[]} */ ([]));
+}
+
+/** @typedef {ReturnType<typeof historyOf>} History */
+
+/** @param {Cluster} cluster */
+export function historyOf({ members, now_ms: now }) {
+  const own = members.map(stepsOf);
+  const steps = own.flat().sort((one, other) => one.at - other.at);
+  /** @type {Map<number, Step>} */
+  const firsts = new Map();
+  for (const step of steps) {
+    if (["leads", "follows"].includes(step.kind) && !firsts.has(step.term)) {
+      firsts.set(step.term, step);
+    }
+  }
+  const elections = [...firsts.values()].map((first) => electionOf(steps, first));
+  const lanes = members.map((member, at) =>
+    ({ name: nameOf(member), periods: periodsOf(member, own[at], elections, now) }));
+  const led = lanes.flatMap(({ periods }) => periods.filter(({ role }) => role === "leader"));
+  const start = steps[0]?.at ?? now;
+  return {
+    elections,
+    lanes,
+    start,
+    /** The last time at which a member is known to have led. */
+    ledUntil: Math.max(start, ...led.map(({ to }) => to)),
+    name: (/** @type {string | undefined} */ id) => {
+      const member = members.find((one) => one.id === id);
+      return member ? nameOf(member) : `member ${id}`;
+    },
+  };
+}
+
+/**
+ * An election in one sentence.
+ * @param {Election} election
+ * @param {History["name"]} name
+ */
+export function summary({ leader, former, cause, term }, name) {
+  const [heir, old] = [name(leader), name(former)];
+  if (former === undefined) return `${heir} ${term === 1 ? "is the first leader" : "was elected"}`;
+  const won = leader === former ? `${heir} was elected again` : `${heir} took over`;
+  return {
+    handover: `${old} handed leadership to ${heir}`,
+    quorum: `${won} after ${leader === former ? "it" : old} lost its quorum`,
+    connection: `${won} after the connection to ${leader === former ? "it" : old} broke`,
+    timeout: `${won} after ${leader === former ? "it" : old} fell silent`,
+    unknown: leader === former ? won : `${won} from ${old}`,
+  }[cause];
+}
+
+/**
+ * What a member did, with names for ids.
+ * @param {Step} step
+ * @param {History["name"]} name
+ */
+export function wording({ kind, member, leader, why = "", ms = 0, text }, name) {
+  const ids = /[\d,]+$/.exec(why)?.[0] ?? "";
+  const names = listed(ids.split(",").map(name));
+  const because = why.startsWith("higher term") ? `${names} began a new term`
+    : why.replace(/[\d,]+$/, names);
+  const words = {
+    leads: ids ? `wins with the votes of ${names}` : "leads",
+    follows: `follows ${name(leader)}`,
+    lost: `${leader === member ? "steps down" : `gives up on ${name(leader)}`}: ${because}`,
+    commits: `commits its first entry: writes resume after ${millis(ms)}`,
+  }[kind];
+  return `${name(member)} ${words ?? text}`;
+}

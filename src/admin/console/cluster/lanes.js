@@ -1,0 +1,85 @@
+// The time line: one lane for each member, coloured by its role, with the gaps in writes marked.
+
+import { h } from "../lib/dom.js";
+import { clock, millis } from "../lib/format.js";
+import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
+
+/** @import { Interval } from "./axis.js" */
+/** @import { History, Period } from "./history.js" */
+/** @typedef {Interval & {label: string}} Mark */
+
+const ROLES = {
+  leader: "leader", follower: "follower", leaderless: "no leader", unreachable: "unreachable",
+};
+
+/** Sizes in pixels. The style sheet has the same for the names beside the lanes. */
+const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
+
+/**
+ * @param {Period} period
+ * @param {number} y
+ * @param {Interval} span
+ * @param {number} width
+ */
+function bar(period, y, span, width) {
+  const [left, right] = [place(span, period.from), place(span, period.to)];
+  const name = ROLES[period.role];
+  const fits = (right - left) * width / 100 > name.length * LETTER + 16;
+  return h("g.period", { class: period.role },
+    h("title", {}, `${name} from ${clock(period.from)}, for ${millis(period.to - period.from)}`),
+    h("rect", { ...extent(span, period), y, height: BAR, rx: 4 }),
+    fits && h("text", { x: percent(left), dx: 9, y: y + 17.5 }, name));
+}
+
+/**
+ * Where labels would collide, the later mark has its own.
+ * @param {Mark[]} marks in order of time
+ * @param {Interval} span
+ * @param {number} bottom
+ * @param {number} width
+ */
+function flags(marks, span, bottom, width) {
+  let free = Infinity;
+  return [...marks].reverse().map((mark) => {
+    const middle = (place(span, mark.from) + place(span, mark.to)) / 2;
+    const half = mark.label.length * LETTER / 2 + 8;
+    const centre = Math.min(Math.max(middle * width / 100, half), width - half);
+    const hasRoom = centre + half < free;
+    if (hasRoom) free = centre - half - 2;
+    const ends = [mark.from, mark.to].map((at) => percent(place(span, at)));
+    return h("g.mark", {},
+      ends.map((x) => h("line", { x1: x, x2: x, y1: 20, y2: bottom })),
+      hasRoom && h("svg", { x: percent(100 * centre / width) },
+        h("rect.flag", { x: -half, width: 2 * half, height: 21, rx: 10.5 }),
+        h("text", { y: 14.5 }, mark.label)));
+  });
+}
+
+/**
+ * @param {History["lanes"]} members
+ * @param {Mark[]} marks
+ * @param {Interval} span
+ * @param {number} boxWidth in pixels, to choose the labels that fit
+ * @param {number} [origin] the time from which the axis counts
+ */
+export function lanes(members, marks, span, boxWidth, origin) {
+  const [width, bottom] = [boxWidth - NAMES, TOP + members.length * LANE - 4];
+  const shown = members.map(({ periods }) => periods.filter((period) => overlaps(span, period)));
+  const gaps = marks.filter((mark) => overlaps(span, mark));
+  const description = members.map(({ name }, at) =>
+    `${name}: ${shown[at].map(({ role }) => ROLES[role]).join(", then ") || "unknown"}`);
+  return h("div.lanes", {},
+    h("ul", { "aria-hidden": "true" }, members.map(({ name }) => h("li", { title: name }, name))),
+    h("svg", { height: bottom + 22, role: "img", "aria-label": description.join(". ") },
+      timeAxis(span, { top: TOP - 4, bottom, width }, origin),
+      h("g", {}, gaps.map((gap) =>
+        h("rect.gap", { ...extent(span, gap), y: 20, height: bottom - 20 }))),
+      h("g", {}, shown.map((periods, at) => h("g", {},
+        h("rect.track", { y: TOP + at * LANE, width: "100%", height: BAR, rx: 4 }),
+        periods.map((period) => bar(period, TOP + at * LANE, span, width))))),
+      h("g", {}, flags(gaps, span, bottom, width))));
+}
+
+export const legend = () => h("ul.legend", {},
+  Object.entries({ ...ROLES, gap: "gap in writes" })
+    .map(([role, name]) => h("li", { class: role }, name)));

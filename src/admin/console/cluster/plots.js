@@ -1,0 +1,157 @@
+// Plots of the requests to all members, from the samples that each member takes.
+
+import { act, h } from "../lib/dom.js";
+import { SAMPLE_MS, isReachable } from "../lib/feed.js";
+import { clock, grouped, millis } from "../lib/format.js";
+import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
+
+/** @import { Calls, Cluster, Sample } from "../lib/feed.js" */
+/** @import { Interval } from "./axis.js" */
+/** @typedef {{at: number, samples: Sample[]}} Point */
+/** @typedef {{name: string, tone: string, of: (samples: Sample[]) => number | null}} Series */
+/** @typedef {{title: string, least: number, show: (n: number) => string, series: Series[]}} Plot */
+
+const HEIGHT = 104;
+
+/** @param {number[]} numbers */
+const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
+
+/** @type {(count: (sample: Sample) => number) => Series["of"]} */
+const rate = (count) => (samples) => sum(samples.map(count)) * 1000 / SAMPLE_MS;
+
+/**
+ * The median is the weighted mean of the members' medians, and p99 is the slowest member's.
+ * @param {string} title
+ * @param {(sample: Sample) => Calls} kind
+ * @returns {Plot}
+ */
+function latency(title, kind) {
+  /** @type {(us: (parts: Calls[], calls: number) => number) => Series["of"]} */
+  const inMs = (us) => (samples) => {
+    const calls = sum(samples.map((sample) => kind(sample).calls));
+    return calls === 0 ? null : us(samples.map(kind), calls) / 1000;
+  };
+  const median = inMs((parts, calls) => sum(parts.map((one) => one.p50_us * one.calls)) / calls);
+  const p99 = inMs((parts) => Math.max(...parts.map((one) => one.p99_us)));
+  const series = [
+    { name: "median", tone: "first", of: median },
+    { name: "p99", tone: "second", of: p99 },
+  ];
+  return { title, least: 1, show: millis, series };
+}
+
+/** @type {Plot[]} */
+const PLOTS = [
+  {
+    title: "Requests per second",
+    least: 2,
+    show: (value) => (value < 10 ? String(Number(value.toFixed(1))) : grouped(value)),
+    series: [
+      { name: "reads", tone: "first", of: rate((sample) => sample.reads.calls) },
+      { name: "writes", tone: "second", of: rate((sample) => sample.writes.calls) },
+      { name: "errors", tone: "errors", of: rate((sample) => sample.failed_calls) },
+    ],
+  },
+  latency("Latency of reads", (sample) => sample.reads),
+  latency("Latency of writes", (sample) => sample.writes),
+];
+
+/** @type {number | null} Where the pointer is, from 0 to 1. All plots show the values there. */
+let pointer = null;
+
+/**
+ * The intervals in `span` for which the samples are in: a sum without a member looks like a dip.
+ * @param {Cluster} cluster
+ * @param {Interval} span
+ * @returns {Point[]}
+ */
+function pointsOf({ members }, span) {
+  const ends = members.filter(isReachable).map(({ samples }) => samples.at(-1)?.at_ms ?? 0);
+  const latest = Math.max(...ends);
+  const end = ends.includes(latest - SAMPLE_MS) ? latest - SAMPLE_MS : latest;
+  /** @type {Map<number, Sample[]>} */
+  const byTime = new Map();
+  for (const sample of members.flatMap(({ samples }) => samples)) {
+    if (sample.at_ms < span.from || sample.at_ms > end) continue;
+    byTime.set(sample.at_ms, [...byTime.get(sample.at_ms) ?? [], sample]);
+  }
+  return [...byTime].map(([at, samples]) => ({ at, samples })).sort((a, b) => a.at - b.at);
+}
+
+/**
+ * The next round number whose half is round too.
+ * @param {number} value
+ */
+function ceiling(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return power * ([1, 2, 3, 4, 6, 8].find((digit) => digit * power >= value) ?? 10);
+}
+
+/**
+ * @param {Plot} plot
+ * @param {Point[]} points
+ * @param {Interval[]} gaps
+ * @param {Interval} span
+ * @param {number} width
+ */
+function figure({ title, least, show, series }, points, gaps, span, width) {
+  const values = series.map(({ of }) => points.map(({ samples }) => of(samples)));
+  const top = ceiling(Math.max(least, ...values.flat().map((value) => value ?? 0)));
+  const y = (/** @type {number} */ value) => HEIGHT * (1 - value / top);
+  const distances = points.map(({ at }) => Math.abs(place(span, at) - 100 * (pointer ?? 1)));
+  const chosen = distances.lastIndexOf(Math.min(...distances));
+  const x = chosen >= 0 && pointer !== null && percent(place(span, points[chosen].at));
+  const path = (/** @type {(number | null)[]} */ line) => line.map((value, at) => {
+    if (value === null) return "";
+    const joins = at > 0 && line[at - 1] !== null && points[at].at - points[at - 1].at <= SAMPLE_MS;
+    // Without the line of no length, a point between two gaps is not drawn.
+    return `${joins ? "L" : "M"}${place(span, points[at].at).toFixed(2)},${y(value).toFixed(1)}h0`;
+  }).join("");
+  const point = act((/** @type {PointerEvent} */ event) => {
+    const box = /** @type {Element} */ (event.currentTarget).getBoundingClientRect();
+    pointer = (event.clientX - box.left) / box.width;
+  });
+  const step = act((/** @type {KeyboardEvent} */ { key }) => {
+    const next = points[chosen + ({ ArrowLeft: -1, ArrowRight: 1 }[key] ?? NaN)];
+    if (next) pointer = place(span, next.at) / 100;
+  });
+  const leave = act(() => { pointer = null; });
+  return h("figure.card.plot", {},
+    h("figcaption", {}, h("h3", {}, title), x && h("span.faint", {}, clock(points[chosen].at))),
+    h("ul.legend", {}, series.map(({ name, tone }, at) => {
+      const value = values[at][chosen] ?? null;
+      return h("li", { class: tone }, `${name} `, h("b", {}, value === null ? "–" : show(value)));
+    })),
+    h("svg", {
+      height: HEIGHT + 20, role: "img", tabindex: 0,
+      "aria-label": `${title}, from 0 to ${show(top)}. The arrow keys choose a time.`,
+      onpointermove: point, onpointerdown: point, onpointerleave: leave, onblur: leave,
+      onkeydown: step,
+    },
+    timeAxis(span, { top: 0, bottom: HEIGHT, width }),
+    [0, top / 2, top].map((value) => h("g", {},
+      h("line.grid", { x2: "100%", y1: y(value), y2: y(value) }),
+      h("text.tick.value", { x: -6, y: y(value) + 4 }, value === 0 ? "0" : show(value)))),
+    h("g", {}, gaps.filter((gap) => overlaps(span, gap)).map((gap) => {
+      const end = percent(place(span, gap.to));
+      return h("g.mark", {}, h("rect.gap", { ...extent(span, gap), height: HEIGHT }),
+        h("line", { x1: end, x2: end, y2: HEIGHT }));
+    })),
+    h("svg", { height: HEIGHT, viewBox: `0 0 100 ${HEIGHT}`, preserveAspectRatio: "none" },
+      series.map(({ tone }, at) => h("path", { class: tone, d: path(values[at]) }))),
+    x && h("g", {}, h("line.cursor", { x1: x, x2: x, y2: HEIGHT }), series.map(({ tone }, at) => {
+      const value = values[at][chosen];
+      return value !== null && h("circle", { class: tone, cx: x, cy: y(value), r: 3.5 });
+    }))));
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Interval[]} gaps the times without writes
+ * @param {Interval} span
+ */
+export function plots(cluster, gaps, span) {
+  const points = pointsOf(cluster, span);
+  const width = document.querySelector(".plot > svg")?.clientWidth || 280;
+  return h("div.cards", {}, PLOTS.map((plot) => figure(plot, points, gaps, span, width)));
+}

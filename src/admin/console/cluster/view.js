@@ -1,0 +1,161 @@
+// The view of the cluster: its members, who led when, and the load.
+
+import { h, redraw } from "../lib/dom.js";
+import {
+  SAMPLES_MAX, SAMPLE_MS, isReachable, leaderOf, nameOf, urlOf,
+} from "../lib/feed.js";
+import { clock, counted, duration, grouped, millis, size } from "../lib/format.js";
+import { choice, facts } from "../lib/widgets.js";
+import { historyOf, summary, wording } from "./history.js";
+import { lanes, legend } from "./lanes.js";
+import { plots } from "./plots.js";
+
+/** @import { Cluster, Member } from "../lib/feed.js" */
+/** @import { Election, History } from "./history.js" */
+
+/** The longest time that each choice shows. Less is shown if less is known. */
+const SPANS = { "1 min": 60000, "15 min": SAMPLES_MAX * SAMPLE_MS, All: Infinity };
+const SPAN_MIN_MS = 10000;
+const ELECTIONS_SHOWN = 5;
+
+/** @type {keyof SPANS} */
+let spanName = "15 min";
+let showsAll = false;
+
+/** @type {Set<number>} The terms of the elections that are unfolded. */
+const unfolded = new Set();
+
+/**
+ * @param {Member} member
+ * @param {boolean} leads
+ * @returns {[words: string, tone: string]}
+ */
+function stateOf({ report, silent_ms: silentMs, learner }, leads) {
+  if (silentMs !== null) return [`unreachable for ${duration(silentMs)}`, "bad"];
+  if (!report) return ["connecting", "warn"];
+  if (!report.alive) return ["stalled", "bad"];
+  if (report.shutting_down) return ["stopping", "warn"];
+  const role = learner ? "learner" : report.role;
+  if (!report.ready) return [`${role}, not ready`, "warn"];
+  return [role, leads ? "good" : "calm"];
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Member} member
+ */
+function card(cluster, member) {
+  const { id, report, samples } = member;
+  const leader = leaderOf(cluster);
+  const [state, tone] = stateOf(member, leader === member);
+  const url = id !== cluster.by && isReachable(member) && urlOf(member);
+  const matched = leader?.report?.match_indexes[id];
+  const lag = matched === undefined ? null : (leader?.report?.commit_index ?? 0) - matched;
+  const load = samples.at(-1);
+  const sync = samples.findLast(({ syncs }) => syncs.calls > 0)?.syncs;
+  return h("article.card.member", { key: id, class: tone },
+    h("header", {},
+      h("h3", {}, url ? h("a", { href: url }, nameOf(member)) : nameOf(member)),
+      id === cluster.by && h("span.faint.small", {}, "this member"),
+      h("span.state", { class: tone }, state)),
+    facts([
+      ["Revision", report ? grouped(BigInt(report.revision)) : "–"],
+      ["Lag", leader === member ? "none" : lag === null ? "–"
+        : lag > 0 ? counted(lag, "entry", "entries") : "none"],
+      ["Data", report ? size(report.data_bytes) : "–"],
+      ["Disk sync", sync ? millis(sync.p99_us / 1000) : "–"],
+    ]),
+    h("details", {},
+      h("summary", {}, isReachable(member) ? "More"
+        : load ? `Values as of ${clock(load.at_ms)}, and the error` : "The error"),
+      member.silent_why && h("p.mono.small", {}, member.silent_why),
+      facts([
+        ["Address", member.client_addrs.join(", ") || "–"],
+        ["Id", BigInt(id).toString(16)],
+        ...report ? /** @type {[string, string][]} */ ([
+          ["Term", grouped(report.term)],
+          ["Applied", grouped(report.applied_index)],
+          ["Log", size(report.log_bytes)],
+          ["Quota", report.quota_bytes > 0 ? `${size(report.quota_bytes)}, `
+            + `${Math.round(100 * report.data_bytes / report.quota_bytes)}% used` : "–"],
+          ["Running for", report.uptime_ms > 0 ? duration(report.uptime_ms) : "–"],
+          ["Version", report.version],
+        ]) : [],
+        !!load && ["Connections", grouped(load.connections)],
+        !!load && ["Watchers", grouped(load.watches)],
+        !!load && ["Leases", grouped(load.leases)],
+      ])));
+}
+
+/**
+ * The lanes around one election, and each member's steps.
+ * @param {Election} election
+ * @param {History} history
+ * @param {number} width
+ */
+function closeUp({ gap, steps, at, former }, history, width) {
+  const from = gap?.from ?? steps[0]?.at ?? at;
+  const to = Math.max(gap?.to ?? at, steps.at(-1)?.at ?? at);
+  const margin = Math.max((to - from) / 4, 4);
+  const marks = gap ? [{ ...gap, label: `no writes for ${millis(gap.to - gap.from)}` }] : [];
+  const line = (/** @type {number} */ time, /** @type {string} */ text) =>
+    h("li", {}, h("span.faint", {}, `${grouped(time - from)} ms`), h("span", {}, text));
+  return h("div.close-up", {},
+    lanes(history.lanes, marks, { from: from - margin, to: to + margin }, width, from),
+    h("ol.steps", {},
+      gap && line(from, `last contact with ${history.name(former)} as the leader`),
+      steps.map((step) => line(step.at, wording(step, history.name)))));
+}
+
+/**
+ * @param {Election} election
+ * @param {History} history
+ * @param {number} width
+ */
+function electionRow(election, history, width) {
+  const { term, at, gap } = election;
+  const ontoggle = (/** @type {ToggleEvent} */ { newState }) => {
+    if (newState === "open") unfolded.add(term);
+    else unfolded.delete(term);
+    redraw();
+  };
+  return h("details.election", { key: term, open: unfolded.has(term), ontoggle },
+    h("summary", {},
+      h("time.faint", { datetime: new Date(at).toISOString() }, clock(at)),
+      h("span.what", {}, summary(election, history.name)),
+      gap && h("span.pause", {}, `no writes for ${millis(gap.to - gap.from)}`),
+      h("span.faint.term", {}, `term ${grouped(term)}`)),
+    unfolded.has(term) && closeUp(election, history, width));
+}
+
+/** @param {Cluster} cluster */
+export function clusterView(cluster) {
+  const history = historyOf(cluster);
+  const now = cluster.now_ms;
+  const spanOf = (/** @type {number} */ longest) =>
+    ({ from: now - Math.max(Math.min(now - history.start, longest), SPAN_MIN_MS), to: now });
+  const gaps = history.elections.flatMap(({ gap }) =>
+    (gap ? [{ ...gap, label: millis(gap.to - gap.from) }] : []));
+  if (!leaderOf(cluster)) {
+    const label = `no leader for ${duration(now - history.ledUntil)}`;
+    gaps.push({ from: history.ledUntil, to: now, label });
+  }
+  const width = document.querySelector("#timeline .lanes")?.clientWidth || innerWidth - 80;
+  const elections = [...history.elections].reverse();
+  const hidden = showsAll ? 0 : Math.max(elections.length - ELECTIONS_SHOWN, 0);
+  const names = /** @type {(keyof SPANS)[]} */ (Object.keys(SPANS));
+  return h("div.stack", {},
+    h("h1.unseen", {}, "Cluster"),
+    h("section.card", { id: "timeline" },
+      h("header", {}, h("h2", {}, "Leadership"), legend(),
+        choice("Time span", names, spanName, (name) => { spanName = name; redraw(); })),
+      lanes(history.lanes, gaps, spanOf(SPANS[spanName]), width),
+      h("div.elections", {}, elections.slice(0, elections.length - hidden)
+        .map((election) => electionRow(election, history, width))),
+      hidden > 0 && h("button.quiet", { onclick: () => { showsAll = true; redraw(); } },
+        `Show ${counted(hidden, "earlier election")}`)),
+    h("section.cards", { "aria-label": "Members" },
+      cluster.members.map((member) => card(cluster, member))),
+    h("section", { "aria-label": "Requests to all members" },
+      plots(cluster, gaps, spanOf(Math.min(SPANS[spanName], SPANS["15 min"])))));
+}

@@ -1,0 +1,87 @@
+// The user's login and permissions. The member enforces the permissions; the console reads them
+// to list what the user may see, and to offer only what will work.
+
+import { LAST, merged, only } from "./bytes.js";
+import { act, h } from "./dom.js";
+import { reason } from "./format.js";
+import { call, login, range, setLogin } from "./gateway.js";
+import { Query } from "./query.js";
+import { pending, problem } from "./widgets.js";
+
+/** @import { Span } from "./bytes.js" */
+/** @import { Tree } from "./dom.js" */
+/** @typedef {{isAdmin: boolean, reads: Span[], writes: Span[]}} Access */
+/** @typedef {{permType?: string, key?: string, range_end?: string}} Permission */
+
+const ALL = [{ start: "", end: LAST }];
+
+/** @type {Query<Access>} */
+const access = new Query();
+let failure = "";
+
+/** @param {Permission} permission */
+function spanOf({ key = "", range_end: rangeEnd = "" }) {
+  const [start, end] = [atob(key), atob(rangeEnd)];
+  if (end === "") return only(start);
+  return { start: start === "\0" ? "" : start, end: end === "\0" ? LAST : end };
+}
+
+/** @returns {Promise<Access>} */
+async function loadAccess() {
+  const everything = { isAdmin: true, reads: ALL, writes: ALL };
+  if (login.token === "") {
+    // This fails if authentication is on. Unlike `auth/status`, it needs no quorum otherwise.
+    await range(only("\0"), { count_only: true });
+    return everything;
+  }
+  /** @type {{roles?: string[]}} */
+  const { roles = [] } = await call("auth/user/get", { name: login.name });
+  if (roles.includes("root")) return everything;
+  const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
+  /** @type {Permission[]} */
+  const permissions = responses.flatMap(({ perm = [] }) => perm);
+  const allBut = (/** @type {string} */ type) =>
+    merged(permissions.filter(({ permType = "READ" }) => permType !== type).map(spanOf));
+  return { isAdmin: false, reads: allBut("WRITE"), writes: allBut("READ") };
+}
+
+/** @param {SubmitEvent} event */
+async function logIn(event) {
+  const form = new FormData(/** @type {HTMLFormElement} */ (event.target));
+  const [name, password] = [String(form.get("name")), String(form.get("password"))];
+  failure = "";
+  try {
+    setLogin(name, (await call("auth/authenticate", { name, password })).token);
+  } catch (error) {
+    if (reason(error) === "authentication is not enabled") login.isRequired = false;
+    else failure = reason(error);
+  }
+  access.expire();
+}
+
+const loginForm = () => h("form.card.login", { key: "login", onsubmit: act(logIn) },
+  h("h1", {}, "Log in"),
+  h("p.faint", {}, login.hasExpired
+    ? "The login has expired. Log in again to go on where you were."
+    : "This cluster has users. The console shows and changes what yours may."),
+  h("label", {}, "User",
+    h("input", { name: "name", value: login.name, autocomplete: "username", required: true })),
+  h("label", {}, "Password", h("input", {
+    name: "password", type: "password", autocomplete: "current-password", required: true,
+  })),
+  problem(failure),
+  h("button.primary", {}, "Log in"));
+
+/**
+ * `view` once the user's permissions are known, and the login form if there has to be a user.
+ * @param {(access: Access) => Tree} view
+ */
+export function withAccess(view) {
+  if (login.isRequired) return loginForm();
+  const known = access.read(login.token, login.denials, loadAccess);
+  return known ? view(known) : pending(access.error);
+}
+
+export const userMenu = () => login.token !== "" && h("span.user", {},
+  h("span", {}, login.name),
+  h("button.quiet", { onclick: () => setLogin("", "") }, "Log out"));

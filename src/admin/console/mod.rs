@@ -1,0 +1,141 @@
+//! The console: `/`, and its files below `/console/`. They are served as they stand in this folder,
+//! without a build step or an external resource.
+//!
+//! The console has no calls of its own. It reads the cluster from `/cluster`, and everything else
+//! through the JSON gateway, so it has exactly the permissions of its user.
+
+use std::fmt::Write as _;
+
+use axum::extract::{Path, State};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use crate::node::Member;
+
+use super::Admin;
+
+macro_rules! files {
+    ($($name:literal,)*) => { [$(($name, include_str!($name)),)*] };
+}
+
+const PAGE: &str = include_str!("index.html");
+
+const FILES: &[(&str, &str)] = &files![
+    "actions.js",
+    "app.js",
+    "cluster/axis.js",
+    "cluster/history.js",
+    "cluster/lanes.js",
+    "cluster/plots.js",
+    "cluster/view.js",
+    "console.css",
+    "icon.svg",
+    "keys/detail.js",
+    "keys/diff.js",
+    "keys/editor.js",
+    "keys/listing.js",
+    "keys/value.js",
+    "keys/view.js",
+    "leases.js",
+    "lib/bytes.js",
+    "lib/dom.js",
+    "lib/feed.js",
+    "lib/format.js",
+    "lib/gateway.js",
+    "lib/query.js",
+    "lib/router.js",
+    "lib/session.js",
+    "lib/widgets.js",
+];
+
+pub(super) async fn page(State(admin): State<Admin>) -> Response {
+    let policy = policy(&admin.server.handle().members());
+    let policy = HeaderValue::from_str(&policy).expect("only addresses were added");
+    ([(header::CONTENT_SECURITY_POLICY, policy)], served("text/html; charset=utf-8", PAGE))
+        .into_response()
+}
+
+pub(super) async fn file(Path(path): Path<String>) -> Response {
+    let Some((name, content)) = FILES.iter().find(|(name, _)| *name == path) else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    served(content_type, content)
+}
+
+/// Nothing is cached, so that a page never mixes the modules of two releases.
+fn served(content_type: &'static str, content: &'static str) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, content_type),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, content).into_response()
+}
+
+/// The content security policy of the page. It may run its own files, and cannot turn a string into
+/// markup or code. It may connect to this member, and to the others in order to continue at one
+/// that answers.
+fn policy(members: &[Member]) -> String {
+    let mut policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      require-trusted-types-for 'script'; trusted-types 'none'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+                      connect-src 'self'"
+        .to_owned();
+    let addresses = members.iter().flat_map(|member| &member.client_addrs);
+    // Only a host and a port are allowed: a scheme alone would permit every host. A policy cannot
+    // contain IPv6 addresses.
+    let named = |address: &&String| {
+        address.split_once(':').is_some_and(|(host, port)| {
+            let of_name = |letter: char| letter.is_ascii_alphanumeric() || ".-_".contains(letter);
+            !host.is_empty() && host.chars().all(of_name) && port.parse::<u16>().is_ok()
+        })
+    };
+    for address in addresses.filter(named) {
+        write!(policy, " {address}").expect("a string takes it");
+    }
+    policy
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::NodeId;
+
+    #[test]
+    fn every_imported_module_is_served() {
+        let mut imports = 0;
+        for (name, content) in FILES {
+            let folder = &name[..name.find('/').map_or(0, |slash| slash + 1)];
+            for rest in content.split(" from \"").skip(1) {
+                let relative = rest.split('"').next().expect("a first part");
+                // No folder has another in it.
+                let path = match relative.strip_prefix("./") {
+                    Some(beside) => format!("{folder}{beside}"),
+                    None => relative.replacen("../", "", 1),
+                };
+                assert!(FILES.iter().any(|(name, _)| *name == path), "{name} imports {path}");
+                imports += 1;
+            }
+        }
+        assert!(imports > FILES.len(), "only {imports} imports were found");
+    }
+
+    #[test]
+    fn policy_lists_only_well_formed_member_addresses() {
+        let member = |addr: &str| Member {
+            id: NodeId::new(1).expect("positive"),
+            name: String::new(),
+            peer_addr: String::new(),
+            client_addrs: vec![addr.to_owned()],
+            learner: false,
+        };
+        let members = ["node1:2379", "[::1]:2379", "https:", "x; script-src *"].map(member);
+        let policy = policy(&members);
+        assert!(policy.ends_with("connect-src 'self' node1:2379"), "{policy}");
+    }
+}

@@ -1,0 +1,72 @@
+//! Leadership, members, compaction and backups, with and without authentication.
+
+use std::fs;
+
+use sha2::{Digest, Sha256};
+
+use crate::common::{Cluster, Options, eventually};
+
+use super::browser::Browser;
+use super::enable_users;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn default_cluster_offers_every_action() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let first = cluster.settled().await;
+    let heir = cluster.others(first.id)[0];
+    for value in ["one", "two"] {
+        cluster.client(heir).surely_put("key", value).await;
+    }
+    browser.open(&cluster.member(heir).client_addr, "actions").await;
+
+    browser.press("Compact").await;
+    browser.shows("dialog", "Compact to revision 3?").await;
+    browser.press("Compact").await;
+    browser.shows("dd", "revision 3").await;
+
+    browser.press("Download a backup").await;
+    let backup = eventually("the download", async || {
+        let files = fs::read_dir(browser.downloads()).expect("a directory").flatten();
+        let mut paths = files.map(|file| file.path());
+        let path = paths.find(|path| path.extension().is_some_and(|end| end == "db"));
+        fs::read(path.ok_or("no file")?).map_err(|error| error.to_string())
+    })
+    .await;
+    let (file, hash) = backup.split_at(backup.len() - 32);
+    assert_eq!(Sha256::digest(file)[..], *hash);
+
+    // From the console of a follower.
+    browser.press(&format!("Make leader: node{heir}")).await;
+    browser.shows("dialog", &format!("node{heir} leads instead of node{}.", first.id)).await;
+    browser.press("Make leader").await;
+    browser.shows(".election", &format!("node{} handed leadership to node{heir}", first.id)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn root_logs_in_again_and_removes_a_member() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let first = cluster.settled().await;
+    let addr = cluster.member(first.id).client_addr.clone();
+    let remove = format!("Remove: node{}", cluster.others(first.id)[0]);
+    enable_users(&addr).await;
+    browser.open(&addr, "actions").await;
+    browser.log_in("root", "secret").await;
+    browser.press(&remove).await;
+    browser.shows("dialog", "2 members vote, and writes need 2 of them.").await;
+
+    // A new password ends the login, as its expiry does.
+    let change = "return import('./console/lib/gateway.js').then(({call}) => \
+        call('auth/user/changepw', {name: 'root', password: 'new'}))";
+    browser.run(change).await;
+    browser.press("Remove").await;
+    browser.shows(".login", "The login has expired").await;
+    browser.press("Cancel").await;
+    browser.log_in("root", "new").await;
+    browser.press(&remove).await;
+    browser.press("Remove").await;
+    browser.counts(".members li", 2).await;
+}

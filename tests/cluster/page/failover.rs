@@ -1,0 +1,120 @@
+//! The view of the cluster while members fail.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::common::{Cluster, Options, despite_stalls};
+
+use super::browser::Browser;
+
+/// How late the page may be.
+const DELAY_MAX_MS: u64 = 1000;
+
+const LANES: &str = "#timeline > .lanes > svg";
+
+fn leads(id: u64, term: u64) -> String {
+    format!("node{id} leads in term {term}")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn leader_death_is_on_the_time_line_within_a_second() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    despite_stalls(async || {
+        let first = cluster.settled().await;
+        let viewed = cluster.others(first.id)[0];
+        browser.open(&cluster.member(viewed).client_addr, "cluster").await;
+        browser.shows("#verdict", &leads(first.id, first.term)).await;
+        browser.counts(".member.bad", 0).await;
+        let note_the_time = format!(
+            "window.shownAt = null; const line = document.getElementById('timeline'); \
+             const isShown = () => /node{}: [^.]*leader, then unreachable(\\.|$)/ \
+                 .test(document.querySelector('{LANES}').ariaLabel) \
+                 && !line.querySelector('.term').textContent.endsWith(' {}'); \
+             window.observer?.disconnect(); \
+             window.observer = new MutationObserver(() => isShown() && (shownAt ??= Date.now())); \
+             observer.observe(line, {{subtree: true, attributes: true, childList: true}})",
+            first.id, first.term
+        );
+        browser.run(&note_the_time).await;
+        // The clock of the browser, too.
+        let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
+        cluster.kill(first.id);
+        let second = cluster.settled().await;
+        let (old, new) = (first.id, second.id);
+        let line = format!("node{new} took over after the connection to node{old} broke");
+        browser.shows(".election", &line).await;
+        browser.shows(".election", "no writes for").await;
+        browser.until("return shownAt !== null", &[]).await;
+        let shown_ms = browser.run("return shownAt").await.as_u64().expect("a time");
+        cluster.restart(first.id);
+        let delay_ms = shown_ms.saturating_sub(killed_at.as_millis() as u64);
+        let is_in_time = delay_ms <= DELAY_MAX_MS;
+        if is_in_time { Ok(()) } else { Err(format!("the page showed it after {delay_ms} ms")) }
+    })
+    .await;
+    browser.run("document.querySelector('.election').open = true").await;
+    browser.shows(".steps", "wins with the votes of node").await;
+    browser.shows(LANES, "leader, then unreachable, then").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn key_list_goes_on_at_another_member() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let first = cluster.settled().await;
+    let addr = cluster.member(first.id).client_addr.clone();
+    cluster.client(first.id).surely_put("/app/before", "1").await;
+    browser.open(&addr, "keys?prefix=/app/").await;
+    browser.shows(".entries", "before").await;
+
+    cluster.kill(first.id);
+    let second = cluster.settled().await;
+    cluster.client(second.id).surely_put("/app/after", "2").await;
+    browser.shows(".entries", "after").await;
+    assert_ne!(browser.run("return location.host").await, addr);
+    cluster.client(second.id).delete("/app/before").await.expect("a deletion");
+    browser.counts(".entries li", 1).await;
+
+    browser.press("Cluster").await;
+    let verdict = format!("{}; 1 of 3 unreachable", leads(second.id, second.term));
+    browser.shows("#verdict", &verdict).await;
+    browser.shows(".election", &format!("node{} ", first.id)).await;
+    browser.shows(LANES, "leader, then unreachable").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn lost_quorum_is_shown_and_keys_stay_readable() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let first = cluster.settled().await;
+    let [viewed, other] = cluster.others(first.id)[..] else { panic!("three members") };
+    cluster.client(viewed).surely_put("kept", "old value").await;
+    browser.open(&cluster.member(viewed).client_addr, "cluster").await;
+    browser.shows("#verdict", &leads(first.id, first.term)).await;
+    let all_at_revision_2 = "return [...document.querySelectorAll('.member > dl')] \
+        .every((facts) => facts.querySelector('dd').textContent === '2')";
+    browser.until(all_at_revision_2, &[]).await;
+
+    cluster.kill(other);
+    cluster.kill(first.id);
+    browser.shows("#verdict", "no quorum: 1 of 3 voters reachable").await;
+    browser.counts(".member.bad", 2).await;
+    browser.shows(LANES, "follower, then no leader").await;
+    assert_eq!(browser.run(all_at_revision_2).await, true, "dead members keep their last values");
+
+    browser.press("Keys").await;
+    browser.press("kept").await;
+    browser.shows("pre.value", "old value").await;
+    browser.shows(".notice", "may be out of date").await;
+    browser.press("Edit").await;
+    browser.fill("#value", "new value").await;
+    browser.press("Save").await;
+    browser.counts(".editor [role=alert]", 1).await;
+
+    cluster.restart(other);
+    browser.shows("#verdict", "1 of 3 unreachable").await;
+    assert_eq!(browser.run("return document.getElementById('value').value").await, "new value");
+}

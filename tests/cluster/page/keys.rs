@@ -1,0 +1,149 @@
+//! Browsing and changing keys.
+
+use serde_json::json;
+
+use crate::common::{Cluster, Options};
+
+use super::browser::Browser;
+use super::{base64, call, enable_users};
+
+async fn single() -> (Browser, Cluster, String) {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.settled().await;
+    let addr = cluster.member(1).client_addr.clone();
+    (Browser::start().await, cluster, addr)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn edit_does_not_overwrite_a_concurrent_change() {
+    let (browser, cluster, addr) = single().await;
+    let client = cluster.client(1);
+    browser.open(&addr, "keys").await;
+    browser.press("New key").await;
+    browser.fill("#name", "/app/limit").await;
+    browser.fill("#value", r#"{"id":18446744073709551615}"#).await;
+    browser.press("Save").await;
+    browser.shows("pre.value", r#"  "id": 18446744073709551615"#).await;
+
+    browser.press("Edit").await;
+    browser.fill("#value", "mine").await;
+    client.surely_put("/app/limit", "theirs").await;
+    // The page knows the new revision before the user saves.
+    browser.shows("#detail", "Version 2").await;
+    browser.press("Save").await;
+    browser.shows(".conflict", "Another client has changed this key meanwhile").await;
+    browser.shows(".conflict ins", "theirs").await;
+    assert_eq!(client.sure_value("/app/limit").await.expect("a value"), b"theirs");
+    browser.press("Overwrite").await;
+    browser.press("Version 3").await;
+    browser.shows(".version del", "theirs").await;
+    assert_eq!(client.sure_value("/app/limit").await.expect("a value"), b"mine");
+
+    browser.press("Delete all").await;
+    browser.shows("dialog", "Delete 1 key?").await;
+    client.surely_put("/app/late", "").await;
+    browser.press("Delete 1 key").await;
+    browser.shows("dialog", "Nothing was deleted").await;
+    browser.press("Cancel").await;
+    browser.press("Delete all").await;
+    browser.press("Delete 2 keys").await;
+    browser.shows("#detail", "This key does not exist").await;
+    assert_eq!(client.sure_value("/app/late").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn html_binary_and_large_data_stay_text() {
+    const HTML: &str = "<img src=x onerror=alert(1)><b>bold";
+    let (browser, _cluster, addr) = single().await;
+    let large = format!("large{}end", "x".repeat(1_000_000));
+    let binary: &[u8] = b"bin\xff\xc3(\\x41\r\n\0";
+    let pairs: [(&[u8], &[u8]); 4] = [
+        (HTML.as_bytes(), HTML.as_bytes()),
+        (binary, binary),
+        (b"heavy", large.as_bytes()),
+        (large.as_bytes(), b"of the large key"),
+    ];
+    for (key, value) in pairs {
+        call(&addr, "kv/put", json!({"key": base64(key), "value": base64(value)})).await;
+    }
+    browser.open(&addr, "keys").await;
+
+    browser.press(HTML).await;
+    browser.shows("#detail h2", HTML).await;
+    browser.shows("pre.value", HTML).await;
+    browser.counts("main img, main b", 0).await;
+
+    browser.press(r"bin\xff\xc3(\\x41\x0d\x0a\x00").await;
+    browser.shows("pre.value", "62 69 6e ff c3 28 5c 78 34 31 0d 0a 00").await;
+    browser.press("Edit").await;
+    browser.press("Save").await;
+    browser.shows("#detail", "Version 2").await;
+    let saved = call(&addr, "kv/range", json!({"key": base64(binary)})).await;
+    assert_eq!(saved["kvs"][0]["value"], base64(binary));
+
+    browser.press("heavy").await;
+    browser.press("Only the beginning is shown").await;
+    browser.shows("pre.value", "xxxend").await;
+
+    browser.press("largexxx").await;
+    browser.shows("pre.value", "of the large key").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn tree_pages_through_large_folders() {
+    let (browser, _cluster, addr) = single().await;
+    // Every eleventh folder has more keys than one read returns.
+    let keys = (0..70).flat_map(|folder| {
+        let count = if folder % 11 == 9 { 60 } else { 2 };
+        (0..count).map(move |key| format!("/t/{folder:03}/{key}"))
+    });
+    let puts: Vec<_> = keys.map(|key| json!({"request_put": {"key": base64(key)}})).collect();
+    for some in puts.chunks(128) {
+        call(&addr, "kv/txn", json!({"success": some})).await;
+    }
+    browser.open(&addr, "keys").await;
+    browser.fill("#search", "/t/").await;
+    let rows = "return [...document.querySelectorAll('.entries a')].map((a) => a.textContent)";
+    for page in [0..50, 50..70] {
+        browser.counts(".entries li", page.len()).await;
+        let row = |folder| format!("{folder:03}/{} keys", if folder % 11 == 9 { 60 } else { 2 });
+        assert_eq!(browser.run(rows).await, json!(page.clone().map(row).collect::<Vec<_>>()));
+        browser.shows("#total", &format!("{} keys", puts.len())).await;
+        browser.press(if page.start == 0 { "Next" } else { "Previous" }).await;
+    }
+    browser.press("009/").await;
+    browser.shows("#total", "60 keys").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn reader_of_one_prefix_sees_only_that() {
+    let (browser, cluster, addr) = single().await;
+    for key in ["/app/colour", "/private/code", "top"] {
+        cluster.client(1).surely_put(key, format!("value of {key}")).await;
+    }
+    enable_users(&addr).await;
+    browser.open(&addr, "keys").await;
+    browser.log_in("ann", "a guess").await;
+    browser.shows(".login", "invalid user ID or password").await;
+    browser.log_in("ann", "secret").await;
+    for name in ["/app/", "colour"] {
+        browser.shows(".entries", name).await;
+        browser.counts(".entries li", 1).await;
+        browser.run("document.querySelector('.entries a').click()").await;
+    }
+    browser.shows("pre.value", "value of /app/colour").await;
+    browser.shows("#detail", "read only").await;
+    browser.counts("button.primary, button.risky", 0).await;
+
+    browser.open(&addr, "keys?key=/private/code").await;
+    browser.shows("#detail", "Permission denied").await;
+    browser.press("Leases").await;
+    browser.shows("#leases", "There are no leases").await;
+    browser.press("Actions").await;
+    browser.shows(".notice", "need a user with the role root").await;
+    browser.counts("main button:enabled", 0).await;
+}

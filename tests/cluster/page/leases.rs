@@ -1,0 +1,36 @@
+//! The view of leases and locks.
+
+use serde_json::json;
+
+use crate::common::{Cluster, Options};
+
+use super::browser::Browser;
+use super::{base64, call};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn lock_shows_its_holder_and_its_waiter() {
+    // As numbers of JavaScript, they are equal.
+    const HOLDER: i64 = i64::MAX;
+    const WAITER: i64 = i64::MAX - 1;
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.settled().await;
+    let addr = cluster.member(1).client_addr.clone();
+    for lease in [HOLDER, WAITER] {
+        call(&addr, "lease/grant", json!({"ID": lease, "TTL": 600})).await;
+    }
+    let lock = |lease| call(&addr, "lock/lock", json!({"name": base64("deploy"), "lease": lease}));
+    lock(HOLDER).await;
+    browser.open(&addr, "leases").await;
+    browser.shows("#leases tbody tr", "of 10\u{a0}min").await;
+    tokio::join!(lock(WAITER), async {
+        browser.shows(".queue li:first-child", &format!("holds\n{HOLDER:x}")).await;
+        browser.shows(".queue li:last-child", &format!("waits\n{WAITER:x}")).await;
+        call(&addr, "lease/revoke", json!({"ID": HOLDER})).await;
+    });
+    browser.shows(".queue li", &format!("holds\n{WAITER:x}")).await;
+    browser.counts("#leases tbody tr", 1).await;
+    browser.press(&format!("deploy/{WAITER:x}")).await;
+    browser.shows("#detail dd", &format!("{WAITER:x}")).await;
+}

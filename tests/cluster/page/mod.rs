@@ -1,0 +1,37 @@
+//! The console in a real browser, which chromedriver controls.
+
+mod actions;
+mod browser;
+mod failover;
+mod keys;
+mod leases;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use crate::common::http;
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// A call of the JSON gateway that must succeed.
+async fn call(addr: &str, path: &str, request: Value) -> Value {
+    let answer = http::post(addr, &format!("/v3/{path}"), &request.to_string()).await;
+    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+    serde_json::from_str(&answer.body).expect("JSON")
+}
+
+/// Turns authentication on, with the users `root` and `ann`, who may only read below `/app/`.
+/// Both have the password `secret`.
+async fn enable_users(addr: &str) {
+    let perm = json!({"permType": "READ", "key": base64("/app/"), "range_end": base64("/app0")});
+    for (user, role) in [("root", "root"), ("ann", "app")] {
+        call(addr, "auth/user/add", json!({"name": user, "password": "secret"})).await;
+        call(addr, "auth/role/add", json!({"name": role})).await;
+        call(addr, "auth/user/grant", json!({"user": user, "role": role})).await;
+    }
+    call(addr, "auth/role/grant", json!({"name": "app", "perm": perm})).await;
+    call(addr, "auth/enable", json!({})).await;
+}
