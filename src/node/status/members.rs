@@ -72,7 +72,7 @@ impl Members {
                     id,
                     name: name.unwrap_or_default(),
                     peer_addr: String::new(),
-                    client_addrs: client_addr.into_iter().collect(),
+                    client_addrs: client_addr.as_deref().map(client_addrs).unwrap_or_default(),
                     learner: false,
                 }
             });
@@ -81,7 +81,7 @@ impl Members {
             }
             if let Some(Attributes { name, client_addr }) = config.attributes.get(&id) {
                 member.name.clone_from(name);
-                member.client_addrs = vec![client_addr.clone()];
+                member.client_addrs = client_addrs(client_addr);
             }
             member.learner = !config.is_voter(id);
             next.push(member);
@@ -98,13 +98,18 @@ impl Members {
         }
         if let Some(member) = registry.members.iter_mut().find(|member| member.id == id) {
             member.name = name;
-            member.client_addrs = vec![client_addr];
+            member.client_addrs = client_addrs(&client_addr);
         } else if registry.unknown.len() < UNKNOWN_MAX
             && !registry.configuration.removed.contains(&id)
         {
             registry.unknown.insert(id, (name, client_addr));
         }
     }
+}
+
+/// The addresses in the list that a member publishes, which has commas between them.
+fn client_addrs(list: &str) -> Vec<String> {
+    list.split(',').map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -131,7 +136,7 @@ mod tests {
             (list[1].peer_addr.as_str(), &*list[1].client_addrs[0]),
             ("two:5001", "two:2379")
         );
-        let said = Attributes { name: "zwei".to_owned(), client_addr: "zwei:2379".to_owned() };
+        let said = Attributes { name: "zwei".to_owned(), client_addr: "zwei:2379,b:80".to_owned() };
         config.attributes.insert(id(2), said);
         config.addresses.insert(id(2), "elsewhere:5001".to_owned());
         config.removed.insert(id(1));
@@ -140,7 +145,7 @@ mod tests {
         members.set(&config);
         let list = members.list();
         assert_eq!((list.len(), list[0].name.as_str(), list[0].learner), (1, "zwei", false));
-        assert_eq!(list[0].client_addrs, ["zwei:2379"]);
+        assert_eq!(list[0].client_addrs, ["zwei:2379", "b:80"]);
         members.introduce(id(2), "two".to_owned(), "two:2379".to_owned());
         assert_eq!(members.list()[0].name, "zwei", "all members say what the log says");
         assert_eq!(list[0].peer_addr, "elsewhere:5001");
