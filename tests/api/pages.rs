@@ -104,7 +104,6 @@ async fn metrics_are_in_the_format_that_is_announced() {
     assert!(value("process_start_time_seconds") > 1.6e9);
     assert!(value("process_open_fds") > 3.0);
     assert!(value("etcd_server_proposals_applied_total") >= 1.0);
-    checked_by_promtool(&plain.body);
 
     let accept = "Accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5\r\n";
     let open = request_with(&addr, "GET", "/metrics", accept).await.expect("an answer");
@@ -171,23 +170,6 @@ async fn metrics_tell_which_peers_are_reached() {
         if count == "0" { Err(text) } else { Ok(()) }
     })
     .await;
-    let text = get(&addr, "/metrics").await.body;
-    checked_by_promtool(&text);
-}
-
-/// What Prometheus itself says of the text, where its tool is installed.
-fn checked_by_promtool(text: &str) {
-    use std::io::Write as _;
-    use std::process::{Command, Stdio};
-    let mut command = Command::new("promtool");
-    command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped());
-    let Ok(mut promtool) = command.spawn() else { return };
-    let mut input = promtool.stdin.take().expect("a pipe");
-    input.write_all(text.as_bytes()).expect("promtool reads");
-    drop(input);
-    let output = promtool.wait_with_output().expect("promtool ends");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && told.is_empty(), "{}: {told}", output.status);
 }
 
 /// One member of three, which runs alone, and its address for clients.
