@@ -39,9 +39,9 @@ pub struct Client {
     recorder: Option<Recorder>,
 }
 
-fn channel(dialer: &Dialer, addr: &str) -> Channel {
+fn channel(dialer: &Dialer, addr: &str, connect_timeout: Duration) -> Channel {
     let addr = addr.parse().expect("an address");
-    dialer.connect_lazily(&dialer.endpoint(&addr, CONNECT_TIMEOUT))
+    dialer.connect_lazily(&dialer.endpoint(&addr, connect_timeout))
 }
 
 impl Client {
@@ -57,8 +57,8 @@ impl Client {
             dialer: dialer.clone(),
             addr: client_addr.to_owned(),
             peer_addr: peer_addr.to_owned(),
-            channel: channel(dialer, client_addr),
-            peer: channel(dialer, peer_addr),
+            channel: channel(dialer, client_addr, CONNECT_TIMEOUT),
+            peer: channel(dialer, peer_addr, CONNECT_TIMEOUT),
             deadline: DEADLINE,
             recorder: None,
         }
@@ -70,13 +70,13 @@ impl Client {
         Self { deadline, ..self.clone() }
     }
 
-    /// The same client with connections of its own. They belong to the runtime that this is called
-    /// in.
+    /// The same client with connections of its own, which may take its whole deadline to open. They
+    /// belong to the runtime that this is called in.
     #[must_use]
     pub fn reconnected(&self) -> Self {
         Self {
-            channel: channel(&self.dialer, &self.addr),
-            peer: channel(&self.dialer, &self.peer_addr),
+            channel: channel(&self.dialer, &self.addr, self.deadline),
+            peer: channel(&self.dialer, &self.peer_addr, self.deadline),
             ..self.clone()
         }
     }

@@ -1,5 +1,5 @@
-//! Floods at the leader, each beside ordinary clients, which must see no error. The leader keeps its
-//! leadership, its memory stays bounded, and afterwards it releases memory and descriptors.
+//! Floods at the leader, each beside ordinary clients, which must see no error. The leader keeps
+//! its leadership, its memory stays bounded, and afterwards it releases memory and descriptors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,6 +25,9 @@ const GROWTH_BYTES_MAX: u64 = 1 << 30;
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
 /// The members may open further connections to each other meanwhile.
 const DESCRIPTORS_LEFT: usize = 8;
+
+/// A member first reads what a flood has left in the sockets, at the rate that it allows.
+const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub async fn at_the_client_port() {
     // A member begins only some thousands of streams in a second, so it would take long to reach
@@ -58,7 +61,7 @@ async fn withstands(attack: Attack, cluster: &mut Cluster) -> Result<(), String>
     let lead = cluster.settled().await;
     let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
     let before = Resources::of(cluster.member(lead.id));
-    let newcomer = cluster.new_client(lead.id);
+    let newcomer = cluster.new_client(lead.id).with_deadline(PATIENCE).reconnected();
     let member = cluster.member(lead.id);
     let during = run_attack(attack, &newcomer, member).await?;
     given_back(name, before, member).await?;
@@ -133,7 +136,7 @@ impl Resources {
 
 /// Waits until the member has released what the flood made it take.
 async fn given_back(name: &str, before: Resources, member: &Member) -> Result<(), String> {
-    in_time(PATIENCE, &format!("what {name} took to be given back"), async || {
+    in_time(RELEASE_TIMEOUT, &format!("the resources of {name} to be released"), async || {
         let now = Resources::of(member);
         let is_back = now.memory_bytes <= before.memory_bytes + MEMORY_LEFT_BYTES
             && now.descriptors <= before.descriptors + DESCRIPTORS_LEFT;
