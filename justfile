@@ -81,8 +81,9 @@ reproducible:
 arm64:
     .ci/arm64
 
-# Take the picture of the status page for the docs
+# Take the picture of the console for the docs
 status-page:
+    cargo build --release
     .ci/status-page
 
 # Start the three members in containers
