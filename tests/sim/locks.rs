@@ -165,7 +165,7 @@ impl Contest {
                 life: self.simulator.members[at].life,
                 server: server.clone(),
                 calls: Vec::new(),
-                clean_up: Box::pin(server.clone().give_up_places()),
+                clean_up: Box::pin(server.clone().delete_abandoned_keys()),
                 stalled_until_us: 0,
             });
         }
