@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
 use raft_node::proto::etcdserverpb::CompactionRequest;
 
 use super::inspections::inspected;
 use crate::common::http::gauge;
+use crate::common::mount::Mount;
 use crate::common::{self, Cluster, Member, Options, within};
 
 const DISK: i32 = 74;
@@ -155,9 +156,10 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn file_system_without_sizes_takes_writes_and_backups() {
     let mut cluster = Cluster::prepare(Options::single()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "0") else { return };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "0");
     let member = cluster.member(1);
     member.set("RAFT_DATA_DIR", &mount.path.join("data").display().to_string());
     member.set("RAFT_BACKUP_DIR", &mount.path.join("backups").display().to_string());
@@ -182,11 +184,10 @@ async fn a_directory_that_cannot_be_written_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn a_read_only_file_system_is_refused() {
     let mut cluster = Cluster::prepare(Options::single()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "16m,ro") else {
-        return;
-    };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "16m,ro");
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
     let output = refused(cluster.member(1));
     assert_eq!(output.status.code(), Some(DISK), "{output:?}");
@@ -197,11 +198,10 @@ async fn a_read_only_file_system_is_refused() {
 
 /// A member without room waits for some; the others go on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_stops_one_member_until_there_is_room_and_loses_nothing() {
+#[ignore = "needs root, to mount a tmpfs"]
+async fn full_disk_pauses_one_member_and_loses_nothing() {
     let mut cluster = Cluster::prepare(Options::default()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "640m") else {
-        return;
-    };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "640m");
     cluster.member(2).set("RAFT_DATA_DIR", &mount.path.display().to_string());
     for id in cluster.ids() {
         cluster.member(id).start();
@@ -249,11 +249,10 @@ async fn a_full_disk_stops_one_member_until_there_is_room_and_loses_nothing() {
 
 /// What fills the disk can be deleted, and then there is room again, without any restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn a_full_disk_takes_deletions_and_compactions_and_then_writes_again() {
     let mut cluster = Cluster::prepare(Options::single()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "256m") else {
-        return;
-    };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "256m");
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
     cluster.member(1).start();
     cluster.settled().await;
@@ -292,11 +291,10 @@ async fn a_full_disk_takes_deletions_and_compactions_and_then_writes_again() {
 
 /// Another start may go well: the code is not that of a broken disk.
 #[tokio::test]
-async fn a_start_on_a_full_disk_ends_with_a_code_of_its_own() {
+#[ignore = "needs root, to mount a tmpfs"]
+async fn start_on_full_disk_has_its_own_exit_code() {
     let mut cluster = Cluster::prepare(Options::single()).await;
-    let Some(mount) = Mount::tmpfs(cluster.root().join("disk"), "64m") else {
-        return;
-    };
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "64m");
     mount.fill();
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
     let output = refused(cluster.member(1));
@@ -305,51 +303,6 @@ async fn a_start_on_a_full_disk_ends_with_a_code_of_its_own() {
     cluster.member(1).start();
     cluster.settled().await;
     cluster.client(1).surely_put("k", "v").await;
-}
-
-/// A file system of a test's own, unmounted at its end.
-pub struct Mount {
-    pub path: PathBuf,
-}
-
-impl Mount {
-    /// `None`, loudly, where the system does not let us mount.
-    pub fn tmpfs(path: PathBuf, options: &str) -> Option<Self> {
-        fs::create_dir_all(&path).expect("create");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={options}"), "tmpfs"])
-            .arg(&path)
-            .output();
-        match mounted {
-            Ok(output) if output.status.success() => Some(Self { path }),
-            other => {
-                crate::common::ignored(&format!("no tmpfs can be mounted: {other:?}"));
-                None
-            }
-        }
-    }
-
-    /// Takes all of the room that is left.
-    fn fill(&self) {
-        let file = fs::File::create(self.path.join("ballast")).expect("create");
-        let piece = vec![1; 1 << 16];
-        let mut offset = 0;
-        while file.write_all_at(&piece, offset).is_ok() {
-            offset += piece.len() as u64;
-        }
-    }
-
-    /// Gives it back.
-    fn make_room(&self) {
-        fs::remove_file(self.path.join("ballast")).expect("remove");
-    }
-}
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        // Lazily: the processes that still use it end just after.
-        Command::new("umount").arg("-l").arg(&self.path).status().ok();
-    }
 }
 
 /// Every file below `directory` with its bytes.
