@@ -12,11 +12,11 @@ use crate::kv::{
 };
 use crate::proto::mvccpb;
 
-use super::reader::{self, Error, Reader, Source};
+use super::reader::{self, Bucket, Error, Reader, Source};
 use super::{check, schema};
 
 /// The approximate size of a chunk of the snapshot.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The highest first revision of a cluster. It leaves room for any number of writes.
 const REVISION_MAX: i64 = 1 << 62;
@@ -41,8 +41,8 @@ impl Import {
         let hash = *reader::verify(source)?.first_chunk().expect("a hash is longer");
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
-        let bucket = |name: &str| buckets.get(name.as_bytes());
-        let keys_at = bucket(schema::KEYS).ok_or(Error::Content("it has no keys"))?;
+        let keys_at =
+            buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
         let (mut revision, mut keys) = (1, LiveKeys::new());
         reader.walk(keys_at, &mut |at, value| {
             let (main, sub, deleted) = schema::parse_revision(at)?;
@@ -50,44 +50,7 @@ impl Import {
             take(&mut keys, (main, sub), deleted, value)
         })?;
         revision = revision.max(check::compacted(&reader, &buckets)?);
-        let mut leases = BTreeMap::new();
-        if let Some(at) = bucket(schema::LEASES) {
-            reader.walk(at, &mut |_, value| {
-                let lease = schema::Lease::decode(value)
-                    .map_err(|_| Error::Content("a lease is not encoded as one"))?;
-                let (id, ttl_s) = (LeaseId(lease.id), lease.ttl.clamp(1, LEASE_TTL_MAX_S));
-                let remaining_s = lease.remaining.clamp(0, ttl_s);
-                leases.insert(id, LeaseState { id, ttl_s, remaining_s });
-                Ok(())
-            })?;
-            leases.remove(&LeaseId::NONE);
-        }
-        let (mut enabled, mut auth_revision) = (false, 0);
-        if let Some(at) = bucket(schema::AUTH) {
-            reader.walk(at, &mut |name, value| {
-                if name == schema::AUTH_ENABLED {
-                    enabled = value.first() == Some(&1);
-                } else if name == schema::AUTH_REVISION {
-                    auth_revision =
-                        value.first_chunk().map_or(0, |value| u64::from_be_bytes(*value));
-                }
-                Ok(())
-            })?;
-        }
-        let (mut roles, mut users) = (Vec::new(), Vec::new());
-        if let Some(at) = bucket(schema::ROLES) {
-            reader.walk(at, &mut |_, value| {
-                roles.push(schema::parse_role(value)?);
-                Ok(())
-            })?;
-        }
-        if let Some(at) = bucket(schema::USERS) {
-            reader.walk(at, &mut |_, value| {
-                users.push(schema::parse_user(value)?);
-                Ok(())
-            })?;
-        }
-        let auth = Auth::of_another_cluster(enabled, auth_revision, roles, users);
+        let (leases, auth) = (leases(&reader, &buckets)?, auth(&reader, &buckets)?);
         Ok(Self { revision, keys, leases, hash: u64::from_le_bytes(hash), auth })
     }
 
@@ -134,6 +97,56 @@ impl Import {
         check.finish()?;
         Ok(())
     }
+}
+
+pub(super) fn leases<S: Source + ?Sized>(
+    reader: &Reader<'_, S>,
+    buckets: &BTreeMap<Vec<u8>, Bucket>,
+) -> Result<BTreeMap<LeaseId, LeaseState>, Error> {
+    let mut leases = BTreeMap::new();
+    if let Some(at) = buckets.get(schema::LEASES.as_bytes()) {
+        reader.walk(at, &mut |_, value| {
+            let lease = schema::Lease::decode(value)
+                .map_err(|_| Error::Content("a lease is not encoded as one"))?;
+            let (id, ttl_s) = (LeaseId(lease.id), lease.ttl.clamp(1, LEASE_TTL_MAX_S));
+            let remaining_s = lease.remaining.clamp(0, ttl_s);
+            leases.insert(id, LeaseState { id, ttl_s, remaining_s });
+            Ok(())
+        })?;
+        leases.remove(&LeaseId::NONE);
+    }
+    Ok(leases)
+}
+
+pub(super) fn auth<S: Source + ?Sized>(
+    reader: &Reader<'_, S>,
+    buckets: &BTreeMap<Vec<u8>, Bucket>,
+) -> Result<Auth, Error> {
+    let (mut enabled, mut auth_revision) = (false, 0);
+    if let Some(at) = buckets.get(schema::AUTH.as_bytes()) {
+        reader.walk(at, &mut |name, value| {
+            if name == schema::AUTH_ENABLED {
+                enabled = value.first() == Some(&1);
+            } else if name == schema::AUTH_REVISION {
+                auth_revision = value.first_chunk().map_or(0, |value| u64::from_be_bytes(*value));
+            }
+            Ok(())
+        })?;
+    }
+    let (mut roles, mut users) = (Vec::new(), Vec::new());
+    if let Some(at) = buckets.get(schema::ROLES.as_bytes()) {
+        reader.walk(at, &mut |_, value| {
+            roles.push(schema::parse_role(value)?);
+            Ok(())
+        })?;
+    }
+    if let Some(at) = buckets.get(schema::USERS.as_bytes()) {
+        reader.walk(at, &mut |_, value| {
+            users.push(schema::parse_user(value)?);
+            Ok(())
+        })?;
+    }
+    Ok(Auth::of_another_cluster(enabled, auth_revision, roles, users))
 }
 
 /// Adds a change to the keys. Changes must be added in order.

@@ -8,9 +8,12 @@
 //! The file contains the keys at one revision, with their revisions and versions, and the leases,
 //! users and roles. Earlier history counts as compacted.
 //!
+//! [`data_dir`] reads the whole directory of a stopped etcd member, with its log.
+//!
 //! Deliberately absent: modifying a file, free pages, alarms.
 
 mod check;
+pub(crate) mod data_dir;
 mod export;
 mod import;
 mod page;
@@ -23,7 +26,8 @@ mod tree;
 pub use check::Content;
 pub(crate) use check::revision;
 pub use export::Export;
+pub(crate) use import::CHUNK_BYTES;
 pub use import::Import;
-pub(crate) use reader::has_hash;
 pub use reader::{Error, Source};
+pub(crate) use reader::{OnDisk, has_hash};
 pub use schema::STORAGE_VERSION;

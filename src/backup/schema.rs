@@ -19,6 +19,13 @@ pub(super) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
 pub(super) const META: &str = "meta";
 
+/// Buckets that only etcd's own database has.
+pub(super) const ALARMS: &str = "alarm";
+pub(super) const MEMBERS: &str = "members";
+pub(super) const REMOVED_MEMBERS: &str = "members_removed";
+
+/// The entry of `meta` with the index of the last applied entry, in big-endian.
+pub(super) const APPLIED: &str = "consistent_index";
 /// The entries of `meta` with the revisions of the last compaction.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// The entry of `auth` whose value is 1 while authentication is on.
@@ -133,18 +140,23 @@ pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Erro
     let Ok(role) = authpb::Role::decode(value) else { return Err(unreadable) };
     let mut kinds = BTreeMap::new();
     for message in role.key_permission {
-        let kind = match message.perm_type() {
-            Type::Read => PermissionKind::Read,
-            Type::Write => PermissionKind::Write,
-            Type::Readwrite => PermissionKind::ReadWrite,
-        };
-        let known = kinds.entry((copy(&message.key), copy(&message.range_end))).or_insert(kind);
+        let Permission { kind, key, range_end } = permission(&message);
+        let known = kinds.entry((key, range_end)).or_insert(kind);
         if *known != kind {
             *known = PermissionKind::ReadWrite;
         }
     }
     let permission = |((key, range_end), kind)| Permission { kind, key, range_end };
     Ok((text(&role.name)?, kinds.into_iter().map(permission).collect()))
+}
+
+pub(super) fn permission(message: &authpb::Permission) -> Permission {
+    let kind = match message.perm_type() {
+        Type::Read => PermissionKind::Read,
+        Type::Write => PermissionKind::Write,
+        Type::Readwrite => PermissionKind::ReadWrite,
+    };
+    Permission { kind, key: copy(&message.key), range_end: copy(&message.range_end) }
 }
 
 /// Decodes a user.
@@ -173,7 +185,7 @@ fn text(name: &[u8]) -> Result<String, Error> {
 pub(super) fn meta(revision_now: i64, index: u64, term: u64) -> Vec<(&'static str, Vec<u8>)> {
     let compacted = revision(revision_now, 0);
     vec![
-        ("consistent_index", index.to_be_bytes().to_vec()),
+        (APPLIED, index.to_be_bytes().to_vec()),
         ("finishedCompactRev", compacted.clone()),
         ("scheduledCompactRev", compacted),
         ("storageVersion", STORAGE_VERSION.as_bytes().to_vec()),

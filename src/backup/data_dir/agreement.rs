@@ -1,0 +1,115 @@
+//! Decides whose copy of etcd's data a cluster imports (ADR 34). No I/O.
+//!
+//! It is the copy that Raft would elect: the voter with the most up-to-date log has every
+//! acknowledged write, also those beyond all recorded commit indexes (§5.4.1). A member imports
+//! only after all voters have made their offers. So at most one member does, without a vote, and
+//! only while no etcd can commit.
+
+use std::cmp::Reverse;
+use std::num::NonZeroU64;
+
+use serde::{Deserialize, Serialize};
+
+use super::Position;
+use super::members::Member;
+
+/// What a member has of etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Offer {
+    /// etcd's id of the cluster.
+    pub(crate) cluster_id: u64,
+    /// etcd's id of the member.
+    pub(crate) member_id: u64,
+    pub(crate) last: Position,
+    /// It is a voter, and knows that to be committed. So the best of the others waits for it.
+    pub(crate) is_candidate: bool,
+}
+
+/// Whose turn it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Turn<'a> {
+    /// These voters have made no offer.
+    Missing(Vec<&'a Member>),
+    /// Another member imports its copy.
+    Other,
+    /// This member does.
+    Own,
+}
+
+impl Offer {
+    /// What follows for the member with this offer and these `voters` from the `others`.
+    pub(crate) fn turn<'a>(&self, voters: &'a [Member], others: &[Self]) -> Turn<'a> {
+        let offers = || others.iter().chain([self]).filter(|one| one.cluster_id == self.cluster_id);
+        let is_missing = |voter: &&Member| offers().all(|offer| offer.member_id != voter.id);
+        let missing: Vec<_> = voters.iter().filter(is_missing).collect();
+        if !missing.is_empty() {
+            return Turn::Missing(missing);
+        }
+        let candidates = offers().filter(|offer| offer.is_candidate);
+        let best = candidates.max_by_key(|offer| (offer.last, Reverse(offer.member_id)));
+        if best == Some(self) { Turn::Own } else { Turn::Other }
+    }
+}
+
+/// The cluster that an import has formed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// etcd's id of the cluster, which it keeps.
+    pub(crate) cluster_id: u64,
+    /// The end of the log that was imported.
+    pub(crate) last: Position,
+    pub(crate) members: Vec<Successor>,
+}
+
+/// The member that takes the place of one of etcd.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Successor {
+    pub(crate) etcd_id: u64,
+    pub(crate) id: NonZeroU64,
+    pub(crate) address: String,
+    pub(crate) is_learner: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn offer(member_id: u64, term: u64, index: u64) -> Offer {
+        Offer { cluster_id: 7, member_id, last: Position { term, index }, is_candidate: true }
+    }
+
+    fn voters(ids: &[u64]) -> Vec<Member> {
+        let member = |id| serde_json::from_str(&format!(r#"{{"id":{id}}}"#)).expect("a member");
+        ids.iter().map(member).collect()
+    }
+
+    /// The members that import, if each sees all offers.
+    fn importers(voter_ids: &[u64], offers: &[Offer]) -> Vec<u64> {
+        let voters = voters(voter_ids);
+        let imports = |offer: &&Offer| offer.turn(&voters, offers) == Turn::Own;
+        offers.iter().filter(imports).map(|offer| offer.member_id).collect()
+    }
+
+    #[test]
+    fn term_counts_before_index_and_id_breaks_ties() {
+        let all = [1, 2, 3];
+        assert_eq!(importers(&all, &[offer(1, 2, 9), offer(2, 2, 10), offer(3, 2, 8)]), [2]);
+        assert_eq!(importers(&all, &[offer(1, 2, 99), offer(2, 3, 9), offer(3, 3, 10)]), [3]);
+        assert_eq!(importers(&all, &[offer(3, 2, 9), offer(2, 2, 9), offer(1, 2, 8)]), [2]);
+    }
+
+    #[test]
+    fn majority_is_not_enough() {
+        let voters = voters(&[1, 2, 3]);
+        let of_another_cluster = Offer { cluster_id: 8, ..offer(3, 2, 1) };
+        let turn = offer(1, 2, 9).turn(&voters, &[offer(2, 2, 8), of_another_cluster]);
+        assert_eq!(turn, Turn::Missing(vec![&voters[2]]));
+    }
+
+    #[test]
+    fn learner_neither_imports_nor_is_awaited() {
+        let learner = Offer { is_candidate: false, ..offer(2, 2, 10) };
+        assert_eq!(importers(&[1], &[offer(1, 2, 9), learner]), [1]);
+        assert_eq!(importers(&[1], &[offer(1, 2, 9)]), [1]);
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads etcd's own database: how far it has applied the log, and its store with the history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::kv::{KeyValue, LeaseId, LiveSnapshot};
+use crate::proto::{etcdserverpb as pb, mvccpb};
+
+use super::super::reader::{Bucket, Error, Reader, Source};
+use super::super::{check, import, schema};
+use super::members::{Member, Membership};
+
+/// The revision of a store before its first change.
+const EMPTY_REVISION: i64 = 1;
+const NEVER_COMPACTED: i64 = -1;
+
+/// What a database has besides the store.
+#[derive(Debug, Default)]
+pub(super) struct Summary {
+    /// The last entry of the log that it contains.
+    pub(super) applied: u64,
+    pub(super) membership: Membership,
+    /// The active alarms, by member and kind.
+    pub(super) alarms: BTreeSet<(u64, i32)>,
+}
+
+/// Reads the small buckets.
+pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
+    let reader = Reader::open(source)?;
+    let buckets = reader.buckets()?;
+    let rows = |name: &str| rows(&reader, buckets.get(name.as_bytes()));
+    let mut summary = Summary::default();
+    if let Some(index) = rows(schema::META)?.get(schema::APPLIED.as_bytes()) {
+        let index = index.first_chunk().ok_or(Error::Content("its index is no number"))?;
+        summary.applied = u64::from_be_bytes(*index);
+    }
+    for json in rows(schema::MEMBERS)?.values() {
+        let member: Member = serde_json::from_slice(json)
+            .map_err(|_| Error::Content("a member is not encoded as one"))?;
+        summary.membership.members.insert(member.id, member);
+    }
+    let id = |hex: &Vec<u8>| u64::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok();
+    summary.membership.removed = rows(schema::REMOVED_MEMBERS)?.keys().filter_map(id).collect();
+    for alarm in rows(schema::ALARMS)?.keys() {
+        let alarm = pb::AlarmMember::decode(alarm.as_slice())
+            .map_err(|_| Error::Content("an alarm is not encoded as one"))?;
+        summary.alarms.insert((alarm.member_id, alarm.alarm));
+    }
+    Ok(summary)
+}
+
+fn rows<S: Source>(
+    reader: &Reader<'_, S>,
+    bucket: Option<&Bucket>,
+) -> Result<BTreeMap<Vec<u8>, Bytes>, Error> {
+    let mut rows = BTreeMap::new();
+    if let Some(bucket) = bucket {
+        reader.walk(bucket, &mut |key, value| {
+            rows.insert(key.to_vec(), value);
+            Ok(())
+        })?;
+    }
+    Ok(rows)
+}
+
+/// How much of etcd's history an import keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum History {
+    /// All since etcd's last compaction.
+    Kept,
+    /// Only the present state of each key.
+    Compacted,
+}
+
+/// The store in a database.
+pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapshot, Error> {
+    let reader = Reader::open(source)?;
+    let buckets = reader.buckets()?;
+    let compacted = check::compacted(&reader, &buckets)?;
+    let mut versions = Versions {
+        keys: BTreeMap::new(),
+        revision: compacted.max(EMPTY_REVISION),
+        horizon: if history == History::Kept { compacted } else { i64::MAX },
+    };
+    let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
+    reader.walk(keys, &mut |at, value| versions.push(at, value))?;
+    let (leases, auth) = (import::leases(&reader, &buckets)?, import::auth(&reader, &buckets)?);
+    let revision = versions.revision;
+    let (compacted, versions) = versions.finish(|lease| leases.contains_key(&LeaseId(lease)));
+    Ok(LiveSnapshot::with_history(revision, compacted, versions, &leases, &auth))
+}
+
+/// A state of a key, and its position within its revision. A deletion has version 0.
+type Version = (u32, KeyValue);
+
+/// The versions of all keys, oldest first.
+struct Versions {
+    keys: BTreeMap<Bytes, Vec<Version>>,
+    revision: i64,
+    /// The revision at which the result is compacted.
+    horizon: i64,
+}
+
+impl Versions {
+    /// Adds the next row of the bucket of keys.
+    fn push(&mut self, at: &[u8], value: Bytes) -> Result<(), Error> {
+        let (main, sub, is_deletion) = schema::parse_revision(at)?;
+        let change = schema::parse_change(value)?;
+        // A restored backup skips revisions, and history has no gaps.
+        if change.is_none() || main - 1 > self.revision {
+            self.horizon = self.horizon.max(main);
+        }
+        self.revision = self.revision.max(main);
+        let Some(kv) = change else { return Ok(()) };
+        if kv.key.is_empty() || (!is_deletion && kv.mod_revision != main) {
+            return Err(Error::Content("a key stands at another revision"));
+        }
+        if is_deletion && main < self.horizon {
+            self.keys.remove(&kv.key);
+            return Ok(());
+        }
+        let mvccpb::KeyValue { key, create_revision, version, value, lease, .. } = kv;
+        // Copied, since slices would keep their pages in memory.
+        let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+        let versions = self.keys.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
+        if main <= self.horizon {
+            versions.clear();
+        }
+        let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
+        versions.push((sub, kv));
+        Ok(())
+    }
+
+    /// The compacted revision, and the versions that remain, by key and age.
+    fn finish(mut self, lease_exists: impl Fn(i64) -> bool) -> (i64, Vec<Version>) {
+        let horizon = self.horizon.min(self.revision);
+        let mut has_change_at_horizon = false;
+        for versions in self.keys.values_mut() {
+            let older = versions.partition_point(|(_, kv)| kv.mod_revision <= horizon);
+            if let Some((_, base)) = older.checked_sub(1).map(|at| &versions[at]) {
+                let stays = base.version > 0 || base.mod_revision == horizon;
+                has_change_at_horizon |= base.mod_revision == horizon;
+                versions.drain(..older - usize::from(stays));
+            }
+            // etcd keeps a key whose lease it has lost.
+            if let Some((_, newest)) = versions.last_mut().filter(|(_, kv)| !lease_exists(kv.lease))
+            {
+                newest.lease = 0;
+            }
+        }
+        if horizon > EMPTY_REVISION && !has_change_at_horizon {
+            // Every revision of a store has a change, and that one was a deletion.
+            let mut key = vec![0];
+            while self.keys.contains_key(key.as_slice()) {
+                key.push(0);
+            }
+            let key = Bytes::from(key);
+            let gone = KeyValue { key: key.clone(), mod_revision: horizon, ..KeyValue::default() };
+            self.keys.insert(key, vec![(0, gone)]);
+        }
+        let compacted = if horizon > EMPTY_REVISION { horizon } else { NEVER_COMPACTED };
+        (compacted, self.keys.into_values().flatten().collect())
+    }
+}

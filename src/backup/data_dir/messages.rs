@@ -1,0 +1,220 @@
+//! The messages in etcd's log and snapshot files, with the fields that an import reads.
+
+use bytes::Bytes;
+use prost::{Message, Oneof};
+
+use crate::proto::etcdserverpb as pb;
+
+/// A record of the write-ahead log.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Record {
+    #[prost(int64, tag = "1")]
+    pub(super) kind: i64,
+    /// The CRC-32C of the data of all records so far.
+    #[prost(uint32, tag = "2")]
+    pub(super) crc: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) data: Bytes,
+}
+
+/// The owner of a log.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Owner {
+    #[prost(uint64, tag = "1")]
+    pub(super) member_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) cluster_id: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct HardState {
+    #[prost(uint64, tag = "1")]
+    pub(super) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) commit: u64,
+}
+
+/// The note in the log that a snapshot was made or received.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct SnapshotMark {
+    #[prost(uint64, tag = "1")]
+    pub(super) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) term: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Entry {
+    #[prost(int32, tag = "1")]
+    pub(super) kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub(super) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) index: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) data: Bytes,
+}
+
+/// What an entry carries.
+pub(super) enum Payload {
+    Request(Box<Request>),
+    V2(V2Request),
+    Change(ConfChange),
+}
+
+impl Entry {
+    /// None if it cannot be decoded.
+    pub(super) fn payload(&self) -> Option<Payload> {
+        const NORMAL: i32 = 0;
+        const CONF_CHANGE: i32 = 1;
+        let data = || self.data.clone();
+        match self.kind {
+            // Nothing marks a request of the v2 API but that it is none of v3.
+            NORMAL => Request::decode(data())
+                .map(|request| Payload::Request(request.into()))
+                .or_else(|_| V2Request::decode(data()).map(Payload::V2))
+                .ok(),
+            CONF_CHANGE => ConfChange::decode(data()).map(Payload::Change).ok(),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfChange {
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub(super) member_id: u64,
+    /// The member, as JSON.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) context: Bytes,
+}
+
+impl ConfChange {
+    pub(super) const ADD: i32 = 0;
+    pub(super) const REMOVE: i32 = 1;
+    pub(super) const UPDATE: i32 = 2;
+    pub(super) const ADD_LEARNER: i32 = 3;
+}
+
+/// Up to etcd 3.5, members publish their names with such a request.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct V2Request {
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) path: Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) value: Bytes,
+}
+
+/// etcd's `InternalRaftRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Request {
+    #[prost(message, optional, tag = "100")]
+    pub(super) header: Option<Header>,
+    /// None if it changes nothing that is imported.
+    #[prost(
+        oneof = "Body",
+        tags = "4, 5, 6, 7, 8, 9, 10, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, \
+                1204, 1301"
+    )]
+    pub(super) body: Option<Body>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Header {
+    #[prost(string, tag = "2")]
+    pub(super) user: String,
+    #[prost(uint64, tag = "3")]
+    pub(super) auth_revision: u64,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub(super) enum Body {
+    #[prost(message, tag = "4")]
+    Put(pb::PutRequest),
+    #[prost(message, tag = "5")]
+    DeleteRange(pb::DeleteRangeRequest),
+    #[prost(message, tag = "6")]
+    Txn(pb::TxnRequest),
+    #[prost(message, tag = "7")]
+    Compact(pb::CompactionRequest),
+    #[prost(message, tag = "8")]
+    LeaseGrant(pb::LeaseGrantRequest),
+    #[prost(message, tag = "9")]
+    LeaseRevoke(pb::LeaseRevokeRequest),
+    #[prost(message, tag = "10")]
+    Alarm(pb::AlarmRequest),
+    #[prost(message, tag = "1000")]
+    AuthEnable(pb::AuthEnableRequest),
+    #[prost(message, tag = "1011")]
+    AuthDisable(pb::AuthDisableRequest),
+    #[prost(message, tag = "1100")]
+    UserAdd(pb::AuthUserAddRequest),
+    #[prost(message, tag = "1101")]
+    UserDelete(pb::AuthUserDeleteRequest),
+    #[prost(message, tag = "1103")]
+    UserChangePassword(pb::AuthUserChangePasswordRequest),
+    #[prost(message, tag = "1104")]
+    UserGrantRole(pb::AuthUserGrantRoleRequest),
+    #[prost(message, tag = "1105")]
+    UserRevokeRole(pb::AuthUserRevokeRoleRequest),
+    #[prost(message, tag = "1200")]
+    RoleAdd(pb::AuthRoleAddRequest),
+    #[prost(message, tag = "1201")]
+    RoleDelete(pb::AuthRoleDeleteRequest),
+    #[prost(message, tag = "1203")]
+    RoleGrantPermission(pb::AuthRoleGrantPermissionRequest),
+    #[prost(message, tag = "1204")]
+    RoleRevokePermission(pb::AuthRoleRevokePermissionRequest),
+    #[prost(message, tag = "1301")]
+    Publish(Publish),
+}
+
+/// From etcd 3.6 on, members publish their names with this.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Publish {
+    #[prost(uint64, tag = "1")]
+    pub(super) member_id: u64,
+    #[prost(message, required, tag = "2")]
+    pub(super) attributes: Attributes,
+}
+
+#[derive(Clone, PartialEq, Message, serde::Deserialize)]
+pub(super) struct Attributes {
+    #[prost(string, tag = "1")]
+    #[serde(default)]
+    pub(super) name: String,
+}
+
+/// A file `snap/*.snap`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotFile {
+    #[prost(uint32, tag = "1")]
+    pub(super) crc: u32,
+    /// A [`Snapshot`].
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) data: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Snapshot {
+    #[prost(message, required, tag = "2")]
+    pub(super) meta: SnapshotMeta,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotMeta {
+    #[prost(message, required, tag = "1")]
+    pub(super) members: ConfState,
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfState {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(super) learners: Vec<u64>,
+}

@@ -1,0 +1,265 @@
+//! The data directory of a stopped etcd member, 3.4 or later. It is read, never changed.
+//!
+//! etcd commits its database only every 100 ms. After a crash the last writes are in its log alone,
+//! so the state of a member is its `database` with a `replay` of the rest of its `wal`. The members
+//! of a cluster differ; `agreement` says whose state counts.
+
+mod agreement;
+mod database;
+mod members;
+mod messages;
+mod replay;
+#[cfg(test)]
+mod tests;
+mod wal;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+use serde::{Deserialize, Serialize};
+
+use crate::kv::{Machine, SnapshotError, SnapshotImport};
+use crate::proto::etcdserverpb::AlarmType;
+
+use super::import::CHUNK_BYTES;
+use super::reader::{self, OnDisk, Source};
+
+use messages::{Snapshot, SnapshotFile, SnapshotMeta};
+use replay::{ConvertTxn, Replay};
+use wal::{Log, Segments};
+
+pub(crate) use agreement::{Offer, Outcome, Successor, Turn};
+pub(crate) use database::History;
+pub(crate) use members::Member;
+
+/// The id of an entry of etcd's log. Ordered as Raft compares logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+/// Why a directory cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("etcd is running on this directory")]
+    InUse,
+    #[error("{} cannot be read: {source}. Run as the user that ran etcd", .path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error(
+        "there is etcd's database, but no log in {}, so writes may be missing. Name etcd's \
+         --wal-dir if it had one. If this etcd has never served, remove its folder `member`",
+        .0.display()
+    )]
+    NoLog(PathBuf),
+    #[error("{}: {what}. {DAMAGE_REMEDY}", .path.display())]
+    Damaged { path: PathBuf, what: &'static str },
+    #[error("{}: {source}. {DAMAGE_REMEDY}", .path.display())]
+    Database { path: PathBuf, source: reader::Error },
+    #[error("etcd's database has no valid store: {0}. {DAMAGE_REMEDY}")]
+    Content(#[from] SnapshotError),
+    #[error(
+        "entry {index} of etcd's log is not in its database yet, and {why}. Start etcd again on \
+         all members, stop it with SIGTERM, and repeat the swap"
+    )]
+    Uncertain { index: u64, why: &'static str },
+    #[error(
+        "etcd has the alarm CORRUPT, so its members differ. Start etcd again, replace the member \
+         that `etcdctl alarm list` names, disarm the alarm, and repeat the swap"
+    )]
+    Corrupt,
+}
+
+const DAMAGE_REMEDY: &str = "Start etcd again on the other members, remove this one with `etcdctl \
+    member remove`, and repeat the swap; or restore a backup (docs/from-etcd.md)";
+
+impl Error {
+    fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { path: path.to_owned(), source }
+    }
+}
+
+/// Where an etcd member has its files.
+#[derive(Clone, Debug)]
+pub(crate) struct Paths {
+    snap: PathBuf,
+    wal: PathBuf,
+}
+
+impl Paths {
+    /// For etcd's `--data-dir` and `--wal-dir`.
+    pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
+        let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);
+        Self { snap: data_dir.join("member/snap"), wal }
+    }
+
+    /// Whether etcd has left a database or a log.
+    pub(crate) fn has_data(&self) -> Result<bool, Error> {
+        let has_database = file_names(&self.snap)?.iter().any(|name| name == "db");
+        match Segments::list(&self.wal) {
+            Err(Error::NoLog(_)) => Ok(has_database),
+            listed => listed.map(|_| true),
+        }
+    }
+
+    /// The last entry in the log. It changes if etcd runs with a quorum, however briefly.
+    pub(crate) fn last_entry(&self) -> Result<Position, Error> {
+        Segments::list(&self.wal)?.last_entry()
+    }
+}
+
+/// An open directory. While it is open, no etcd starts on it.
+pub(crate) struct DataDir {
+    _lock: File,
+    path: PathBuf,
+    database: OnDisk,
+    alarms: BTreeSet<(u64, i32)>,
+    log: Log,
+    offer: Offer,
+    members: Vec<Member>,
+    voters: Vec<Member>,
+}
+
+impl DataDir {
+    /// Reads the log and the membership, and none of the keys.
+    pub(crate) fn open(paths: &Paths) -> Result<Self, Error> {
+        let mut path = paths.snap.join("db");
+        let lock = lock(&path)?;
+        let segments = Segments::list(&paths.wal)?;
+        // etcd gives up the lock of its database while it replaces that file.
+        if is_locked(segments.newest()) {
+            return Err(Error::InUse);
+        }
+        let snapshot = newest_snapshot(&paths.snap)?;
+        let (mut database, mut summary) = open_database(&path)?;
+        // A member that was stopped while it installed a snapshot of the leader has it here.
+        let received = paths.snap.join(format!("{:016x}.snap.db", snapshot.index));
+        if summary.applied < snapshot.index && received.exists() {
+            (database, summary) = open_database(&received)?;
+            path = received;
+        }
+        let log = segments.read(summary.applied.min(snapshot.index), summary.applied)?;
+        let mut membership = summary.membership;
+        let mut voters = membership
+            .replay(&snapshot.members, &log)
+            .map_err(|what| Error::Damaged { path: path.clone(), what })?;
+        let latest = membership.voters();
+        let has = |voters: &[Member], id| voters.iter().any(|voter| voter.id == id);
+        let (cluster_id, member_id) = (log.owner.cluster_id, log.owner.member_id);
+        let is_candidate = has(&voters, member_id) && has(&latest, member_id);
+        voters.retain(|voter| !has(&latest, voter.id));
+        voters.extend(latest);
+        Ok(Self {
+            _lock: lock,
+            path,
+            database,
+            alarms: summary.alarms,
+            offer: Offer { cluster_id, member_id, last: log.last, is_candidate },
+            log,
+            members: membership.members.into_values().collect(),
+            voters,
+        })
+    }
+
+    pub(crate) fn offer(&self) -> Offer {
+        self.offer
+    }
+
+    /// The members at the end of the log.
+    pub(crate) fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// The voters, before and after the changes that may be uncommitted.
+    pub(crate) fn voters(&self) -> &[Member] {
+        &self.voters
+    }
+
+    /// The latest term that the member has seen.
+    pub(crate) fn term(&self) -> u64 {
+        self.log.state.term.max(self.log.last.term)
+    }
+
+    pub(crate) fn database_bytes(&self) -> u64 {
+        self.database.len_bytes()
+    }
+
+    /// The number of entries that the database lacks.
+    pub(crate) fn unapplied(&self) -> usize {
+        self.log.tail.len()
+    }
+
+    /// The state at the end of the log, as if this member were elected and committed all of it.
+    pub(crate) fn load(&self, history: History, convert: ConvertTxn) -> Result<Machine, Error> {
+        let mut snapshot = database::store(&self.database, history)
+            .map_err(|source| Error::Database { path: self.path.clone(), source })?;
+        let mut store = SnapshotImport::new();
+        while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
+            store.chunk(&chunk)?;
+        }
+        let machine = Machine::restore(store.finish()?, 0);
+        let mut replay = Replay { machine, alarms: self.alarms.clone(), history, convert };
+        let mut entries = self.log.tail.iter();
+        while !replay.has_alarm(AlarmType::Corrupt) {
+            let Some(entry) = entries.next() else { return Ok(replay.machine) };
+            replay.apply(entry).map_err(|why| Error::Uncertain { index: entry.index, why })?;
+        }
+        Err(Error::Corrupt)
+    }
+}
+
+/// Shares the lock that a running etcd holds alone.
+fn lock(database: &Path) -> Result<File, Error> {
+    let file = File::open(database).map_err(Error::io(database))?;
+    match file.try_lock_shared() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Error::InUse),
+        Err(TryLockError::Error(source)) => Err(Error::io(database)(source)),
+    }
+}
+
+/// Whether etcd holds its record lock on a segment.
+fn is_locked(segment: &Path) -> bool {
+    let holder = |file| fcntl_getlk(&file, &Flock::from(FlockType::ReadLock));
+    File::open(segment).is_ok_and(|file: File| matches!(holder(file), Ok(Some(_))))
+}
+
+fn open_database(path: &Path) -> Result<(OnDisk, database::Summary), Error> {
+    let file = OnDisk::open(path).map_err(Error::io(path))?;
+    let summary = database::summary(&file)
+        .map_err(|source| Error::Database { path: path.to_owned(), source })?;
+    Ok((file, summary))
+}
+
+/// Like etcd, this passes over damaged files. Without a snapshot, the log begins at index 0.
+fn newest_snapshot(directory: &Path) -> Result<SnapshotMeta, Error> {
+    let mut names = file_names(directory)?;
+    names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "snap"));
+    names.sort();
+    for path in names.iter().rev().map(|name| directory.join(name)) {
+        let bytes = Bytes::from(fs::read(&path).map_err(Error::io(&path))?);
+        if let Ok(SnapshotFile { crc, data }) = SnapshotFile::decode(bytes)
+            && !data.is_empty()
+            && crc == crc32c::crc32c(&data)
+            && let Ok(snapshot) = Snapshot::decode(data)
+        {
+            return Ok(snapshot.meta);
+        }
+    }
+    Ok(SnapshotMeta::default())
+}
+
+/// A directory that does not exist has none.
+fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(Error::io(directory))?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    names.collect::<io::Result<_>>().map_err(Error::io(directory))
+}
