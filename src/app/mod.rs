@@ -13,6 +13,7 @@
 //! | `passwords`, one for two cores | hashes passwords | work, bounded | clients |
 //! | `clients` | runtime of the client port: gRPC and HTTP | sockets | clients |
 //! | `handshakes`, for each port with TLS | TLS handshakes | sockets | new connections |
+//! | `offer`, only before an import of etcd's data | the peer port | sockets | peers |
 //! | `scrub` | searches the data directory for damage | – | – |
 //! | `certificates` | reloads the files for TLS | – | – |
 //! | `stop` | waits for the other threads when the node stops | – | – |
@@ -146,10 +147,11 @@ pub fn run(config: &Config) -> ExitCode {
             exit::fatal(error.exit_code(), last)
         }
     };
-    let config = &match signals.unless_signalled(bootstrap::node_id::resolve(config, &security)) {
-        Ok(resolved) => resolved,
+    let config = &match signals.unless_signalled(bootstrap::identify(config, &security)) {
+        Ok(Ok(identified)) => identified,
+        Ok(Err(error)) => fatal(config, &error),
         Err(signal) => {
-            info!(signal, "stopped before a cluster had added this node");
+            info!(signal, "stopped before this node was a member");
             signals.runtime.shutdown_background();
             return ExitCode::from(exit::CLEAN);
         }

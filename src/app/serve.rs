@@ -36,6 +36,7 @@ use crate::transport;
 use crate::transport::PeerCalls;
 
 use super::advice::Advice;
+use super::bootstrap::import;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
 use super::peer_calls::CallsByTransport;
@@ -87,7 +88,7 @@ impl Consensus {
         let advice = Advice::new(config);
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
         let (handle, secret) = (handle.clone(), security.secret.clone());
-        let dialer = security.dialer();
+        let (dialer, imports) = (security.dialer(), import::service(config));
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
@@ -121,7 +122,7 @@ impl Consensus {
                 let _ = peer_calls.set(transport.calls());
                 let membership = inbox.membership(handle);
                 let votes = inbox.vote_requests(transport.clone());
-                let routes = Routes::new(raft).add_service(surveys);
+                let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = api::peer_routes(membership, dialer, votes, routes);
                 let routes = match secret {
                     Some(secret) => transport::guard(routes, secret),

@@ -17,8 +17,8 @@ use crate::raft::{Configuration, NodeId};
 use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
-use super::bootstrap::Bootstrap;
 use super::bootstrap::recover::{Opened, recover};
+use super::bootstrap::{self, Bootstrap};
 use super::error::StartError;
 use super::listeners::Listeners;
 use super::security::Security;
@@ -55,8 +55,9 @@ impl Node {
     /// [`StartError`]. Nothing is running after that.
     pub fn start(config: &Config) -> Result<Self, StartError> {
         let security = Security::load(config)?;
-        let finding = Bootstrap::find(config, &security);
-        let bootstrap = runtime(Builder::new_current_thread())?.block_on(finding)?;
+        let runtime = runtime(Builder::new_current_thread())?;
+        let config = &runtime.block_on(bootstrap::identify(config, &security))?;
+        let bootstrap = runtime.block_on(Bootstrap::find(config, &security))?;
         Self::start_from(config, &bootstrap, &security)
     }
 

@@ -1,6 +1,7 @@
 //! The gRPC services of the peer port, but for Raft itself, which `transport` serves.
 
 pub(crate) mod diagnostics;
+pub(crate) mod import;
 pub(crate) mod leader;
 pub(crate) mod leadership;
 pub(crate) mod limits;

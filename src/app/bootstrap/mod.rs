@@ -10,6 +10,7 @@
 //! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
 //! has data, it repeats the request. [`route`] decides which of these a start is.
 
+pub(crate) mod import;
 pub(crate) mod new_cluster;
 pub(crate) mod node_id;
 pub(crate) mod recover;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use tonic::{Code, Request, Status};
 use tracing::{info, warn};
 
+use crate::backup::data_dir::Outcome;
 use crate::config::{Config, Peer};
 use crate::net::address::HostPort;
 use crate::net::backoff::Backoff;
@@ -70,6 +72,13 @@ impl Bootstrap {
         Ok(Self { cluster_id, first, peers, restore })
     }
 
+    /// The cluster that continues one of etcd.
+    fn imported(outcome: &Outcome) -> Self {
+        let first = import::first_members(outcome);
+        let peers = first.addresses.clone().into_iter().collect();
+        Self { cluster_id: outcome.cluster_id, first, peers, restore: None }
+    }
+
     /// A cluster that has accepted this node.
     fn joined(cluster_id: u64, peers: Vec<(NodeId, String)>) -> Self {
         Self { cluster_id, first: Configuration::default(), peers, restore: None }
@@ -88,9 +97,13 @@ impl Bootstrap {
             Some(cluster_id) => may_ask_again(config, &disk, cluster_id)?,
             None => false,
         };
-        match route(directory, !config.peers.is_empty(), may_ask) {
+        let imported = import::outcome(config);
+        match route(directory, !config.peers.is_empty() || imported.is_some(), may_ask) {
             Route::Refuse(fence) | Route::Rejoin(fence) => Err(StartError::Fenced(fence)),
-            Route::OpenInitial => Self::formed(config),
+            Route::OpenInitial => match imported {
+                Some(outcome) => Ok(Self::imported(&outcome)),
+                None => Self::formed(config),
+            },
             Route::OpenAccepted => {
                 let cluster_id = accepted.expect("such a directory names its cluster");
                 Ok(Self::joined(cluster_id, configured(&config.peers)))
@@ -175,6 +188,15 @@ impl Bootstrap {
             None => (present, Vec::new()),
         })
     }
+}
+
+/// `config`, with the id that etcd's data, the data directory or the cluster has for this member.
+/// Imports etcd's data first, if that is due.
+pub(super) async fn identify(config: &Config, security: &Security) -> Result<Config, StartError> {
+    Ok(match import::prepare(config, security).await? {
+        Some(imported) => imported,
+        None => node_id::resolve(config, security).await,
+    })
 }
 
 /// Where the configuration says that members are reached.

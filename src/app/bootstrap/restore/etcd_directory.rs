@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
+use crate::app::bootstrap::import;
 use crate::app::error::StartError;
 use crate::config::Config;
 
@@ -17,7 +18,7 @@ const OWN_FILES: [&str; 2] = ["identity", "instances"];
 pub(in crate::app) fn check(config: &Config) -> Result<(), StartError> {
     let directory = &config.data_dir;
     let Some(database) = database_in(directory) else { return Ok(()) };
-    if config.restore.is_some() {
+    if config.restore.is_some() || import::outcome(config).is_some() {
         return Ok(());
     }
     if OWN_FILES.iter().any(|name| directory.join(name).exists()) {
@@ -26,7 +27,8 @@ pub(in crate::app) fn check(config: &Config) -> Result<(), StartError> {
         return Ok(());
     }
     let why = format!(
-        "{} has the data of etcd, which cannot be opened in place. To migrate, stop etcd and start \
+        "{} has the data of etcd, which cannot be opened in place. To import it, name etcd's data \
+         directory in RAFT_ETCD_DATA_DIR on all members (docs/from-etcd.md). Or start \
          every initial member with an empty RAFT_DATA_DIR and the same file in RAFT_RESTORE: one \
          of `etcdctl snapshot save`, or {}",
         directory.display(),

@@ -8,8 +8,7 @@
 
 pub(crate) mod etcd_directory;
 
-use std::fs::{File, TryLockError};
-use std::os::unix::fs::FileExt;
+use std::fs::TryLockError;
 use std::path::Path;
 
 use tracing::{info, warn};
@@ -21,32 +20,10 @@ use crate::kv::SnapshotError;
 use crate::node::recovery::Recovered;
 use crate::storage::{self, RealDisk};
 
+pub(crate) use crate::backup::OnDisk;
+
 /// Odd, so that different numbers have different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// A file on the disk.
-pub(crate) struct OnDisk {
-    file: File,
-    len_bytes: u64,
-}
-
-impl OnDisk {
-    pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
-        let file = File::open(path)?;
-        let len_bytes = file.metadata()?.len();
-        Ok(Self { file, len_bytes })
-    }
-}
-
-impl backup::Source for OnDisk {
-    fn len_bytes(&self) -> u64 {
-        self.len_bytes
-    }
-
-    fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> std::io::Result<()> {
-        self.file.read_exact_at(buffer, offset_bytes)
-    }
-}
 
 /// The content of the file at `path`, with the configured bump.
 fn read(path: &Path, config: &Config) -> Result<Import, RestoreError> {

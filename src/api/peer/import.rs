@@ -1,0 +1,108 @@
+//! `raft.v1.Import`: members ask each other what they have of etcd's data (`backup::data_dir`).
+
+use std::num::NonZeroU64;
+
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::backup::data_dir::{Offer, Outcome, Position, Successor};
+use crate::net::address::HostPort;
+use crate::proto::raft as wire;
+use crate::proto::raft::import_client::ImportClient;
+use crate::proto::raft::import_server::{Import, ImportServer};
+use crate::proto::raft::import_state::Stage;
+
+use super::membership::parse_address;
+
+/// The largest response. That of the largest cluster has less than half of this.
+const BYTES_MAX: usize = 64 << 10;
+
+/// How far a member is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ImportState {
+    Offered(Offer),
+    Done(Outcome),
+}
+
+/// The implementation of the service. Without a state, the member has imported nothing.
+pub(crate) struct ImportService(Option<ImportState>);
+
+impl ImportService {
+    pub(crate) fn server(state: Option<ImportState>) -> ImportServer<Self> {
+        ImportServer::new(Self(state))
+    }
+
+    /// All that the peer port serves while the members agree.
+    pub(crate) fn alone(offer: Offer) -> Routes {
+        let routes = Routes::new(Self::server(Some(ImportState::Offered(offer))));
+        let receive = axum::middleware::map_request(super::limits::receive);
+        Routes::from(routes.into_axum_router().layer(receive))
+    }
+}
+
+#[tonic::async_trait]
+impl Import for ImportService {
+    async fn state(
+        &self,
+        _: Request<wire::ImportStateRequest>,
+    ) -> Result<Response<wire::ImportState>, Status> {
+        let state =
+            self.0.clone().ok_or_else(|| Status::not_found("it runs without etcd's data"))?;
+        Ok(Response::new(encode(state)))
+    }
+}
+
+/// The state of the member at the other end of `channel`.
+pub(crate) async fn ask(channel: Channel, metadata: MetadataMap) -> Result<ImportState, Status> {
+    let mut client = ImportClient::new(channel).max_decoding_message_size(BYTES_MAX);
+    let request = Request::from_parts(metadata, Extensions::new(), wire::ImportStateRequest {});
+    decode(client.state(request).await?.into_inner())
+}
+
+fn encode(state: ImportState) -> wire::ImportState {
+    let successor = |member: Successor| wire::Successor {
+        etcd_id: member.etcd_id,
+        id: member.id.get(),
+        address: member.address,
+        learner: member.is_learner,
+    };
+    let (cluster, last, stage) = match state {
+        ImportState::Offered(Offer { cluster_id, member_id, last, is_candidate }) => {
+            let offer = wire::ImportOffer { etcd_id: member_id, candidate: is_candidate };
+            (cluster_id, last, Stage::Offer(offer))
+        }
+        ImportState::Done(Outcome { cluster_id, last, members }) => {
+            let members = members.into_iter().map(successor).collect();
+            (cluster_id, last, Stage::Outcome(wire::ImportOutcome { members }))
+        }
+    };
+    let last = Some(wire::EntryId { term: last.term, index: last.index });
+    wire::ImportState { cluster, last, stage: Some(stage) }
+}
+
+fn decode(state: wire::ImportState) -> Result<ImportState, Status> {
+    let incomplete = || Status::invalid_argument("the response is incomplete");
+    let successor = |member: wire::Successor| {
+        let address: HostPort = parse_address(&member.address)?;
+        Ok(Successor {
+            etcd_id: member.etcd_id,
+            id: NonZeroU64::new(member.id).ok_or_else(incomplete)?,
+            address: address.to_string(),
+            is_learner: member.learner,
+        })
+    };
+    let wire::EntryId { term, index } = state.last.ok_or_else(incomplete)?;
+    let (cluster_id, last) = (state.cluster, Position { term, index });
+    Ok(match state.stage.ok_or_else(incomplete)? {
+        Stage::Offer(wire::ImportOffer { etcd_id: member_id, candidate: is_candidate }) => {
+            ImportState::Offered(Offer { cluster_id, member_id, last, is_candidate })
+        }
+        Stage::Outcome(outcome) => {
+            let members = outcome.members.into_iter().map(successor);
+            let members = members.collect::<Result<_, Status>>()?;
+            ImportState::Done(Outcome { cluster_id, last, members })
+        }
+    })
+}

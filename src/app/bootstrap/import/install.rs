@@ -1,0 +1,126 @@
+//! Turns this member's copy of etcd's data into the first snapshot of the cluster.
+
+use std::collections::BTreeSet;
+use std::time::{Instant, SystemTime};
+
+use tracing::{info, warn};
+
+use crate::api::etcd::convert;
+use crate::app::error::StartError;
+use crate::backup::CHUNK_BYTES;
+use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
+use crate::config::{self, Config};
+use crate::kv::SnapshotCursor;
+use crate::net::address::HostPort;
+use crate::node::recovery::{self, Recovered};
+use crate::node::startup::FIRST_INDEX;
+use crate::raft::types::NUMBER_MAX;
+use crate::raft::{EntryId, Index, NodeId, Term};
+use crate::storage::{self, Identity, Options, RealDisk};
+
+use super::record::Record;
+use super::{first_members, refusal};
+
+/// The cluster that continues with this copy.
+pub(super) fn outcome(config: &Config, etcd: &DataDir) -> Result<Outcome, StartError> {
+    let members = etcd.members();
+    let successor = |member: &Member| {
+        // A member that loses its whole volume has only its name to find its id.
+        let namesakes = members.iter().filter(|other| other.name == member.name).count();
+        let is_named = namesakes == 1 && !member.name.is_empty();
+        let id = if is_named {
+            Some(config::member_id(&member.name))
+        } else {
+            member.id.try_into().ok()
+        };
+        // Nobody dials a lone etcd, so its peer URL is often a default that does not hold.
+        let address = match members {
+            [_] => Some(config.peer_advertise.clone()),
+            _ => member.address().parse::<HostPort>().ok(),
+        };
+        let (Some(id), Some(address)) = (id, address) else {
+            return Err(refusal(format!(
+                "member {:x} has the peer URL {:?}, which names no host and port. Start etcd \
+                 again, change it with `etcdctl member update`, and repeat the swap",
+                member.id,
+                member.address()
+            )));
+        };
+        let (etcd_id, is_learner) = (member.id, member.is_learner);
+        Ok(Successor { etcd_id, id, address: address.to_string(), is_learner })
+    };
+    let members: Vec<_> = members.iter().map(successor).collect::<Result<_, _>>()?;
+    if members.iter().map(|member| member.id).collect::<BTreeSet<_>>().len() < members.len() {
+        return Err(refusal("the names of two members give the same id: rename one in etcd"));
+    }
+    let offer = etcd.offer();
+    Ok(Outcome { cluster_id: offer.cluster_id, last: offer.last, members })
+}
+
+/// Writes the snapshot into the directory of a member that has no data yet.
+pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Result<(), StartError> {
+    let began = Instant::now();
+    let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
+    info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
+    // etcd keeps its history on disk. Here it is in memory, and must leave room for writes.
+    let history =
+        if database_bytes <= config.quota_bytes / 2 { History::Kept } else { History::Compacted };
+    if history == History::Compacted {
+        warn!(
+            quota_bytes = config.quota_bytes,
+            "etcd's database is larger than half of the quota, so its history is not imported"
+        );
+    }
+    let machine = etcd.load(history, |txn| convert::txn(txn).ok()).map_err(refusal)?;
+    let store = machine.store();
+    info!(revision = store.revision(), keys = store.live_keys(), "etcd's data are read; saving");
+
+    // Clients that remember the cluster's id and term must not see the term fall. An index above
+    // the first tells the other members that the cluster has data.
+    let index = Index(record.outcome.last.index).max(FIRST_INDEX.next());
+    let last = EntryId { term: Term(etcd.term().max(1)), index };
+    if last.term.0.max(last.index.0) > NUMBER_MAX / 2 {
+        return Err(refusal("the term or the index of etcd's log is impossibly high"));
+    }
+    let disk = RealDisk::open(&config.data_dir)?;
+    let mut recovered = open(config, &disk, record)?;
+    // An interrupted import may have left other members.
+    recovered.config = first_members(&record.outcome);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+    let mut cursor = SnapshotCursor::new(store);
+    recovered.begin_at(last, |write| {
+        while let Some(chunk) = cursor.next_chunk(store, CHUNK_BYTES).expect("it is not replaced") {
+            write(&chunk)?;
+        }
+        Ok::<_, storage::Error>(())
+    })?;
+    info!(
+        revision = store.revision(),
+        keys = store.live_keys(),
+        leases = store.lease_count(),
+        users = store.auth().users().count(),
+        authentication = store.auth().is_enabled(),
+        took_ms = began.elapsed().as_millis() as u64,
+        "etcd's data are imported"
+    );
+    Ok(())
+}
+
+/// Whether the import that wrote `record` was interrupted before its snapshot counted. Damage is
+/// left to the start of the member, which can have the directory rebuilt.
+pub(super) fn is_unfinished(config: &Config, record: &Record) -> Result<bool, StartError> {
+    let disk = RealDisk::open(&config.data_dir)?;
+    Ok(!storage::has_data(&disk) || open(config, &disk, record).is_ok_and(|found| found.is_blank()))
+}
+
+fn open(
+    config: &Config,
+    disk: &RealDisk,
+    record: &Record,
+) -> Result<Recovered<RealDisk>, StartError> {
+    let node_id = NodeId::from(record.own.id);
+    let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };
+    let (options, first) = (Options::for_disk(disk.total_bytes()?), first_members(&record.outcome));
+    Ok(recovery::recover(disk, options, identity, &first, config.log_cache_bytes)?)
+}

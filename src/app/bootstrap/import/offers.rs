@@ -1,0 +1,171 @@
+//! The exchange of offers, on the peer port, before the member starts. The client port stays
+//! closed, so clients use other members, and probes fail.
+
+use std::collections::BTreeSet;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tonic::metadata::MetadataMap;
+use tracing::{error, info, warn};
+
+use crate::api::peer::import::{self as service, ImportService, ImportState};
+use crate::app::error::StartError;
+use crate::app::listeners::Listeners;
+use crate::app::security::Security;
+use crate::app::serve::peer_connection;
+use crate::backup::data_dir::{DataDir, Member, Offer, Outcome, Turn};
+use crate::config::Config;
+use crate::net::address::HostPort;
+use crate::net::listener::{ConnectionLimits, Connections, Incoming, IntakeLimits};
+use crate::platform::threads::{end_runtime, runtime, start_thread};
+use crate::raft::NodeId;
+use crate::telemetry::metrics::PortMetrics;
+use crate::transport;
+
+/// For the lookup of a name, the connection and the call, each.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves this member's offer until it is dropped.
+pub(super) struct OfferServer {
+    end: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl OfferServer {
+    pub(super) fn start(
+        config: &Config,
+        security: &Security,
+        offer: Offer,
+    ) -> Result<Self, StartError> {
+        let listener = Listeners::bind(config)?.peers;
+        let runtime = runtime(Builder::new_current_thread())?;
+        let slots = ConnectionLimits::of_process().peers;
+        let connections = Connections::new("peers", slots, PortMetrics::default());
+        let limits = IntakeLimits::PEERS;
+        let incoming = Incoming::new(&runtime, listener, connections, limits, peer_connection)?
+            .with_tls("peers", security.peers.clone())?;
+        let settings = transport::Config::new(offer.cluster_id, NodeId::from(config.node_id));
+        let routes = match security.secret.clone() {
+            Some(secret) => transport::guard(ImportService::alone(offer), secret),
+            None => ImportService::alone(offer),
+        };
+        let (end, ended) = oneshot::channel();
+        let thread = start_thread("offer", move || {
+            runtime.block_on(async {
+                let server = transport::server_builder(&settings).add_routes(routes);
+                tokio::select! {
+                    Err(error) = server.serve_with_incoming(incoming) => {
+                        error!(%error, "the peer port has failed");
+                    }
+                    _ = ended => {}
+                }
+            });
+            end_runtime(runtime);
+        })?;
+        Ok(Self { end: Some(end), thread: Some(thread) })
+    }
+}
+
+impl Drop for OfferServer {
+    /// Waits until the port is free for the member.
+    fn drop(&mut self) {
+        drop(self.end.take());
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+/// Asks the other members until one of them has imported its copy. None if this member has to.
+pub(super) async fn agree(config: &Config, security: &Security, etcd: &DataDir) -> Option<Outcome> {
+    let own = etcd.offer();
+    let known = etcd.members().iter().chain(etcd.voters());
+    let known = known.filter(|member| member.id != own.member_id);
+    // A member that lags may know the present members only from its configuration.
+    let mut addresses: BTreeSet<HostPort> = config.other_members().into_iter().collect();
+    addresses.extend(known.filter_map(|member| member.address().parse().ok()));
+    let (mut notice, mut was_chosen) = (Notice::new(), false);
+    loop {
+        // Offers count only within one round: a member may return to etcd at any time.
+        let answers = join_all(addresses.iter().map(|addr| ask(security, addr))).await;
+        let (mut offers, mut failures) = (Vec::new(), Vec::new());
+        for (addr, answer) in addresses.iter().zip(answers) {
+            match answer {
+                Ok(ImportState::Offered(offer)) if offer.cluster_id == own.cluster_id => {
+                    offers.push(offer);
+                }
+                Ok(ImportState::Done(outcome)) if outcome.cluster_id == own.cluster_id => {
+                    return Some(outcome);
+                }
+                Ok(_) => failures.push(format!("{addr}: it has the data of another cluster")),
+                Err(why) => failures.push(format!("{addr}: {why}")),
+            }
+        }
+        match own.turn(etcd.voters(), &offers) {
+            Turn::Own => return None,
+            Turn::Other if !std::mem::replace(&mut was_chosen, true) => {
+                info!("another member's copy of etcd's data is chosen; waiting for its import");
+            }
+            Turn::Other if notice.is_due() => {
+                info!(errors = failures.join("; "), "waiting for another member's import");
+            }
+            Turn::Missing(missing) if notice.is_due() => warn_of(&missing, &failures),
+            Turn::Other | Turn::Missing(_) => {}
+        }
+        tokio::time::sleep(notice.pause()).await;
+    }
+}
+
+async fn ask(security: &Security, addr: &HostPort) -> Result<ImportState, String> {
+    let dialer = security.dialer();
+    let endpoint = dialer.endpoint(addr, TIMEOUT).timeout(TIMEOUT);
+    let channel = dialer.connect(&endpoint, TIMEOUT).await.map_err(|error| error.to_string())?;
+    let mut metadata = MetadataMap::new();
+    if let Some(secret) = &security.secret {
+        secret.sign(&mut metadata);
+    }
+    service::ask(channel, metadata).await.map_err(|status| status.message().to_owned())
+}
+
+fn warn_of(missing: &[&Member], failures: &[String]) {
+    let named = |one: &&Member| format!("{:x} ({}, {})", one.id, one.name, one.address());
+    warn!(
+        missing = missing.iter().map(named).collect::<Vec<_>>().join(", "),
+        errors = failures.join("; "),
+        "not ready: all members of etcd must be swapped together, and the missing ones still run \
+         etcd or are down. Nothing was changed yet. If one is gone for good, start etcd again and \
+         remove it with `etcdctl member remove` (docs/from-etcd.md)"
+    );
+}
+
+/// Says when a wait is logged: once it is longer than in an ordinary swap, and then regularly.
+pub(super) struct Notice {
+    began: Instant,
+    due: Instant,
+}
+
+impl Notice {
+    const FIRST: Duration = Duration::from_secs(1);
+    const INTERVAL: Duration = Duration::from_secs(30);
+
+    pub(super) fn new() -> Self {
+        let began = Instant::now();
+        Self { began, due: began + Self::FIRST }
+    }
+
+    pub(super) fn is_due(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = now >= self.due;
+        if is_due {
+            self.due = now + Self::INTERVAL;
+        }
+        is_due
+    }
+
+    /// The time until the next attempt. A running etcd logs each, so a long wait has fewer.
+    pub(super) fn pause(&self) -> Duration {
+        if self.began.elapsed() < Self::INTERVAL { RETRY_PAUSE } else { 10 * RETRY_PAUSE }
+    }
+}

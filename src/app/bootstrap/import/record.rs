@@ -1,0 +1,93 @@
+//! The record of an import: a small JSON file, in two places.
+//!
+//! That in the member's own directory says to which cluster the data there belong. The *marker*
+//! beside etcd's files outlasts the loss of that directory, and says that those files are stale.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::data_dir::{Outcome, Position, Successor};
+use crate::config::Config;
+
+const VERSION: u32 = 1;
+
+pub(super) fn own_path(config: &Config) -> PathBuf {
+    config.data_dir.join("imported")
+}
+
+pub(super) fn marker_path(etcd_data_dir: &Path) -> PathBuf {
+    etcd_data_dir.join("raft-node.imported")
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    version: u32,
+    /// This member.
+    pub(super) own: Successor,
+    /// The last entry of etcd's log on this member, at the time of the import.
+    pub(super) last_entry: Position,
+    pub(super) outcome: Outcome,
+}
+
+impl Record {
+    /// None if the member with `etcd_id` is not in the cluster.
+    pub(super) fn new(etcd_id: u64, last_entry: Position, outcome: Outcome) -> Option<Self> {
+        let own = outcome.members.iter().find(|member| member.etcd_id == etcd_id)?.clone();
+        Some(Self { version: VERSION, own, last_entry, outcome })
+    }
+
+    pub(super) fn read(path: &Path) -> io::Result<Option<Self>> {
+        let record: Self = match fs::read(path) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(None);
+            }
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        if record.version != VERSION {
+            return Err(io::Error::other("a later release has written it"));
+        }
+        Ok(Some(record))
+    }
+
+    /// Makes it the content of `path`, atomically and durably.
+    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
+        if Self::read(path).is_ok_and(|found| found.as_ref() == Some(self)) {
+            return Ok(());
+        }
+        let temporary = path.with_added_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        writeln!(file, "{}", serde_json::to_string_pretty(self)?)?;
+        file.sync_data()?;
+        fs::rename(&temporary, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_a_later_one_refused() {
+        let member = r#"{"etcd_id": 9, "id": 4, "address": "a:2380", "is_learner": false}"#;
+        let last = r#"{"term": 2, "index": 30}"#;
+        let text = format!(
+            r#"{{"version": 1, "own": {member}, "last_entry": {last},
+                 "outcome": {{"cluster_id": 7, "last": {last}, "members": [{member}]}}}}"#
+        );
+        let directory = tempfile::tempdir().expect("a directory");
+        let (path, copy) = (directory.path().join("first"), marker_path(directory.path()));
+        fs::write(&path, &text).expect("writes");
+        let record = Record::read(&path).expect("reads").expect("exists");
+        assert_eq!((record.own.id.get(), record.outcome.cluster_id), (4, 7));
+        record.write(&copy).expect("writes");
+        assert_eq!(Record::read(&copy).expect("reads"), Some(record));
+        fs::write(&path, text.replace(r#""version": 1"#, r#""version": 2"#)).expect("writes");
+        Record::read(&path).expect_err("that format is unknown");
+    }
+}
