@@ -5,6 +5,9 @@
 //! applies to a request with a sort target other than the key but without a sort order. It then
 //! sorts only what it has fetched, which is odd, but etcd does the same.
 //!
+//! A descending read by key walks backwards, so it stops at its limit too. The rest is counted leaf
+//! by leaf (see `key_map`).
+//!
 //! The scan pins its revision, so writes and compactions between steps do not change the result.
 
 use std::ops::Bound;
@@ -12,7 +15,8 @@ use std::ops::Bound;
 use crate::kv::error::Error;
 use crate::kv::store::Store;
 use crate::kv::store::key::Key;
-use crate::kv::store::key_index::{self, Version};
+use crate::kv::store::key_index::{self, Slot, Version};
+use crate::kv::store::key_map::{Bounds, Span};
 use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{RangeRequest, RangeResponse, SortOrder, SortTarget};
@@ -122,8 +126,13 @@ impl RangeScan {
     /// Reads up to `left` more keys of the same store, and subtracts them from `left`. True if none
     /// are left.
     pub(super) fn step_within(&mut self, store: &Store, left: &mut usize) -> bool {
-        if !self.done {
-            self.next = self.walk(store, left);
+        let fetch_max = fetch_max(&self.request);
+        if !self.done && self.kept.len < fetch_max {
+            self.next = self.fetch_rest(store, fetch_max, left);
+            self.done = self.next.is_none();
+        }
+        if !self.done && self.kept.len >= fetch_max {
+            self.next = if self.ends_at_limit { None } else { self.count_rest(store, left) };
             self.done = self.next.is_none();
         }
         self.done
@@ -168,41 +177,84 @@ impl RangeScan {
         RangeResponse { revision: self.header, kvs, more, count: self.count }
     }
 
-    /// Reads up to `left` keys, and returns the key at which to continue.
-    fn walk(&mut self, store: &Store, left: &mut usize) -> Option<Key> {
+    /// The part of the range that was not read yet. None if the range is empty.
+    fn rest(&self) -> Option<Bounds<'_>> {
         let (begin, end) = key_index::bounds(&self.request.key, &self.request.range_end)?;
-        let begin = self.next.as_ref().map_or(begin, |key| Bound::Included(key.as_slice()));
+        Some(match self.next.as_ref().map(|key| Bound::Included(key.as_slice())) {
+            None => (begin, end),
+            Some(next) if is_backward(&self.request) => (begin, next),
+            Some(next) => (next, end),
+        })
+    }
+
+    /// Reads up to `left` keys, until `fetch_max` are kept. Returns the key at which to continue.
+    fn fetch_rest(&mut self, store: &Store, fetch_max: usize, left: &mut usize) -> Option<Key> {
         if sort_at(&self.request).is_none() {
             self.kept.set_aside();
         }
-        let fetch_max = fetch_max(&self.request);
+        let rest = self.rest()?;
+        if is_backward(&self.request) {
+            let entries = store.index.spans(rest).flat_map(|span| span.entries()).rev();
+            self.fetch(entries, store, fetch_max, left)
+        } else {
+            self.fetch(store.index.range(rest), store, fetch_max, left)
+        }
+    }
+
+    fn fetch<'a>(
+        &mut self,
+        entries: impl Iterator<Item = (&'a Key, &'a Slot)>,
+        store: &Store,
+        fetch_max: usize,
+        left: &mut usize,
+    ) -> Option<Key> {
         // Whether a key currently exists is stored in the tree itself.
         let now = self.as_of == Revision::end_of(store.revision);
-        for (key, slot) in store.index.range((begin, end)) {
-            if *left == 0 {
+        for (key, slot) in entries {
+            if *left == 0 || self.kept.len >= fetch_max {
                 return Some(key.clone());
-            }
-            if self.ends_at_limit && self.kept.len >= fetch_max {
-                return None;
             }
             *left -= 1;
             if now && slot.is_deleted() {
-                continue;
-            }
-            if now && self.kept.len >= fetch_max {
-                self.count += 1;
                 continue;
             }
             let Some(version) = store.index.record(*slot).live_at(self.as_of) else {
                 continue;
             };
             self.count += 1;
-            if self.kept.len < fetch_max && passes(&self.request, version) {
+            if passes(&self.request, version) {
                 self.kept.keep(&self.request, version);
             }
         }
         None
     }
+
+    /// Counts keys without keeping them, and returns the key at which to continue. A leaf costs one
+    /// of `left`, unless keys were created or deleted in it since: then each of its keys does.
+    fn count_rest(&mut self, store: &Store, left: &mut usize) -> Option<Key> {
+        let mut spans = store.index.spans(self.rest()?);
+        let (is_backward, floor) = (is_backward(&self.request), self.floor());
+        loop {
+            let span = next_from(&mut spans, is_backward)?;
+            if *left == 0 {
+                return next_from(&mut span.entries(), is_backward).map(|(key, _)| key.clone());
+            }
+            let (count, cost) = match span.live_at(floor) {
+                Some(count) => (count, 1),
+                None => (count_by_history(&span, store, self.as_of), span.entries().len()),
+            };
+            self.count += i64::try_from(count).expect("a leaf is short");
+            *left = left.saturating_sub(cost);
+        }
+    }
+}
+
+fn next_from<I: DoubleEndedIterator>(items: &mut I, from_back: bool) -> Option<I::Item> {
+    if from_back { items.next_back() } else { items.next() }
+}
+
+fn count_by_history(span: &Span<'_, Slot>, store: &Store, as_of: Revision) -> usize {
+    span.entries().filter_map(|(_, slot)| store.index.record(*slot).live_at(as_of)).count()
 }
 
 /// The keys that a scan has found, or only their number and size.
@@ -306,12 +358,7 @@ fn truncate(pieces: &mut Vec<Vec<Version>>, limit: usize) {
 
 /// The number of keys to fetch. Further keys are only counted.
 fn fetch_max(request: &RangeRequest) -> usize {
-    let by_key = request.sort_target == SortTarget::Key;
-    let as_they_come = match request.sort_order {
-        SortOrder::None => true,
-        SortOrder::Ascend => by_key,
-        SortOrder::Descend => false,
-    };
+    let as_they_come = request.sort_order == SortOrder::None || !is_sorted(request);
     match limit(request) {
         _ if request.count_only => 0,
         Some(limit) if as_they_come && !request.has_filters() => limit.saturating_add(1),
@@ -348,12 +395,13 @@ fn shorten(request: &RangeRequest, found: &mut Vec<Version>) {
     }
 }
 
-/// Whether the requested order differs from the order of keys.
+/// Whether the keys have to be sorted, since the scan does not find them in the requested order.
 fn is_sorted(request: &RangeRequest) -> bool {
-    match request.sort_order {
-        SortOrder::None | SortOrder::Ascend => request.sort_target != SortTarget::Key,
-        SortOrder::Descend => true,
-    }
+    request.sort_target != SortTarget::Key
+}
+
+fn is_backward(request: &RangeRequest) -> bool {
+    request.sort_target == SortTarget::Key && request.sort_order == SortOrder::Descend
 }
 
 /// Sorts keys that are in order. Equal elements stay in order of their keys.

@@ -18,7 +18,7 @@ use crate::kv::types::KeyValue;
 use crate::testpoints::{Mark, mark, mutate};
 
 use super::key::Key;
-use super::key_map::{Bounds, KeyMap};
+use super::key_map::{Bounds, KeyMap, Liveness, Span};
 use super::revision::Revision;
 use super::slab::Slab;
 
@@ -329,6 +329,12 @@ impl Slot {
     }
 }
 
+impl Liveness for Slot {
+    fn is_live(&self) -> bool {
+        !self.is_deleted()
+    }
+}
+
 /// Converts `key` and `range_end` from a request, as etcd interprets them. None if the range is
 /// empty.
 pub(crate) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a>> {
@@ -378,6 +384,14 @@ impl KeyIndex {
         self.order.range(bounds)
     }
 
+    /// The keys in `bounds` leaf by leaf, for counting them and for reading them backwards.
+    pub(crate) fn spans(
+        &self,
+        bounds: Bounds<'_>,
+    ) -> impl DoubleEndedIterator<Item = Span<'_, Slot>> + use<'_> {
+        self.order.spans(bounds)
+    }
+
     /// The number of keys that have a record, including deleted keys.
     pub(crate) fn len(&self) -> usize {
         self.order.len()
@@ -398,7 +412,7 @@ impl KeyIndex {
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], lease: i64, at: Revision) -> (u32, i64) {
         let mut fields = Fields { at, create: at.main, version: 1, lease };
         let (mut number, mut lease_before) = (0, 0);
-        self.order.update(key, |slot| {
+        self.order.update(key, at.main, |slot| {
             self.live += usize::from(slot.is_none_or(|slot| slot.is_deleted()));
             let record = slot.map(|slot| self.slab.get_mut(slot.number()));
             let record = record.map(|record| record.expect("every key has a record"));
@@ -433,12 +447,8 @@ impl KeyIndex {
         mut at: Revision,
         mut deleted: impl FnMut(u32, &Version),
     ) {
-        for slot in self.order.values_mut(bounds) {
-            if slot.is_deleted() {
-                continue;
-            }
+        self.order.update_live(bounds, at.main, |slot| {
             let number = slot.number();
-            *slot = Slot::new(number, true);
             self.live -= 1;
             let record = self.slab.get_mut(number).expect("every key has a record");
             deleted(number, &record.head);
@@ -447,7 +457,8 @@ impl KeyIndex {
             self.bytes += tombstone.size_bytes();
             record.push(tombstone);
             at.sub += 1;
-        }
+            Slot::new(number, true)
+        });
     }
 
     /// The number of every record is below this.
@@ -514,7 +525,7 @@ impl Builder {
             }
             Some(_) | None => slab.insert(Record::new(version), Slot::LIMIT),
         };
-        order.update(key, |_| Slot::new(number, deleted));
+        order.update(key, fields.at.main, |_| Slot::new(number, deleted));
         *bytes += size_bytes;
         *live += usize::from(!deleted);
         self.last = Some(number);

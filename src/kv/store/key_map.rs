@@ -4,6 +4,9 @@
 //! them half empty: an entry of 28 bytes takes 64. Here the entries are in sorted lists, the
 //! leaves, which grow in small steps. The standard tree holds one entry for each leaf.
 //!
+//! Each leaf counts its live entries, and records the last revision that created or deleted one. So
+//! a range is counted by leaves instead of by keys, also at an older revision.
+//!
 //! Deliberately absent: merging leaves. A leaf shrinks with its entries, and goes with the last.
 
 use std::collections::BTreeMap;
@@ -20,6 +23,11 @@ const LEAF_GROWTH: usize = 8;
 /// A range of keys.
 pub(crate) type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
+/// A value that may be a tombstone.
+pub(crate) trait Liveness {
+    fn is_live(&self) -> bool;
+}
+
 /// Values by key, in the order of the keys.
 #[derive(Debug)]
 pub(crate) struct KeyMap<V> {
@@ -33,12 +41,12 @@ pub(crate) struct KeyMap<V> {
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        let last = Leaf { keys: Vec::new(), values: Vec::new() };
+        let last = Leaf { keys: Vec::new(), values: Vec::new(), live: 0, changed: 0 };
         Self { leaves: BTreeMap::new(), last, len: 0 }
     }
 }
 
-impl<V> KeyMap<V> {
+impl<V: Liveness> KeyMap<V> {
     /// The number of keys.
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -51,15 +59,16 @@ impl<V> KeyMap<V> {
         leaf.keys.binary_search(&key).ok().map(|place| &leaf.values[place])
     }
 
-    /// Sets the value of `key` to the result of `next`, which receives the present value, if any.
-    pub(crate) fn update(&mut self, key: &[u8], next: impl FnOnce(Option<&V>) -> V) {
+    /// Sets the value of `key` at `revision` to the result of `next`, which receives the present
+    /// value, if any.
+    pub(crate) fn update(&mut self, key: &[u8], revision: i64, next: impl FnOnce(Option<&V>) -> V) {
         let key = Key::new(key);
         let leaf =
             self.leaves.range_mut::<Key, _>(&key..).next().map_or(&mut self.last, |(_, leaf)| leaf);
         match leaf.keys.binary_search(&key) {
-            Ok(place) => leaf.values[place] = next(Some(&leaf.values[place])),
+            Ok(place) => leaf.set(place, next(Some(&leaf.values[place])), revision),
             Err(place) => {
-                leaf.insert(place, key, next(None));
+                leaf.insert(place, key, next(None), revision);
                 self.len += 1;
                 if leaf.keys.len() == LEAF_MAX {
                     let lower = leaf.split();
@@ -70,7 +79,7 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// Removes `key`, and returns its value.
+    /// Removes `key`, and returns its value. That must not be live at any revision that is still read.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let key = Key::new(key);
         let found = self.leaves.range_mut::<Key, _>(&key..).next();
@@ -97,16 +106,79 @@ impl<V> KeyMap<V> {
         entries.flatten()
     }
 
-    /// The values of the keys in `bounds`, in order, for changing them.
-    pub(crate) fn values_mut(&mut self, bounds: Bounds<'_>) -> impl Iterator<Item = &mut V> {
+    /// The entries in `bounds`, leaf by leaf. Only the first and the last leaf are searched.
+    pub(crate) fn spans(
+        &self,
+        bounds: Bounds<'_>,
+    ) -> impl DoubleEndedIterator<Item = Span<'_, V>> + use<'_, V> {
+        let (begin, end) = (bounds.0.map(Key::new), bounds.1.map(Key::new));
+        let beyond = match &end {
+            Bound::Included(last) => {
+                self.leaves.range::<Key, _>((Bound::Excluded(last), Bound::Unbounded)).next()
+            }
+            Bound::Excluded(after) => self.leaves.range::<Key, _>(after..).next(),
+            Bound::Unbounded => None,
+        };
+        let mut within = self.leaves.range::<Key, _>((begin, end)).map(|(_, leaf)| leaf);
+        let mut walk = Walk::new(bounds);
+        let mut searched = |leaf| Span::searched(leaf, &mut walk);
+        let first = within.next().and_then(&mut searched);
+        let last = searched(beyond.map_or(&self.last, |(_, leaf)| leaf));
+        let whole = within.map(|leaf| Span { leaf, places: 0..leaf.keys.len() });
+        first.into_iter().chain(whole).chain(last)
+    }
+
+    /// Replaces the live values in `bounds` at `revision` by the results of `next`, in order.
+    pub(crate) fn update_live(
+        &mut self,
+        bounds: Bounds<'_>,
+        revision: i64,
+        mut next: impl FnMut(&V) -> V,
+    ) {
         let mut walk = Walk::new(bounds);
         let leaves = self.leaves.range_mut::<Key, _>(walk.limits()).map(|(_, leaf)| leaf);
-        let values = leaves.chain([&mut self.last]).map_while(move |leaf| {
-            let places = walk.places(&leaf.keys)?;
-            Some(&mut leaf.values[places])
-        });
-        values.flatten()
+        for leaf in leaves.chain([&mut self.last]) {
+            let Some(places) = walk.places(&leaf.keys) else { return };
+            for place in places {
+                if leaf.values[place].is_live() {
+                    leaf.set(place, next(&leaf.values[place]), revision);
+                }
+            }
+        }
     }
+}
+
+/// The entries of one leaf that are in a range.
+pub(crate) struct Span<'a, V> {
+    leaf: &'a Leaf<V>,
+    places: Range<usize>,
+}
+
+impl<'a, V: Liveness> Span<'a, V> {
+    fn searched(leaf: &'a Leaf<V>, walk: &mut Walk) -> Option<Self> {
+        let places = walk.places(&leaf.keys).filter(|places| !places.is_empty())?;
+        Some(Self { leaf, places })
+    }
+
+    /// The entries in order. There is at least one.
+    pub(crate) fn entries(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a V)> + ExactSizeIterator + use<'a, V> {
+        self.leaf.keys[self.places.clone()].iter().zip(&self.leaf.values[self.places.clone()])
+    }
+
+    /// The number of live entries at `revision`. None if a later revision has created or deleted a
+    /// key of the leaf.
+    pub(crate) fn live_at(&self, revision: i64) -> Option<usize> {
+        let Leaf { values, live, changed, .. } = self.leaf;
+        let is_whole = self.places.len() == values.len();
+        (*changed <= revision)
+            .then(|| if is_whole { *live } else { count_live(&values[self.places.clone()]) })
+    }
+}
+
+fn count_live<V: Liveness>(values: &[V]) -> usize {
+    values.iter().filter(|value| value.is_live()).count()
 }
 
 /// Entries in order. Keys and values are in two lists, since a pair of them would be padded.
@@ -114,10 +186,28 @@ impl<V> KeyMap<V> {
 struct Leaf<V> {
     keys: Vec<Key>,
     values: Vec<V>,
+    /// The number of live values.
+    live: usize,
+    /// No later revision has created or deleted a key here. Updates of live keys do not count.
+    changed: i64,
 }
 
-impl<V> Leaf<V> {
-    fn insert(&mut self, place: usize, key: Key, value: V) {
+impl<V: Liveness> Leaf<V> {
+    fn note(&mut self, was_live: bool, is_live: bool, revision: i64) {
+        if was_live != is_live {
+            self.live = self.live + usize::from(is_live) - usize::from(was_live);
+            // A snapshot is imported in the order of keys, not of revisions.
+            self.changed = self.changed.max(revision);
+        }
+    }
+
+    fn set(&mut self, place: usize, value: V, revision: i64) {
+        self.note(self.values[place].is_live(), value.is_live(), revision);
+        self.values[place] = value;
+    }
+
+    fn insert(&mut self, place: usize, key: Key, value: V, revision: i64) {
+        self.note(false, value.is_live(), revision);
         if self.keys.len() == self.keys.capacity() {
             self.keys.reserve_exact(LEAF_GROWTH);
             self.values.reserve_exact(LEAF_GROWTH);
@@ -129,6 +219,7 @@ impl<V> Leaf<V> {
     fn remove(&mut self, place: usize) -> V {
         self.keys.remove(place);
         let value = self.values.remove(place);
+        self.live -= usize::from(value.is_live());
         if self.keys.capacity() > 2 * self.keys.len() + LEAF_GROWTH {
             *self = self.take(self.keys.len());
         }
@@ -145,8 +236,10 @@ impl<V> Leaf<V> {
     /// Moves the first `count` entries to lists of their size. An allocator may keep the whole
     /// block of a list that only shrinks.
     fn take(&mut self, count: usize) -> Self {
-        let (keys, values) = (self.keys.drain(..count), self.values.drain(..count));
-        Self { keys: keys.collect(), values: values.collect() }
+        let values: Vec<V> = self.values.drain(..count).collect();
+        let live = count_live(&values);
+        self.live -= live;
+        Self { keys: self.keys.drain(..count).collect(), values, live, changed: self.changed }
     }
 }
 
@@ -198,6 +291,12 @@ mod tests {
 
     use super::*;
 
+    impl Liveness for u32 {
+        fn is_live(&self) -> bool {
+            !self.is_multiple_of(2)
+        }
+    }
+
     /// Every third key is too long to be stored in place.
     fn key(number: u16) -> Vec<u8> {
         let tail: &[u8] = if number.is_multiple_of(3) { &[b'.'; 30] } else { &[] };
@@ -232,15 +331,15 @@ mod tests {
                     if removes {
                         prop_assert_eq!(map.remove(&key), tree.remove(&key));
                     } else {
-                        map.update(&key, |old| old.map_or(1, |old| old + 1));
+                        map.update(&key, 0, |old| old.map_or(1, |old| old + 1));
                         *tree.entry(key).or_default() += 1;
                     }
                 }
                 let bounds = (begin.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
                 let is_within = |key: &[u8]| RangeBounds::<[u8]>::contains(&bounds, key);
-                map.values_mut(bounds).for_each(|value| *value += 100);
+                map.update_live(bounds, 0, |value| value + 101);
                 for (_, value) in tree.iter_mut().filter(|(key, _)| is_within(key)) {
-                    *value += 100;
+                    *value += if value.is_live() { 101 } else { 0 };
                 }
                 let all = || tree.iter().map(|(key, value)| (key.as_slice(), value));
                 let read = |bounds| map.range(bounds).map(|(key, value)| (key.as_slice(), value));
@@ -257,7 +356,7 @@ mod tests {
         let orders: [fn(u16) -> u16; 3] = [|number| number, |number| !number, u16::reverse_bits];
         for order in orders {
             let mut map = KeyMap::default();
-            (0..=u16::MAX).for_each(|number| map.update(&key(order(number)), |_| 0));
+            (0..=u16::MAX).for_each(|number| map.update(&key(order(number)), 0, |_| 0));
             assert!(room(&map) <= COUNT + COUNT / 8, "{}", room(&map));
             for number in (0..=u16::MAX).filter(|number| !number.is_multiple_of(4)) {
                 map.remove(&key(number));

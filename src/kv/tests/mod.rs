@@ -15,6 +15,7 @@ mod auth;
 mod codec;
 mod compaction;
 mod corruption;
+mod count;
 mod lease;
 mod live_scan;
 mod model;

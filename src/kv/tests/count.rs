@@ -1,0 +1,145 @@
+//! Counts and descending reads of ranges that span many leaves of the index.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::kv::{RangeScan, RequestOp, ResponseOp, SnapshotCursor, SnapshotImport, SortOrder};
+
+const KEYS: u16 = 1500;
+
+fn name(number: u16) -> String {
+    format!("{number:05}")
+}
+
+fn numbered(count: u16) -> Node {
+    let mut node = Node::new();
+    for number in 0..count {
+        node.put(&name(number), "");
+    }
+    node
+}
+
+fn steps(node: &Node, request: RangeRequest) -> (usize, RangeResponse) {
+    let mut scan = RangeScan::new(request, node.machine.store()).unwrap();
+    let mut steps = 1;
+    while !scan.step(node.machine.store(), 512).unwrap() {
+        steps += 1;
+    }
+    (steps, scan.finish())
+}
+
+fn restored(node: &Node) -> Node {
+    let store = node.machine.store();
+    let (mut cursor, mut import) = (SnapshotCursor::new(store), SnapshotImport::new());
+    while let Some(chunk) = cursor.next_chunk(store, 1 << 16).unwrap() {
+        import.chunk(&chunk).unwrap();
+    }
+    Node { machine: Machine::restore(import.finish().unwrap(), node.index), index: node.index }
+}
+
+#[test]
+fn page_takes_one_step_in_either_order_and_at_an_old_revision() {
+    let mut node = numbered(20_000);
+    let revision = node.revision();
+    for number in (0..20_000).step_by(10) {
+        node.put(&name(number), "updated");
+    }
+    node.delete(&name(7000), "");
+    for (revision, count) in [(revision, 20_000), (0, 19_999)] {
+        for (sort_order, first) in [(SortOrder::None, 0), (SortOrder::Descend, 19_999)] {
+            let page = RangeRequest { limit: 10, revision, sort_order, ..everything() };
+            let (steps, response) = steps(&node, page);
+            assert_eq!((steps, response.count, response.more), (1, count, true));
+            assert_eq!(keys(&response)[0], name(first));
+        }
+    }
+}
+
+#[test]
+fn count_in_a_txn_sees_only_earlier_operations() {
+    let mut node = numbered(KEYS);
+    let count = || RequestOp::Range(RangeRequest { count_only: true, ..everything() });
+    let success = vec![
+        count(),
+        RequestOp::DeleteRange(delete(&name(200), &name(700))),
+        count(),
+        RequestOp::Put(put("01000+", "")),
+        count(),
+    ];
+    let response = node.txn(TxnRequest { success, ..TxnRequest::default() }).unwrap();
+    let counts = response.responses.iter().filter_map(|response| match response {
+        ResponseOp::Range(range) => Some(range.count),
+        _ => None,
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [1500, 1000, 1001]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Runs of keys are put and deleted. A scan of an earlier revision takes a few steps after each
+    /// run, while the store is compacted and at times restored from a snapshot.
+    #[test]
+    fn pages_match_a_model_at_any_revision(
+        rounds in prop::collection::vec(
+            (
+                (0..KEYS, 1..500_u16, 1..4_usize, 0..8_u8),
+                (0..KEYS, 1..KEYS, 0..4_i64, any::<bool>(), any::<prop::sample::Index>()),
+            ),
+            1..12,
+        ),
+    ) {
+        let mut node = numbered(KEYS / 2);
+        let mut live: BTreeSet<u16> = (0..KEYS / 2).collect();
+        let mut history = BTreeMap::from([(node.revision(), live.clone())]);
+        let mut scans = Vec::new();
+        for ((first, length, stride, action), (begin, width, limit, descends, age)) in rounds {
+            if action < 3 {
+                node.delete(&name(first), &name(first + length));
+                live.retain(|number| !(first..first + length).contains(number));
+            } else {
+                for number in (first..first + length).step_by(stride) {
+                    node.put(&name(number), "");
+                    live.insert(number);
+                }
+            }
+            history.insert(node.revision(), live.clone());
+            let (&revision, then) = history.iter().nth(age.index(history.len())).unwrap();
+            let mut expected: Vec<String> =
+                then.range(begin..begin + width).copied().map(name).collect();
+            if descends {
+                expected.reverse();
+            }
+            let request = RangeRequest {
+                revision,
+                limit,
+                count_only: limit == 0,
+                sort_order: if descends { SortOrder::Descend } else { SortOrder::None },
+                ..between(&name(begin), &name(begin + width))
+            };
+            let at_once = node.range(&request).unwrap();
+            prop_assert_eq!(usize::try_from(at_once.count).unwrap(), expected.len());
+            let limit = usize::try_from(limit).unwrap();
+            prop_assert_eq!(at_once.more, limit > 0 && expected.len() > limit);
+            expected.truncate(limit);
+            prop_assert_eq!(keys(&at_once), expected);
+            if action % 4 == 1 {
+                prop_assert_eq!(&restored(&node).range(&request).unwrap(), &at_once);
+            }
+            scans.push((RangeScan::new(request, node.machine.store()).unwrap(), at_once));
+            if action % 4 == 0 && node.compact(revision).is_ok() {
+                history = history.split_off(&revision);
+            }
+            for (scan, _) in &mut scans {
+                scan.step(node.machine.store(), 3).unwrap();
+            }
+            node.sweep();
+        }
+        for (mut scan, at_once) in scans {
+            while !scan.step(node.machine.store(), 3).unwrap() {}
+            prop_assert_eq!(scan.finish(), at_once);
+        }
+    }
+}
