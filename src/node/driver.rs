@@ -203,7 +203,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             if let Some(event) = first {
                 self.take(event);
             }
-            self.take_what_else_came();
+            self.drain_inboxes();
             // After every event too: under load the loop never sleeps until the next tick.
             let ticks = self.ticker.due();
             self.tick(ticks);
@@ -276,7 +276,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.replica.handle(event);
     }
 
-    fn take_what_else_came(&mut self) {
+    fn drain_inboxes(&mut self) {
         for source in [Source::Completions, Source::Peers, Source::Clients] {
             for _ in 0..BURST_MAX {
                 let Ok(event) = self.inboxes.of(source).try_recv() else { break };

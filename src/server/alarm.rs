@@ -14,7 +14,7 @@ use crate::kv::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, Stor
 use super::{Caller, Consistency, Error, Outcome, Server};
 
 /// How often a member checks whether to clear its alarm, or to repeat a failed request.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Server {
     /// Raises or clears an alarm.
@@ -50,7 +50,7 @@ impl Server {
         let mut refused = false;
         loop {
             let notified = self.handle().over_quota().notified();
-            refused |= tokio::time::timeout(LOOK_INTERVAL, notified).await.is_ok();
+            refused |= tokio::time::timeout(POLL_INTERVAL, notified).await.is_ok();
             let Some((action, alarm)) = self.alarm_due(member, refused) else {
                 refused = false;
                 continue;
@@ -66,7 +66,7 @@ impl Server {
                 // It is repeated after the next interval.
                 Err(error) => {
                     warn!(?error, "an alarm cannot be raised or cleared yet");
-                    tokio::time::sleep(LOOK_INTERVAL).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         }

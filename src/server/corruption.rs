@@ -17,10 +17,10 @@ use super::read::STEP_KEYS;
 use super::{Caller, Error, Server};
 
 /// How often a member checks whether it has to report a hash, or was found to differ.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause between two steps of a hash, which is never urgent.
-const STEP_REST: Duration = Duration::from_millis(1);
+const STEP_PAUSE: Duration = Duration::from_millis(1);
 
 impl Server {
     /// Takes part in comparisons, and starts one in each `interval` while this member leads.
@@ -30,7 +30,7 @@ impl Server {
         let mut began = Instant::now();
         while !self.differs() {
             let committed = self.handle().status().commit;
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(scan) = self.handle().take_hash_check() {
                 self.report(scan).await;
             }
@@ -82,7 +82,7 @@ impl Server {
             match self.handle().with_store(step)? {
                 None => return Ok(None),
                 Some(true) => return Ok(Some(scan.finish().hash)),
-                Some(false) => tokio::time::sleep(STEP_REST).await,
+                Some(false) => tokio::time::sleep(STEP_PAUSE).await,
             }
         }
     }

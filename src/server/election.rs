@@ -351,7 +351,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_keys_are_deleted_concurrently() {
-        const PATIENCE: Duration = Duration::from_mins(1);
+        const TIMEOUT: Duration = Duration::from_mins(1);
         let Member { mut requests, server, .. } = Member::new();
         for created in 1..=3 {
             let key = format!("e/{created}").into();
@@ -364,7 +364,7 @@ mod tests {
             tokio::select! {
                 () = &mut giving_up => panic!("it never ends"),
                 request = requests.recv() => unanswered.push(request.expect("the server is there")),
-                () = tokio::time::sleep(PATIENCE) => panic!("only {unanswered:?}"),
+                () = tokio::time::sleep(TIMEOUT) => panic!("only {unanswered:?}"),
             }
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::node::{Handle, Status};
 
 /// How often the monitor checks whether the event loop of the node hangs.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream that requires a leader ends if there was none for this long. etcd waits for three
 /// election timeouts.
@@ -44,7 +44,7 @@ impl HealthMonitor {
             self.look();
             self.look_for_leader(&mut led);
             // A driver that hangs publishes no status.
-            let next = tokio::time::timeout(LOOK_INTERVAL, statuses.changed()).await;
+            let next = tokio::time::timeout(POLL_INTERVAL, statuses.changed()).await;
             if let Ok(Err(_)) = next {
                 self.0.stopping.send_replace(true);
                 return;

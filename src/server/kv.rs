@@ -16,8 +16,8 @@ use super::read::Reader;
 use super::{Caller, Consistency, Error, Outcome, Server};
 
 /// How often, and how many times, a physical compaction checks whether the memory is free.
-const SWEEP_LOOK_INTERVAL: Duration = Duration::from_millis(5);
-const SWEEP_LOOKS_MAX: usize = 1000;
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const SWEEP_POLLS_MAX: usize = 1000;
 
 impl Server {
     /// Reads keys.
@@ -90,11 +90,11 @@ impl Server {
         physical: bool,
     ) -> Result<Outcome<CompactionResponse>, Error> {
         let outcome = self.write(caller, request).await?;
-        for _ in 0..SWEEP_LOOKS_MAX {
+        for _ in 0..SWEEP_POLLS_MAX {
             if !physical || !self.handle.with_store(Store::compaction_pending) {
                 break;
             }
-            tokio::time::sleep(SWEEP_LOOK_INTERVAL).await;
+            tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
         Ok(outcome)
     }

@@ -27,8 +27,8 @@ const ID_TRIES: usize = 4;
 const REGISTER_TRIES: usize = 2;
 
 /// How long a change waits for another one to finish, and how often it checks.
-const TURN_TIMEOUT: Duration = Duration::from_secs(2);
-const TURN_LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const CHANGE_WAIT_MAX: Duration = Duration::from_secs(2);
+const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the data directory that a node has recorded for a member, which may be the node itself.
 pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Sync>;
@@ -175,7 +175,7 @@ impl Membership {
             let replaces = replaces.filter(|replaced| !config.was_removed(*replaced));
             let (address, role) = (address.to_string(), TargetRole::Voter { replaces });
             let change = Change::Add { id, address, role };
-            match self.change_in_turn(change).await {
+            match self.change_when_ready(change).await {
                 Err(RequestError::Change(ChangeError::Exists)) if tries < REGISTER_TRIES => {}
                 Err(error) => return Err(error.into()),
                 Ok(()) => return Ok(Registered::Added),
@@ -213,7 +213,7 @@ impl Membership {
         if !emptied.is_empty() {
             return Err(NotRegistered::MembersEmptied(emptied));
         }
-        self.change_in_turn(Change::Rejoin { id, directory }).await?;
+        self.change_when_ready(Change::Rejoin { id, directory }).await?;
         // This member has applied the change, so its term is not lower than that of the entry.
         let configuration = self.handle.membership();
         let named = configuration.directories.get(&id).copied();
@@ -226,14 +226,14 @@ impl Membership {
     /// Makes a change once other changes in progress are finished. A member publishes its name when
     /// it starts, and a new leader has to finish the change of its predecessor. Clients need not
     /// know about that.
-    async fn change_in_turn(&self, change: Change) -> Result<(), RequestError> {
+    async fn change_when_ready(&self, change: Change) -> Result<(), RequestError> {
         let asked = Instant::now();
         loop {
             match self.handle.change_membership(vec![change.clone()]).await {
                 Err(RequestError::Change(
                     ChangeError::InProgress | ChangeError::LeaderNotReady,
-                )) if asked.elapsed() < TURN_TIMEOUT => {
-                    tokio::time::sleep(TURN_LOOK_INTERVAL).await;
+                )) if asked.elapsed() < CHANGE_WAIT_MAX => {
+                    tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
                 }
                 outcome => return outcome,
             }
@@ -241,7 +241,7 @@ impl Membership {
     }
 
     async fn change(&self, change: Change) -> Result<(), Error> {
-        match (self.change_in_turn(change.clone()).await, &change) {
+        match (self.change_when_ready(change.clone()).await, &change) {
             (Err(RequestError::Change(ChangeError::Exists)), Change::UpdateAddress { .. }) => {
                 Err(Error::PeerUrlsExist)
             }

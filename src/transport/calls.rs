@@ -31,7 +31,7 @@ use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
 
 /// How long to wait for a reply before the first repetition; doubles with each one.
-const PATIENCE: Duration = Duration::from_millis(500);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the connections stay open after a stop was announced.
 const STOP_NOTICE: Duration = Duration::from_millis(10);
@@ -104,7 +104,7 @@ impl PeerCalls {
         let body = Some(forward_request::Body::AskLeaseTimes(request));
         let frame = wire::ForwardRequest { route: Some(self.0.route(peer.id)), term: 0, body };
         let size = frame.encoded_len();
-        let mut patience = PATIENCE;
+        let mut patience = RETRY_TIMEOUT;
         loop {
             let sent = peer.put(Kind::Request, Frame::Forward(frame.clone()), size);
             if sent == Err(Dropped::Closed) {

@@ -125,8 +125,8 @@ const ERROR_RESETS_MAX: usize = 1024;
 /// calls cause them, which are allowed; this limits the memory that they take.
 const PENDING_RESETS_MAX: usize = 4096;
 /// The time limit for dials, votes and probes, in longest election time-outs, and its maximum.
-const PATIENCE_TIMEOUTS: u32 = 2;
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const CALL_ELECTION_TIMEOUTS: u32 = 2;
+const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// A report of the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -338,7 +338,7 @@ impl Config {
     /// Raises the time limits for dials, votes and probes if the longest election time-out,
     /// `election_timeout`, is long: then round trips are long, and each of these takes several.
     pub fn scale_timeouts(&mut self, election_timeout: Duration) {
-        let patience = (election_timeout * PATIENCE_TIMEOUTS).min(PATIENCE_MAX);
+        let patience = (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX);
         self.dial_timeout = self.dial_timeout.max(patience);
         self.vote_timeout = self.vote_timeout.max(patience);
         self.keepalive_timeout = self.keepalive_timeout.max(patience);

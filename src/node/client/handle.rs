@@ -441,7 +441,7 @@ mod tests {
 
     #[test]
     fn a_report_does_not_wait_for_the_store() {
-        const PATIENCE: Duration = Duration::from_mins(1);
+        const TIMEOUT: Duration = Duration::from_mins(1);
         let machine = Arc::new(RwLock::new(kv::Machine::new()));
         let (handle, _ends) = Handle::for_tests(Arc::clone(&machine), vec![]);
         let mut applying = machine.write().expect("no test panics with it");
@@ -451,7 +451,7 @@ mod tests {
         applying.compact_step(1);
         let (reply, reported) = std::sync::mpsc::channel();
         std::thread::spawn(move || drop(reply.send(handle.report())));
-        let report = reported.recv_timeout(PATIENCE).expect("a report while the store is locked");
+        let report = reported.recv_timeout(TIMEOUT).expect("a report while the store is locked");
         assert_eq!((report.revision, report.data_bytes), (2, applying.store().size_bytes()));
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::node::workers::throttle::rest_after;
+use crate::node::workers::throttle::pause_after;
 use crate::raft::{Entry, Payload};
 use crate::sync::MutexExt;
 
@@ -119,7 +119,7 @@ impl Turns {
 impl Drop for Turn {
     /// The permit is dropped after this, so the next write observes the pause.
     fn drop(&mut self) {
-        *self.turns.pause_ends() = Instant::now() + rest_after(self.began.elapsed());
+        *self.turns.pause_ends() = Instant::now() + pause_after(self.began.elapsed());
     }
 }
 

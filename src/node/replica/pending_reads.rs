@@ -21,9 +21,9 @@ use super::pending::{Pending, Tick};
 /// missed a request does not wait for its reply.
 const REQUESTS_MAX: usize = 32;
 /// The retry timeout, as a multiple of the usual reply time.
-const PATIENCE_REPLIES: Tick = 2;
+const RETRY_REPLY_TIMES: Tick = 2;
 /// The retry timeout doubles, up to this multiple of the first.
-const PATIENCE_GROWTH_MAX: Tick = 8;
+const RETRY_GROWTH_MAX: Tick = 8;
 
 /// How far a read has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Repeats {
 impl Repeats {
     /// For a request sent now, with `wait` before the first repetition.
     pub fn new(now: Tick, wait: Tick) -> Self {
-        Self { due: now + wait, wait, wait_max: wait * PATIENCE_GROWTH_MAX }
+        Self { due: now + wait, wait, wait_max: wait * RETRY_GROWTH_MAX }
     }
 
     /// Whether the request is to be repeated now; then the next wait is longer.
@@ -128,7 +128,7 @@ impl<T> Reads<T> {
 
     /// The retry timeout.
     pub fn patience(&self) -> Tick {
-        self.patience_min.max(PATIENCE_REPLIES * self.reply_ticks)
+        self.patience_min.max(RETRY_REPLY_TIMES * self.reply_ticks)
     }
 
     /// A request that was first sent at `sent` has its reply.

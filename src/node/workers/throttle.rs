@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The longest pause: a step may have waited for a slow disk.
-const REST_MAX: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Paces one piece of work.
 #[derive(Debug)]
@@ -26,14 +26,14 @@ impl Throttle {
 
     /// A step is done: pauses for as long as it took.
     pub fn rest(&mut self) {
-        thread::sleep(rest_after(self.began.elapsed()));
+        thread::sleep(pause_after(self.began.elapsed()));
         self.began = Instant::now();
     }
 }
 
 /// The pause after a step of length `worked`.
-pub(crate) fn rest_after(worked: Duration) -> Duration {
-    worked.min(REST_MAX)
+pub(crate) fn pause_after(worked: Duration) -> Duration {
+    worked.min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn throttle_does_not_pause_for_a_slow_disk() {
-        assert_eq!(rest_after(Duration::from_millis(1)), Duration::from_millis(1));
-        assert_eq!(rest_after(Duration::from_secs(5)), REST_MAX);
+        assert_eq!(pause_after(Duration::from_millis(1)), Duration::from_millis(1));
+        assert_eq!(pause_after(Duration::from_secs(5)), PAUSE_MAX);
     }
 }

@@ -81,7 +81,7 @@ impl CatchUpRound {
 }
 
 /// Maximum number of doublings of the backoff after failed snapshots.
-const SNAPSHOT_REST_DOUBLINGS_MAX: u32 = 6;
+const SNAPSHOT_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 
 /// The replication state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -261,7 +261,7 @@ impl Progress {
     pub fn snapshot_failed(&mut self, first_rest_ticks: u32) {
         self.snapshot_failures = self.snapshot_failures.saturating_add(1);
         if let Some(doublings) = self.snapshot_failures.checked_sub(2) {
-            let doublings = doublings.min(SNAPSHOT_REST_DOUBLINGS_MAX);
+            let doublings = doublings.min(SNAPSHOT_BACKOFF_DOUBLINGS_MAX);
             self.snapshot_rest_ticks = first_rest_ticks.saturating_mul(1 << doublings);
         }
     }

@@ -15,7 +15,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::progress::{Progress, ProgressState};
 
 /// After this many election timeouts without a report, a snapshot is requested again.
-const SNAPSHOT_PATIENCE_TIMEOUTS: u32 = 32;
+const SNAPSHOT_RETRY_TIMEOUTS: u32 = 32;
 
 /// How much memory applied entries may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl RaftNode {
             progress.snapshot_rest_ticks = progress.snapshot_rest_ticks.saturating_sub(1);
             if let ProgressState::Snapshot { waited_ticks } = progress.state_mut() {
                 *waited_ticks += 1;
-                if *waited_ticks >= timeout_ticks * SNAPSHOT_PATIENCE_TIMEOUTS {
+                if *waited_ticks >= timeout_ticks * SNAPSHOT_RETRY_TIMEOUTS {
                     progress.probe_from(next);
                 } else if *waited_ticks % timeout_ticks == 0 {
                     look_at.push(*id);

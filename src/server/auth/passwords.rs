@@ -64,7 +64,7 @@ impl Passwords {
         hash: Option<Bytes>,
     ) -> Result<bool, Error> {
         let (known, cost) = (hash.is_some(), self.cost);
-        let hash = hash.unwrap_or_else(|| nobodys_hash(cost).into());
+        let hash = hash.unwrap_or_else(|| dummy_hash(cost).into());
         let fits = move || {
             let hash = std::str::from_utf8(&hash).unwrap_or_default();
             // If `hash` is malformed, no password matches it.
@@ -119,7 +119,7 @@ fn lock(work: &Mutex<Turns<PasswordWork>>) -> MutexGuard<'_, Turns<PasswordWork>
 }
 
 /// A hash of that `cost` that no known password matches.
-fn nobodys_hash(cost: u32) -> String {
+fn dummy_hash(cost: u32) -> String {
     const SALT_AND_HASH_CHARS: usize = 53;
     format!("$2b${cost:02}${}", ".".repeat(SALT_AND_HASH_CHARS))
 }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn an_unknown_user_costs_as_much_as_a_known_one() {
-        let hash = nobodys_hash(COST);
+        let hash = dummy_hash(COST);
         let parts: bcrypt::HashParts = hash.parse().expect("a hash");
         assert_eq!(parts.get_cost(), COST);
         assert_eq!(bcrypt::verify("", &hash).ok(), Some(false));

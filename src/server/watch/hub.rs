@@ -25,10 +25,10 @@ use super::watcher::Watcher;
 const STREAMS_MAX: usize = 1 << 17;
 
 /// How often the hub checks whether the member is stopping, has halted, or knows no leader.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval of that check while no stream is open.
-const UNUSED_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a response in parts pins its history.
 const HISTORY_HELD_MAX: Duration = Duration::from_secs(30);
@@ -116,7 +116,7 @@ impl Hub {
     /// Delivers new events until the member stops.
     pub async fn run(self) {
         let mut revisions = self.handle().revisions();
-        let mut look = tokio::time::interval(LOOK_INTERVAL);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut led = Instant::now();
         loop {
@@ -126,7 +126,7 @@ impl Hub {
             };
             let is_due = async {
                 if unused {
-                    sleep(UNUSED_LOOK_INTERVAL).await;
+                    sleep(IDLE_POLL_INTERVAL).await;
                 }
                 look.tick().await
             };
@@ -136,9 +136,9 @@ impl Hub {
                     if changed.is_err() {
                         return;
                     }
-                    self.tell_new().await;
+                    self.deliver_new().await;
                 }
-                () = self.shared.joined.notified() => self.tell_new().await,
+                () = self.shared.joined.notified() => self.deliver_new().await,
                 _ = is_due => self.look_at_member(&mut led),
             }
         }
@@ -149,7 +149,7 @@ impl Hub {
         self.shared.state.locked().synced.step(&self.shared.source)
     }
 
-    async fn tell_new(&self) {
+    async fn deliver_new(&self) {
         while self.step() {
             tokio::task::yield_now().await;
         }
@@ -235,13 +235,13 @@ impl Hub {
         self.shared.state.locked().synced.leave(watcher);
     }
 
-    /// See [`Synced::tell_progress`].
-    pub(super) fn tell_progress(&self, stream: u64, watches: usize) {
-        self.shared.state.locked().synced.tell_progress(stream, watches, &self.shared.source);
+    /// See [`Synced::notify_progress`].
+    pub(super) fn notify_progress(&self, stream: u64, watches: usize) {
+        self.shared.state.locked().synced.notify_progress(stream, watches, &self.shared.source);
     }
 
-    /// See [`Synced::tell_progress_of`].
-    pub(super) fn tell_progress_of(&self, watcher: &Arc<Watcher>) {
-        self.shared.state.locked().synced.tell_progress_of(watcher);
+    /// See [`Synced::notify_progress_of`].
+    pub(super) fn notify_progress_of(&self, watcher: &Arc<Watcher>) {
+        self.shared.state.locked().synced.notify_progress_of(watcher);
     }
 }

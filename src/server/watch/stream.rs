@@ -236,7 +236,7 @@ impl WatchStream {
     /// synced.
     pub fn request_progress(&mut self) {
         if !self.reads_history() && !self.watches.is_empty() {
-            self.hub.tell_progress(self.number, self.watches.len());
+            self.hub.notify_progress(self.number, self.watches.len());
         }
     }
 
@@ -264,7 +264,7 @@ impl WatchStream {
             }
             match self.queue.pop() {
                 Some(Item::Response(response)) => {
-                    self.note_told(&response);
+                    self.note_delivered(&response);
                     return Ok(response);
                 }
                 Some(Item::Behind { id, number, reader }) => self.fell_behind(id, number, reader),
@@ -290,7 +290,7 @@ impl WatchStream {
             return None;
         }
         let response = self.queue.pop_response()?;
-        self.note_told(&response);
+        self.note_delivered(&response);
         Some(response)
     }
 
@@ -307,12 +307,12 @@ impl WatchStream {
         let told = std::mem::take(&mut progress.told);
         for watcher in self.watches.values() {
             if watcher.progress_notify && !told.contains(&watcher.id) {
-                self.hub.tell_progress_of(watcher);
+                self.hub.notify_progress_of(watcher);
             }
         }
     }
 
-    fn note_told(&mut self, response: &WatchResponse) {
+    fn note_delivered(&mut self, response: &WatchResponse) {
         if let Some(progress) = &mut self.progress
             && let WatchResponse::Events { id, .. } = response
         {
@@ -442,7 +442,7 @@ impl WatchStream {
             self.hub.count_events(events.len());
             self.queue.count_taken(events.iter().map(|event| event.size_bytes()).sum());
         }
-        self.note_told(response);
+        self.note_delivered(response);
     }
 
     /// Adds up `size` over all events of the revision whose first part was returned last. `size`

@@ -188,19 +188,19 @@ impl Synced {
 
     /// Sends a stream a progress notification for all of its `watches`, if all are synced and none
     /// begins at a later revision. Takes the same time for any number of them.
-    pub(super) fn tell_progress(&mut self, stream: u64, watches: usize, source: &Source) {
+    pub(super) fn notify_progress(&mut self, stream: u64, watches: usize, source: &Source) {
         mutate!(ProgressEarly => {
             let revision = source.handle.with_store(Store::revision);
-            return self.tell_progress_to(stream, watches, revision);
+            return self.queue_progress(stream, watches, revision);
         });
         // Only one step, however large the backlog, so that other tasks can run.
         self.step(source);
         if let Some(told) = self.changes.as_ref().map(ChangeReader::revision) {
-            self.tell_progress_to(stream, watches, told);
+            self.queue_progress(stream, watches, told);
         }
     }
 
-    fn tell_progress_to(&mut self, stream: u64, watches: usize, told: i64) {
+    fn queue_progress(&mut self, stream: u64, watches: usize, told: i64) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         while stream.later.first().is_some_and(|(from, _)| *from <= told + 1) {
             stream.later.pop_first();
@@ -212,7 +212,7 @@ impl Synced {
     }
 
     /// Sends a watch a progress notification, if it is synced.
-    pub(super) fn tell_progress_of(&self, watcher: &Arc<Watcher>) {
+    pub(super) fn notify_progress_of(&self, watcher: &Arc<Watcher>) {
         let Some(revision) = self.changes.as_ref().map(ChangeReader::revision) else { return };
         if watcher.next() <= revision + 1 && self.index.contains(&watcher.keys, watcher) {
             let progress = WatchResponse::Progress { id: watcher.id, revision };

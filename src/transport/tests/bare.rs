@@ -49,7 +49,7 @@ impl Bare {
 impl BareStream {
     /// Waits until the member ends the stream. Returns its status.
     pub(super) async fn end(mut self) -> Result<(), Status> {
-        timeout(PATIENCE, self.replies.get_mut().message()).await.expect("ends in time").map(drop)
+        timeout(TIMEOUT, self.replies.get_mut().message()).await.expect("ends in time").map(drop)
     }
 }
 

@@ -27,7 +27,7 @@ fn survivor() -> (Member, SocketAddr) {
 fn two_members_that_never_met_accept_each_other() {
     let ([one, two], peers) = two_listeners();
     // A busy machine must not count as a failed dial.
-    let patient = |id| Config { dial_timeout: PATIENCE, ..config(id) };
+    let patient = |id| Config { dial_timeout: TIMEOUT, ..config(id) };
     let one = Member::start_with(patient(1), one, &peers, Store::default());
     let two = Member::start_with(patient(2), two, &peers, Store::default());
     until("both are connected", || {

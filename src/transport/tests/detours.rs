@@ -100,7 +100,7 @@ fn undiallable_leader_still_serves_lease_requests() {
         [3, 5].map(|lease| wire::LeaseQuestion { lease, renews: true }).to_vec();
     let ask = || {
         let (calls, questions) = (two.transport.calls(), questions.clone());
-        let asked = async move { timeout(PATIENCE, calls.lease_times(node(1), questions)).await };
+        let asked = async move { timeout(TIMEOUT, calls.lease_times(node(1), questions)).await };
         two.runtime.block_on(asked).expect("an answer in time").map_err(|status| status.code())
     };
     assert_eq!(ask(), Ok(lease_times(&questions)));

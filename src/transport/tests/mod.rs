@@ -32,7 +32,7 @@ mod votes;
 
 const CLUSTER: u64 = 0xBEE;
 /// A generous timeout.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
@@ -178,7 +178,7 @@ fn listen_again(addr: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(addr) {
             Ok(listener) => return listener,
-            Err(error) => assert!(began.elapsed() < PATIENCE, "{addr} stays taken: {error}"),
+            Err(error) => assert!(began.elapsed() < TIMEOUT, "{addr} stays taken: {error}"),
         }
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -236,7 +236,7 @@ impl Member {
     }
 
     fn next(&mut self) -> Delivery {
-        let next = self.runtime.block_on(async { timeout(PATIENCE, self.inbox.recv()).await });
+        let next = self.runtime.block_on(async { timeout(TIMEOUT, self.inbox.recv()).await });
         next.expect("something is delivered in time").unwrap()
     }
 
@@ -260,7 +260,7 @@ impl Member {
 
     /// Sends until it arrives: the first may find no stream yet.
     fn say_until_heard(&self, other: &mut Member, body: &Body) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let sent = self.say(other.id.get(), body.clone());
             if let Some(heard) = other.next_within(Duration::from_millis(50)) {
@@ -274,7 +274,7 @@ impl Member {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "in vain waited until {what}");
         std::thread::sleep(Duration::from_millis(1));
@@ -397,7 +397,7 @@ fn graceful_close_is_reported_and_drains_the_port() {
     drop(two.stop);
     // Ours end too: otherwise a connection without streams would keep the port open.
     one.transport.close();
-    two.runtime.block_on(async { timeout(PATIENCE, two.port).await.unwrap().unwrap() });
+    two.runtime.block_on(async { timeout(TIMEOUT, two.port).await.unwrap().unwrap() });
 }
 
 #[test]
@@ -500,7 +500,7 @@ fn peer_calls_do_not_keep_snapshots_alive() {
     one.kill();
     let began = Instant::now();
     while held.strong_count() > 0 {
-        assert!(began.elapsed() < PATIENCE, "something holds them");
+        assert!(began.elapsed() < TIMEOUT, "something holds them");
         std::thread::sleep(Duration::from_millis(1));
     }
     assert_eq!(calls.counts().len(), 1);

@@ -33,7 +33,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::pending::Tick;
 
 /// Maximum number of leases examined in one tick: about a millisecond of work.
-const LOOKED_AT_MAX: usize = 1024;
+const EXAMINED_MAX: usize = 1024;
 
 /// The delay before a refused proposal is repeated.
 const RETRY_TICKS: Tick = 2;
@@ -275,7 +275,7 @@ impl Lessor {
     /// The expiries and checkpoints that are due now.
     pub fn due(&mut self, now: Tick) -> Due {
         let mut due = Due::default();
-        for _ in 0..LOOKED_AT_MAX {
+        for _ in 0..EXAMINED_MAX {
             let Some((at, id)) = self.queue.first().copied().filter(|(at, _)| *at <= now) else {
                 break;
             };

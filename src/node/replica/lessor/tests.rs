@@ -149,13 +149,13 @@ fn maximum_ttl_does_not_overflow() {
 #[test]
 fn mass_expiry_is_spread_over_ticks() {
     let mut lessor = leader();
-    let many = 3 * i64::try_from(LOOKED_AT_MAX).unwrap();
+    let many = 3 * i64::try_from(EXAMINED_MAX).unwrap();
     for id in 1..=many {
         lessor.applied(LeaseChange::Granted(lease(id, 1, 0)), 0);
     }
     let counts: Vec<usize> =
         (SECOND..SECOND + 4).map(|now| lessor.due(now).expired.len()).collect();
-    assert_eq!(counts, [LOOKED_AT_MAX, LOOKED_AT_MAX, LOOKED_AT_MAX, 0]);
+    assert_eq!(counts, [EXAMINED_MAX, EXAMINED_MAX, EXAMINED_MAX, 0]);
 }
 
 #[test]

@@ -119,7 +119,7 @@ async fn multipart_response_pins_history_for_a_limited_time() {
     assert!(matches!(next(&mut stream).await, WatchResponse::Events { more: true, .. }));
     member.server.watches().release_history(Duration::ZERO);
     assert!(!member.keeps_history());
-    let end = tokio::time::timeout(PATIENCE, stream.next()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("it ends");
     assert_eq!(end.expect_err("the rest is compacted"), Error::HistoryLost);
 }
 
@@ -150,5 +150,5 @@ async fn connection_out_of_event_memory_catches_up_from_history() {
             assert!(tokio::time::timeout(wait, streams[0].next()).await.is_err());
         }
     };
-    tokio::time::timeout(PATIENCE, synced).await.expect("the watch is synced again");
+    tokio::time::timeout(TIMEOUT, synced).await.expect("the watch is synced again");
 }

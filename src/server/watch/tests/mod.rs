@@ -25,7 +25,7 @@ mod large;
 mod turns;
 
 /// Long enough for any wait, which takes milliseconds.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Member {
     machine: Arc<RwLock<Machine>>,
@@ -95,7 +95,7 @@ fn from(key: &str, range_end: &str, start_revision: i64) -> WatchRequest {
 }
 
 async fn next(stream: &mut WatchStream) -> WatchResponse {
-    let response = tokio::time::timeout(PATIENCE, stream.next()).await;
+    let response = tokio::time::timeout(TIMEOUT, stream.next()).await;
     response.expect("it comes in time").expect("the stream goes on")
 }
 
@@ -510,13 +510,13 @@ async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
     let mut patient = member.open();
     let mut led = member.server.watch(true).expect("there is a leader");
     member.change(|status| status.leader = None);
-    let end = tokio::time::timeout(PATIENCE, led.next()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, led.next()).await.expect("it ends");
     assert_eq!(end.expect_err("no leader"), Error::Request(RequestError::NoLeader));
     assert!(member.server.watch(true).is_err());
     patient.create(&from("a", "", 0));
     created(&mut patient).await;
     member.change(|status| status.shutting_down = true);
-    let end = tokio::time::timeout(PATIENCE, patient.next()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, patient.next()).await.expect("it ends");
     assert_eq!(end.expect_err("it stops"), Error::Request(RequestError::Stopped));
     assert!(member.server.watch(false).is_err());
 }
@@ -528,7 +528,7 @@ async fn streams_end_when_apply_halts() {
     stream.create(&from("a", "", 0));
     created(&mut stream).await;
     member.change(|status| status.halted_before = Some(Index(7)));
-    let end = tokio::time::timeout(PATIENCE, stream.next()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("it ends");
     assert_eq!(end.expect_err("it applies nothing"), Error::Request(RequestError::ApplyHalted));
     assert!(member.server.watch(false).is_err());
 }
