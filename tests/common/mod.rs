@@ -14,6 +14,7 @@
 )]
 
 pub mod bulk;
+#[path = "../../src/net/tls/testing.rs"]
 pub mod certificates;
 #[path = "../checkers/mod.rs"]
 pub mod checkers;

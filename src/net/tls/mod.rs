@@ -25,7 +25,6 @@ mod server;
 mod server_name;
 mod settings;
 #[cfg(test)]
-#[path = "../../../tests/common/certificates.rs"]
 mod testing;
 #[cfg(test)]
 mod tests;

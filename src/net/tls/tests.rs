@@ -192,9 +192,9 @@ async fn a_host_names_a_member_only_where_that_is_configured() {
     }
 }
 
-/// `rustls` sends only DNS names, so the client here is `openssl`. Without it the test is ignored;
-/// with `REQUIRE_OPENSSL=1` that is a failure.
+/// `rustls` sends only DNS names, so the client here is `openssl`.
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn no_server_name_ends_a_handshake() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
@@ -207,10 +207,7 @@ async fn no_server_name_ends_a_handshake() {
             command.args(["s_client", version, "-servername", server_name, "-connect", &addr]);
             command.arg("-cert").arg(&cert).arg("-key").arg(&key);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-            let Ok(mut client) = command.spawn() else {
-                assert!(std::env::var_os("REQUIRE_OPENSSL").is_none(), "no openssl");
-                return eprintln!("IGNORED: no openssl");
-            };
+            let mut client = command.spawn().expect("openssl is installed");
             let accepted = tokio::time::timeout(Duration::from_mins(1), listener.accept()).await;
             let (stream, _) = accepted.expect("in time").expect("a connection");
             let presented = PresentedCertificate::default();
