@@ -48,6 +48,9 @@ pub mod telemetry;
 
 pub mod config;
 
+#[doc(hidden)]
+pub mod compat;
+
 pub mod proto;
 
 pub mod testpoints;

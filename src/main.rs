@@ -1,8 +1,11 @@
 //! `raft-node`: environment → configuration → node → exit code.
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use raft_node::app::{self, exit, log};
+use raft_node::compat::{self, Launch};
 use raft_node::config::{self, Config};
 
 /// glibc's own allocator keeps what it once had: a member whose data shrank would stay as large as
@@ -13,8 +16,17 @@ use raft_node::config::{self, Config};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let arguments = std::env::args_os().skip(1);
-    let arguments: Vec<String> = arguments.map(|word| word.to_string_lossy().into()).collect();
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
+    let arguments: Vec<OsString> = arguments.collect();
+    if Path::new(&program).ends_with("etcd") {
+        return launch(&arguments);
+    }
+    if arguments.first().is_some_and(|command| command == "etcd") {
+        return launch(&arguments[1..]);
+    }
+    let arguments: Vec<String> =
+        arguments.iter().map(|word| word.to_string_lossy().into()).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
         [] => configured(run),
@@ -24,6 +36,25 @@ fn main() -> ExitCode {
         ["--version" | "-V" | "version"] => print(&app::version()),
         ["--help" | "-h" | "help"] => print(&config::help()),
         _ => refuse(exit::CONFIGURATION, config::USAGE),
+    }
+}
+
+/// Runs with etcd's command line.
+fn launch(arguments: &[OsString]) -> ExitCode {
+    match compat::launch(arguments, std::env::vars_os()) {
+        Ok(Launch::Run(config)) => run(&config),
+        Ok(Launch::PrintEnv { variables, warnings }) => {
+            for warning in warnings {
+                log::print(&mut std::io::stderr(), &warning);
+            }
+            print(&variables)
+        }
+        Ok(Launch::Help(text)) => print(&text),
+        // Scripts take the version from the first line.
+        Ok(Launch::Version) => {
+            print(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, app::version()))
+        }
+        Err(faults) => refuse(exit::CONFIGURATION, &faults),
     }
 }
 

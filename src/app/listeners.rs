@@ -1,25 +1,43 @@
-//! Binds both ports, so that a wrong address is reported before anything changes.
+//! Binds all ports, so that a wrong address is reported before anything changes.
 
 use std::net::{SocketAddr, TcpListener};
 
-use crate::config::Config;
+use crate::config::{Config, Endpoint};
 use crate::net::listener;
 
 use super::error::StartError;
 
-/// The listeners of both ports.
 pub(super) struct Listeners {
-    pub(super) clients: TcpListener,
+    pub(super) clients: ClientListeners,
     pub(super) peers: TcpListener,
+}
+
+/// The listeners that the runtime for clients serves.
+pub(super) struct ClientListeners {
+    pub(super) first: TcpListener,
+    pub(super) more: Vec<Endpoint<TcpListener>>,
+    pub(super) metrics: Vec<Endpoint<TcpListener>>,
 }
 
 impl Listeners {
     pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
-        Ok(Self {
-            clients: listen("RAFT_CLIENT_LISTEN", config.client_listen)?,
-            peers: listen("RAFT_PEER_LISTEN", config.peer_listen)?,
-        })
+        let clients = ClientListeners {
+            first: listen("RAFT_CLIENT_LISTEN", config.client_listen)?,
+            more: listen_all("RAFT_CLIENT_LISTEN", &config.more_client_listen)?,
+            metrics: listen_all("RAFT_METRICS_LISTEN", &config.metrics_listen)?,
+        };
+        Ok(Self { clients, peers: listen("RAFT_PEER_LISTEN", config.peer_listen)? })
     }
+}
+
+fn listen_all(
+    variable: &'static str,
+    endpoints: &[Endpoint<SocketAddr>],
+) -> Result<Vec<Endpoint<TcpListener>>, StartError> {
+    let bound = |&Endpoint { address, tls }: &Endpoint<SocketAddr>| {
+        listen(variable, address).map(|address| Endpoint { address, tls })
+    };
+    endpoints.iter().map(bound).collect()
 }
 
 fn listen(variable: &'static str, addr: SocketAddr) -> Result<TcpListener, StartError> {

@@ -1,13 +1,14 @@
 //! Loads the files for TLS and the secret of the cluster at startup, and reloads the certificates
 //! when they change.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, Endpoint};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::platform::threads::start_thread;
@@ -37,25 +38,28 @@ impl Security {
     pub(super) fn load(config: &Config) -> Result<Self, StartError> {
         let mut faults = Vec::new();
         let mut watchers = Vec::new();
-        let mut open =
-            |settings: Option<&tls::Settings>, role| match tls::Port::open(settings?, role) {
-                Ok((port, watcher)) => {
-                    if let Some(why) = port.not_valid_yet() {
-                        warn!(%why, "served; others refuse it until it is valid by their clocks");
-                    }
-                    warn_of_files(&watcher);
-                    watchers.push(watcher);
-                    Some(port)
+        let hosts = own_hosts(config);
+        let mut open = |settings: Option<&tls::Settings>, options, role| match tls::Port::open_with(
+            settings?, options, role, &hosts,
+        ) {
+            Ok((port, watcher)) => {
+                if let Some(why) = port.not_valid_yet() {
+                    warn!(%why, "served; others refuse it until it is valid by their clocks");
                 }
-                Err(fault) => {
-                    faults.push(fault.to_string());
-                    None
-                }
-            };
-        let clients = open(config.client_tls.as_ref(), Role::Clients);
-        let peers = open(config.peer_tls.as_ref(), Role::Peers);
+                warn_of_files(&watcher);
+                watchers.push(watcher);
+                Some(port)
+            }
+            Err(fault) => {
+                faults.push(fault.to_string());
+                None
+            }
+        };
+        let clients = open(config.client_tls.as_ref(), &config.client_tls_options, Role::Clients);
+        let peers = open(config.peer_tls.as_ref(), &config.peer_tls_options, Role::Peers);
         if let (Some(port), Some(settings)) = (&peers, &config.peer_tls)
             && settings.identity == PeerIdentity::Host
+            && !config.peer_tls_options.is_self_signed
             && !port.is_valid_for(config.peer_advertise.host())
         {
             let why = format!(
@@ -100,6 +104,15 @@ impl Security {
     }
 }
 
+/// The hosts for a self-signed certificate.
+fn own_hosts(config: &Config) -> Vec<String> {
+    let more = config.more_client_advertise.iter().map(|endpoint| &endpoint.address);
+    let advertised = more.chain([&config.client_advertise, &config.peer_advertise]);
+    let hosts = advertised.map(|address| address.host().trim_matches(['[', ']', '.']));
+    let hosts: BTreeSet<&str> = hosts.chain(["localhost", "127.0.0.1", "::1"]).collect();
+    hosts.into_iter().map(str::to_owned).collect()
+}
+
 fn read_secret(file: &Path) -> Result<PeerSecret, tls::Faults> {
     let fault = |what: String| tls::Faults::of("RAFT_PEER_SECRET_FILE", file, what);
     let text = std::fs::read(file).map_err(|error| fault(format!("cannot be read: {error}")))?;
@@ -137,15 +150,21 @@ fn follow(mut watchers: Vec<Watcher>) {
 /// there.
 pub(super) fn warn_of_open_ports(config: &Config) {
     let mut open = Vec::new();
-    if config.client_tls.is_none() && !config.client_listen.ip().is_loopback() {
-        open.push(format!("read and write all data at {}", config.client_listen));
+    let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
+    for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {
+        if !tls && !address.ip().is_loopback() {
+            open.push(format!("read and write all data at {address}"));
+        }
     }
-    let is_guarded = config.peer_tls.is_some() || config.peer_secret_file.is_some();
+    let verifies_peers = config.peer_tls.is_some() && !config.peer_tls_options.is_self_signed;
+    let is_guarded = verifies_peers || config.peer_secret_file.is_some();
     if !is_guarded && !config.peer_listen.ip().is_loopback() {
         open.push(format!("join the cluster, or disturb it, at {}", config.peer_listen));
     }
     if !open.is_empty() {
         let can = open.join(", and ");
-        warn!("no TLS: any host on the network can {can} (docs/security.md)");
+        let lack =
+            if config.peer_tls_options.is_self_signed { "no verified TLS" } else { "no TLS" };
+        warn!("{lack}: any host on the network can {can} (docs/security.md)");
     }
 }

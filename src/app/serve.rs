@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -16,7 +18,7 @@ use tracing::{error, info};
 use crate::admin;
 use crate::api;
 use crate::api::ClientConnection;
-use crate::config::{AutoCompaction, Config};
+use crate::config::{AutoCompaction, Config, Endpoint};
 use crate::gateway;
 use crate::net::dial;
 use crate::net::listener::{
@@ -39,13 +41,16 @@ use super::advice::Advice;
 use super::bootstrap::import;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
+use super::listeners::ClientListeners;
 use super::peer_calls::CallsByTransport;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::security::Security;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::survey::{self, SurveyParts};
-use super::tasks::{backups, load, memory, preferred_leader, publish, scrub, traces};
+use super::tasks::{
+    backups, load, memory, metrics_port, preferred_leader, publish, scrub, systemd, traces,
+};
 use super::{authentication, exit};
 
 /// Most long lists that wait to be sorted or freed.
@@ -169,13 +174,13 @@ fn transport_config(
     let mut settings = transport::Config::new(identity.cluster_id, identity.node_id);
     settings.introduction = transport::Introduction {
         name: config.node_name.clone(),
-        client_addr: config.client_advertise.to_string(),
+        client_addr: config.published_client_addrs(),
     };
     settings.directory_id = network.directories.own().0;
     settings.left_clusters.clone_from(&network.left);
     settings.id_without_data = config.cluster_id();
     security.apply(&mut settings);
-    settings.be_patient(Duration::from_millis(config.election_timeout_max_ms));
+    settings.scale_timeouts(Duration::from_millis(config.election_timeout_max_ms));
     settings
 }
 
@@ -192,7 +197,7 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn start(
         config: &Config,
-        listener: TcpListener,
+        listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
         peer_calls: Arc<OnceLock<PeerCalls>>,
@@ -200,10 +205,15 @@ impl Clients {
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime())?;
-        let connections = Connections::of_clients(&config.client_limits, metrics.clients.clone());
-        let limits = IntakeLimits::of_clients(&config.client_limits);
-        let incoming = Incoming::new(&runtime, listener, connections, limits, client_connection)?
-            .with_tls("clients", security.clients.clone())?;
+        let ClientListeners { first, more, metrics: for_metrics } = listeners;
+        let first = Endpoint { address: first, tls: security.clients.is_some() };
+        let mut incoming = Vec::new();
+        for Endpoint { address, tls } in [first].into_iter().chain(more) {
+            let slots = Connections::of_clients(&config.client_limits, metrics.clients.clone());
+            let limits = IntakeLimits::of_clients(&config.client_limits);
+            let plain = Incoming::new(&runtime, address, slots, limits, client_connection)?;
+            incoming.push(plain.with_tls("clients", security.clients.clone().filter(|_| tls))?);
+        }
         let names = allowed_names(config);
         runtime.spawn(memory::give_back());
         runtime.spawn(publish::publish(handle.clone(), publish::attributes(config)));
@@ -216,6 +226,7 @@ impl Clients {
         let progress_interval = Duration::from_millis(config.watch_progress_interval_ms);
         let operations = server::Server::new(handle.clone(), memory)
             .with_watch_memory(config.client_limits.watch_memory_bytes)
+            .with_txn_ops_max(config.max_txn_ops)
             .with_progress_interval(progress_interval);
         let calls = Arc::new(CallsByTransport::new(Arc::clone(&peer_calls)));
         let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
@@ -225,12 +236,16 @@ impl Clients {
             authentication::tokens(config, security.dialer())?,
             authentication::passwords(config)?,
         );
-        let operations = operations.with_authentication(tokens, passwords);
+        let mut operations = operations.with_authentication(tokens, passwords);
+        if let Some(password) = authentication::root_password(config)? {
+            operations = operations.awaiting_root();
+            runtime.spawn(operations.clone().create_root(password));
+        }
         runtime.spawn(operations.leases().clone().run());
         runtime.spawn(operations.watches().clone().run());
         runtime.spawn(operations.health().clone().run());
         runtime.spawn(operations.clone().keep_alarms());
-        runtime.spawn(operations.clone().give_up_places());
+        runtime.spawn(operations.clone().delete_abandoned_keys());
         runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms));
         if let Some(retention) = retention(config) {
             runtime.spawn(operations.clone().compact_automatically(retention));
@@ -242,6 +257,7 @@ impl Clients {
         let scrape = scrape(operations.clone(), metrics, peer_calls, security.clone());
         let checks = metrics.health_checks.clone();
         let pages = admin::counting_router(operations.clone(), overview, VERSIONS, scrape, checks);
+        metrics_port::start(&runtime, for_metrics, &pages, security.clients.as_ref())?;
         let http = |calls: api::Multiplexer| {
             let message_bytes_max = calls.message_bytes_max();
             pages.merge(gateway::router(calls, message_bytes_max))
@@ -253,24 +269,28 @@ impl Clients {
         let logs = api::CallLogs { audit, slow, traces: traces.clone() };
         let service = api::client_service(operations, http, rpcs, names, schemes, logs)
             .with_memory(config.client_limits.request_memory_bytes, metrics);
-        tell_where(config);
+        log_listen_addresses(config);
+        if config.notifies_systemd {
+            runtime.spawn(systemd::notify(handle));
+        }
         Ok(Self::serve(runtime, service, incoming, traces)?)
     }
 
     fn serve(
         runtime: Runtime,
         service: api::ClientService,
-        incoming: Incoming<ClientConnection>,
+        incoming: Vec<Incoming<ClientConnection>>,
         traces: Option<Tracer>,
     ) -> Result<Self, SystemError> {
         let (drain, drain_asked) = oneshot::channel();
         let (done, drained) = thread_channel::channel();
         let (end, ended) = oneshot::channel();
         let thread = start_thread("clients", move || {
-            let asked = async { drop(drain_asked.await) };
+            let asked = async { drop(drain_asked.await) }.shared();
+            let serve = move |one| api::serve_http(service.clone(), one, asked.clone());
             runtime.block_on(async {
                 tokio::select! {
-                    () = api::serve_http(service, incoming, asked) => {}
+                    _ = join_all(incoming.into_iter().map(serve)) => {}
                     Ok(()) = ended => {}
                 }
             });
@@ -357,7 +377,13 @@ fn client_connection(
     connection.with_address(remote_addr(stream)).with_certificate(certificate)
 }
 
-fn tell_where(config: &Config) {
+fn log_listen_addresses(config: &Config) {
+    for Endpoint { address, tls } in &config.more_client_listen {
+        info!(%address, tls, "also listening for clients");
+    }
+    for Endpoint { address, tls } in &config.metrics_listen {
+        info!(%address, tls, "listening for probes and metrics");
+    }
     info!(
         clients = %config.client_listen,
         peers = %config.peer_listen,

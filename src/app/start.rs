@@ -173,6 +173,6 @@ fn identity(config: &Config, bootstrap: &Bootstrap) -> driver::Identity {
 /// so that comes from the configuration.
 fn name_members(members: &Members, config: &Config, membership: &Configuration) {
     members.set(membership);
-    let (name, client_addr) = (config.node_name.clone(), config.client_advertise.to_string());
+    let (name, client_addr) = (config.node_name.clone(), config.published_client_addrs());
     members.introduce(NodeId::from(config.node_id), name, client_addr);
 }

@@ -1,9 +1,13 @@
 //! Variables for authentication: password hashing, tokens, and the audit log.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Reader, value};
+
+pub(crate) const ROOT_PASSWORD: &str = "RAFT_ROOT_PASSWORD";
+pub(crate) const ROOT_PASSWORD_FILE: &str = "RAFT_ROOT_PASSWORD_FILE";
 
 const BCRYPT_COST_MIN: u64 = 4;
 const BCRYPT_COST_MAX: u64 = 31;
@@ -14,20 +18,20 @@ const JWT_TTL: Duration = Duration::from_mins(5);
 /// Writes the lines of the audit log to the standard output.
 const STANDARD_OUTPUT: &str = "-";
 
-/// How clients prove who they are.
+/// The settings for logins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authentication {
-    /// Twice the work for a password with each step (`RAFT_BCRYPT_COST`).
+    /// Each step doubles the time to hash a password (`RAFT_BCRYPT_COST`).
     pub bcrypt_cost: u32,
-    /// How long a token counts after its last use, in milliseconds (`RAFT_AUTH_TOKEN_TTL_MS`).
+    /// How long a token is valid after its last use, in milliseconds (`RAFT_AUTH_TOKEN_TTL_MS`).
     pub token_ttl_ms: u64,
-    /// What tokens are (`RAFT_AUTH_TOKEN`).
+    /// The kind of tokens (`RAFT_AUTH_TOKEN`).
     pub token: TokenKind,
     /// Where a line goes for each administrative call (`RAFT_AUDIT_LOG`).
     pub audit_log: Option<AuditLog>,
 }
 
-/// What a token is.
+/// The kind of token that a login returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenKind {
     /// Signed by the cluster.
@@ -36,11 +40,11 @@ pub enum TokenKind {
     Jwt {
         /// The algorithm, by its name in RFC 7518.
         sign_method: String,
-        /// The file of the key that checks.
+        /// The file of the key that verifies.
         public_key: Option<PathBuf>,
         /// The file of the key that signs, or of the secret.
         private_key: Option<PathBuf>,
-        /// For how long a token counts.
+        /// How long a token is valid.
         ttl: Duration,
     },
 }
@@ -52,6 +56,33 @@ pub enum AuditLog {
     StandardOutput,
     /// To the end of a file.
     File(PathBuf),
+}
+
+/// The password with which a new cluster turns authentication on. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub enum RootPassword {
+    /// `RAFT_ROOT_PASSWORD`.
+    Text(String),
+    /// `RAFT_ROOT_PASSWORD_FILE`.
+    File(PathBuf),
+}
+
+impl fmt::Debug for RootPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(_) => f.write_str("Text"),
+            Self::File(path) => f.debug_tuple("File").field(path).finish(),
+        }
+    }
+}
+
+pub(super) fn root_password(reader: &mut Reader) -> Option<RootPassword> {
+    let text = reader.raw(ROOT_PASSWORD).map(RootPassword::Text);
+    let file = reader.raw(ROOT_PASSWORD_FILE).map(|path| RootPassword::File(path.into()));
+    if text.is_some() && file.is_some() {
+        reader.fault(ROOT_PASSWORD_FILE, format!("either this or {ROOT_PASSWORD}"));
+    }
+    text.or(file)
 }
 
 pub(super) fn read(reader: &mut Reader) -> Option<Authentication> {
@@ -104,7 +135,10 @@ fn token_kind(raw: &str) -> Result<TokenKind, String> {
 }
 
 /// A duration as Go writes it: numbers with units, such as `1.5h` or `1m30s500ms`.
-fn go_duration(raw: &str) -> Option<Duration> {
+pub(crate) fn go_duration(raw: &str) -> Option<Duration> {
+    if raw == "0" {
+        return Some(Duration::ZERO);
+    }
     let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
     let (mut rest, mut total_s) = (raw.strip_prefix('+').unwrap_or(raw), 0.0);
     while !rest.is_empty() {
@@ -137,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lifetime_of_a_token_is_a_duration_of_go() {
+    fn jwt_ttl_takes_go_durations() {
         let ttl_ms = |ttl: &str| match token_kind(&format!("jwt,sign-method=HS256,ttl={ttl}")) {
             Ok(TokenKind::Jwt { ttl, .. }) => Some(ttl.as_millis()),
             _ => None,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use crate::net::address::HostPort;
 
+use super::addresses::{self, Endpoint, Listen};
 use super::{
     AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, member_id, memory,
     reachable, recovery, security, traces, value,
@@ -25,14 +26,16 @@ const LOG_CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// An entry with such a request must fit a frame of the transport.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
+/// The maximum is the one that the state machine enforces.
+const TXN_OPS: RangeInclusive<u64> = 1..=32 << 10;
 const RESPONSE_MEMORY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 30;
 const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
 /// The whole configuration; `None` only if a fault was noted.
 pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Config> {
-    // Each of these notes its own faults; only then may the first missing one end the reading.
+    // Everything is read before the first `?`, so that all faults are reported at once.
     let identity = identity(reader);
-    let addresses = addresses(reader);
+    let listen = addresses::listen(reader);
     let timing = timing(reader);
     let memory_limit = memory::read(reader, cgroup_limit);
     let limits = limits(reader, memory_limit);
@@ -52,12 +55,13 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
     let traces = traces::read(reader);
-    let members = members(reader, identity.as_ref(), addresses.as_ref());
+    let members = members(reader, identity.as_ref(), listen.as_ref());
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id));
+    let root_password = auth::root_password(reader);
 
-    let (identity, addresses, timing, limits) = (identity?, addresses?, timing?, limits?);
+    let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);
     let members = members?;
-    warn_of_unreachable_peer_port(reader, addresses.peer_listen, &members);
+    warn_of_unreachable_peer_port(reader, listen.peers, &members);
     Some(Config {
         node_id: identity.id,
         node_id_is_auto: identity.is_auto,
@@ -74,13 +78,18 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
         join: members.join,
         replaces: members.replaces,
         peer_overrides: members.peer_overrides,
-        peer_listen: addresses.peer_listen,
+        peer_listen: listen.peers,
         peer_advertise: members.peer_advertise,
-        client_listen: addresses.client_listen,
+        client_listen: listen.clients,
+        more_client_listen: listen.more_clients,
+        metrics_listen: listen.metrics,
         client_advertise: members.client_advertise,
+        more_client_advertise: members.more_client_advertise,
         allowed_hosts: allowed_hosts.unwrap_or_default(),
         client_tls: security.clients,
         peer_tls: security.peers,
+        client_tls_options: security.client_options,
+        peer_tls_options: security.peer_options,
         peer_secret_file: security.peer_secret_file,
         cluster_token: cluster_token?,
         heartbeat_interval_ms: timing.heartbeat_ms,
@@ -96,13 +105,16 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
         client_limits: client_limits?,
         auto_compaction: auto_compaction?,
         authentication: authentication?,
+        root_password,
         log_cache_bytes: limits.log_cache_bytes,
         max_request_bytes: limits.max_request_bytes,
+        max_txn_ops: limits.max_txn_ops,
         shutdown_grace_ms: limits.shutdown_grace_ms,
         log_filter: log_filter?,
         log_format: log_format?,
         slow_request_ms: limits.slow_request_ms,
         traces,
+        notifies_systemd: reader.has_notify_socket,
         warnings: std::mem::take(&mut reader.warnings),
     })
 }
@@ -144,51 +156,6 @@ fn identity(reader: &mut Reader) -> Option<Identity> {
     name.map(|name| Identity { id: member_id(&name), is_auto: true, name })
 }
 
-struct Addresses {
-    peer_listen: SocketAddr,
-    client_listen: SocketAddr,
-}
-
-fn addresses(reader: &mut Reader) -> Option<Addresses> {
-    schemes(reader);
-    let peer_listen = reader.get("RAFT_PEER_LISTEN", value::listen);
-    let client_listen = reader.get("RAFT_CLIENT_LISTEN", value::listen);
-    let (peer_listen, client_listen) = (peer_listen?, client_listen?);
-    let same_ip = peer_listen.ip() == client_listen.ip()
-        || peer_listen.ip().is_unspecified()
-        || client_listen.ip().is_unspecified();
-    if same_ip && peer_listen.port() == client_listen.port() {
-        let name = "RAFT_CLIENT_LISTEN";
-        reader.fault(name, format!("another port than RAFT_PEER_LISTEN={peer_listen}"));
-    }
-    Some(Addresses { peer_listen, client_listen })
-}
-
-/// A URL must not promise TLS to a port without it, nor the reverse.
-fn schemes(reader: &mut Reader) {
-    let of_clients = ["RAFT_CLIENT_LISTEN", "RAFT_CLIENT_ADVERTISE"];
-    let of_peers = [
-        "RAFT_PEER_LISTEN",
-        "RAFT_PEER_ADVERTISE",
-        "RAFT_PEERS",
-        "RAFT_JOIN",
-        "RAFT_PEER_OVERRIDES",
-    ];
-    let ports = [(&of_clients[..], "RAFT_TLS_CERT_FILE"), (&of_peers, "RAFT_PEER_TLS_CERT_FILE")];
-    for (names, certificate) in ports {
-        let (wrong, expected) = if reader.is_set(certificate) {
-            ("http", format!("https:// or no scheme: {certificate} turns TLS on"))
-        } else {
-            ("https", format!("{certificate} beside it: https:// alone does not turn TLS on"))
-        };
-        for name in names {
-            if reader.has_scheme(name, wrong) {
-                reader.fault(name, &expected);
-            }
-        }
-    }
-}
-
 /// Warns if the peer port is probably not where the others dial. A proxy may stand between the two,
 /// so that is no error.
 fn warn_of_unreachable_peer_port(reader: &mut Reader, listen: SocketAddr, members: &Members) {
@@ -215,21 +182,22 @@ struct Members {
     peer_overrides: Vec<Peer>,
     peer_advertise: HostPort,
     client_advertise: HostPort,
+    more_client_advertise: Vec<Endpoint<HostPort>>,
 }
 
-/// The first members, or those to join, and the addresses that are told of this one: what is not
-/// set follows from the listen addresses, for a node that is a cluster of its own.
+/// The initial members or the cluster to join, and the advertised addresses. Their defaults follow
+/// from the listen addresses.
 fn members(
     reader: &mut Reader,
     identity: Option<&Identity>,
-    addresses: Option<&Addresses>,
+    listen: Option<&Listen>,
 ) -> Option<Members> {
     let peers = reader.get("RAFT_PEERS", value::peers);
     let join = reader.get("RAFT_JOIN", value::join);
     let replaces = reader.get("RAFT_REPLACES", value::node_id);
     let peer_overrides = reader.get("RAFT_PEER_OVERRIDES", value::peers).unwrap_or_default();
     let peer_advertise = reader.get("RAFT_PEER_ADVERTISE", value::advertise);
-    let client_advertise = reader.get("RAFT_CLIENT_ADVERTISE", value::advertise);
+    let advertised = addresses::advertised(reader);
     let id = identity?.id;
     if peer_overrides.iter().any(|peer| peer.id == id) {
         reader.fault("RAFT_PEER_OVERRIDES", format!("other members than RAFT_NODE_ID={id}"));
@@ -240,7 +208,7 @@ fn members(
         reader.fault("RAFT_NODE_ID", "an id that no member of the cluster to join ever had");
     }
     if joins {
-        joining(reader, addresses);
+        check_joining(reader, listen);
     } else if reader.is_set("RAFT_REPLACES") {
         let expected = "it together with RAFT_JOIN, and on a machine that is no initial member";
         reader.fault("RAFT_REPLACES", expected);
@@ -252,37 +220,35 @@ fn members(
         let expected = format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN beside it");
         reader.fault("RAFT_PEERS", expected);
     }
-    let addresses = addresses?;
+    let listen = listen?;
     let peer_advertise = peer_advertise
         .or_else(|| own_entry.map(|peer| peer.addr))
-        .unwrap_or_else(|| reachable(addresses.peer_listen));
-    let client_advertise = client_advertise
-        .unwrap_or_else(|| client_address(addresses.client_listen, &peer_advertise));
+        .unwrap_or_else(|| reachable(listen.peers));
+    let (client_advertise, more_client_advertise) =
+        addresses::with_default(reader, advertised, listen, &peer_advertise);
     let peers = match peers {
         _ if joins => Vec::new(),
         Some(peers) => peers,
         None => vec![Peer { id, addr: peer_advertise.clone() }],
     };
     let join = join.unwrap_or_default();
-    Some(Members { peers, join, replaces, peer_overrides, peer_advertise, client_advertise })
+    Some(Members {
+        peers,
+        join,
+        replaces,
+        peer_overrides,
+        peer_advertise,
+        client_advertise,
+        more_client_advertise,
+    })
 }
 
-/// What a node that joins must say.
-fn joining(reader: &mut Reader, addresses: Option<&Addresses>) {
-    let everywhere = addresses.is_some_and(|addresses| addresses.peer_listen.ip().is_unspecified());
+fn check_joining(reader: &mut Reader, listen: Option<&Listen>) {
+    let everywhere = listen.is_some_and(|listen| listen.peers.ip().is_unspecified());
     if everywhere && !reader.is_set("RAFT_PEER_ADVERTISE") {
         let expected = "host:port by which the members of the cluster to join reach this one";
         reader.fault("RAFT_PEER_ADVERTISE", expected);
     }
-}
-
-/// Clients cannot dial "every interface": the host by which peers know us is the better guess.
-fn client_address(client_listen: SocketAddr, peer_advertise: &HostPort) -> HostPort {
-    if !client_listen.ip().is_unspecified() {
-        return reachable(client_listen);
-    }
-    let address = format!("{}:{}", peer_advertise.host(), client_listen.port());
-    address.parse().expect("a host and a port")
 }
 
 struct Timing {
@@ -306,7 +272,7 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
     } else {
         election_min_ms + election_min_ms.max(heartbeat_ms)
     };
-    // One late heartbeat must not cost a healthy leader its office.
+    // One late heartbeat must not depose a healthy leader.
     let least = 2 * heartbeat_ms;
     if election_min_ms < least {
         reader.fault(
@@ -314,7 +280,7 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
             format!("at least {least}, twice RAFT_HEARTBEAT_INTERVAL_MS={heartbeat_ms}"),
         );
     }
-    // Without a spread, members that lost their leader would stand for election together.
+    // Without a spread, members that lost their leader would campaign at the same time.
     let least = election_min_ms + heartbeat_ms;
     if election_max_ms < least {
         reader.fault(
@@ -337,6 +303,7 @@ struct Limits {
     quota_bytes: u64,
     log_cache_bytes: usize,
     max_request_bytes: usize,
+    max_txn_ops: usize,
     response_memory_bytes: u64,
     shutdown_grace_ms: u64,
     watch_progress_interval_ms: u64,
@@ -349,6 +316,8 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     let max_request_bytes = reader.get("RAFT_MAX_REQUEST_BYTES", |raw| {
         value::size(REQUEST_BYTES_MIN..=REQUEST_BYTES_MAX, raw)
     });
+    let max_txn_ops =
+        reader.get("RAFT_MAX_TXN_OPS", |raw| value::integer(TXN_OPS, "operations", raw));
     let four_requests = 4 * max_request_bytes.unwrap_or(0);
     let mut budget = |name, least: u64, bounds: RangeInclusive<u64>| {
         memory.budget(reader, name, least.max(*bounds.start()), |raw| value::size(bounds, raw))
@@ -391,6 +360,7 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
         response_memory_bytes,
         log_cache_bytes: usize::try_from(log_cache_bytes?).expect("bounded by 16 GiB"),
         max_request_bytes: usize::try_from(max_request_bytes).expect("bounded by 16 MiB"),
+        max_txn_ops: usize::try_from(max_txn_ops?).expect("bounded by 32,768"),
         shutdown_grace_ms: shutdown_grace_ms?,
         watch_progress_interval_ms: watch_progress_interval_ms?,
         corrupt_check_interval_ms: corrupt_check_interval_ms?,

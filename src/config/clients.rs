@@ -27,7 +27,7 @@ pub struct ClientLimits {
     pub request_memory_bytes: u64,
     /// Memory in bytes for all watches (`RAFT_WATCH_MEMORY_BYTES`).
     pub watch_memory_bytes: usize,
-    /// How long a connection may take to say what it speaks, in milliseconds
+    /// The time limit for the first bytes of a connection, in milliseconds
     /// (`RAFT_CLIENT_OPENING_TIMEOUT_MS`).
     pub opening_timeout_ms: u64,
     /// How long a client may read nothing of what is sent to it, in milliseconds

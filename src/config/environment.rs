@@ -19,6 +19,7 @@ use super::{Fault, PREFIX, names, value};
 const ETCD_PREFIX: &str = "ETCD_";
 const LOG: &str = "RAFT_LOG";
 const RUST_LOG: &str = "RUST_LOG";
+const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// What the environment contains for this program.
 #[derive(Default)]
@@ -27,6 +28,7 @@ pub(super) struct Environment {
     pub(super) set: BTreeMap<&'static str, String>,
     pub(super) faults: Vec<Fault>,
     pub(super) warnings: Vec<String>,
+    pub(super) has_notify_socket: bool,
 }
 
 impl Environment {
@@ -35,7 +37,8 @@ impl Environment {
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
             .filter(|(_, value)| !value.is_empty())
             .collect();
-        let mut found = Self::default();
+        let has_notify_socket = pairs.contains_key(NOTIFY_SOCKET);
+        let mut found = Self { has_notify_socket, ..Self::default() };
         let mut of_etcd = Vec::new();
         for (name, value) in &pairs {
             let text = value.to_string_lossy();
@@ -58,7 +61,7 @@ impl Environment {
             // Names only: ETCD_ROOT_PASSWORD is among them.
             found.warnings.push(format!(
                 "etcd's settings are ignored: {}. Members, data directory, TLS and users are not \
-                 what they say. Set RAFT_* variables instead (docs/configuration.md)",
+                 what they say. Set RAFT_* variables instead, or run `raft-node etcd`",
                 of_etcd.join(", ")
             ));
         }
@@ -79,6 +82,7 @@ impl Environment {
             },
             Kind::Literal => self.literal(name, raw),
             Kind::Path => self.path(name, raw),
+            Kind::Secret => raw,
         };
         if !value.is_empty() {
             self.set.insert(name, value.to_owned());

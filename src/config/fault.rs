@@ -20,6 +20,9 @@ pub struct Fault {
 
 impl Fault {
     pub(super) fn new(variable: &str, value: &str, expected: impl Into<String>) -> Self {
+        // By its name, so that a misspelt variable hides its value too.
+        let is_secret = variable.contains("PASS") && !variable.ends_with("_FILE");
+        let value = if is_secret { "…" } else { value };
         Self {
             variable: variable.to_owned(),
             value: value.to_owned(),
@@ -64,7 +67,7 @@ pub struct Faults(Vec<Fault>);
 
 impl Faults {
     pub(super) fn new(faults: Vec<Fault>) -> Self {
-        assert!(!faults.is_empty(), "a refusal without a reason");
+        assert!(!faults.is_empty(), "there must be a fault");
         Self(faults)
     }
 

@@ -1,5 +1,5 @@
-//! The configuration: environment variables, and nothing else. This is the only module that reads
-//! the environment.
+//! The configuration: environment variables, and nothing else. [`compat`](crate::compat)
+//! translates etcd's flags to them.
 //!
 //! A node does not start with a wrong configuration. All errors are reported at once, each in one
 //! line with the variable, its value and what was expected. An unknown variable is an error too,
@@ -12,6 +12,7 @@
 //! Deliberately absent: flags that configure, configuration files, and resolving names. Errors in a
 //! file that a variable names are reported by the module that reads it.
 
+mod addresses;
 mod auth;
 mod backups;
 mod cgroup;
@@ -42,7 +43,8 @@ use crate::net::tls;
 
 use environment::Environment;
 
-pub use auth::{AuditLog, Authentication, TokenKind};
+pub use addresses::Endpoint;
+pub use auth::{AuditLog, Authentication, RootPassword, TokenKind};
 pub use backups::Backups;
 pub use clients::ClientLimits;
 pub use fault::{Fault, Faults};
@@ -53,10 +55,14 @@ pub use usage::{USAGE, help};
 pub use value::{AutoCompaction, LogFormat};
 pub use variables::{VARIABLES, Variable};
 
+pub(crate) use auth::{ROOT_PASSWORD, ROOT_PASSWORD_FILE, go_duration};
+pub(crate) use names::{injected_for_a_service, nearest};
+pub(crate) use value::switch;
+
 /// Every variable begins with this.
 pub const PREFIX: &str = "RAFT_";
 
-/// One of the first members of the cluster.
+/// An initial member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     /// The member's id.
@@ -65,7 +71,7 @@ pub struct Peer {
     pub addr: HostPort,
 }
 
-/// What one node is told about itself and its cluster: complete, checked, consistent.
+/// The validated settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This member (`RAFT_NODE_ID`).
@@ -75,12 +81,12 @@ pub struct Config {
     pub node_id_is_auto: bool,
     /// The name shown to people (`RAFT_NODE_NAME`).
     pub node_name: String,
-    /// The first members, this node among them, ascending by id (`RAFT_PEERS`). None, if it joins.
+    /// The initial members including this one, ascending by id (`RAFT_PEERS`). Empty if it joins.
     pub peers: Vec<Peer>,
-    /// Peer addresses of the running cluster (`RAFT_JOIN`), which a node without data asks to take
-    /// it in. A first member does so only if it has lost its data.
+    /// Peer addresses of the running cluster (`RAFT_JOIN`), through which a node without data
+    /// joins. An initial member uses them only if it has lost its data.
     pub join: Vec<HostPort>,
-    /// The member whose place it takes when it joins (`RAFT_REPLACES`).
+    /// The member that it replaces when it joins (`RAFT_REPLACES`).
     pub replaces: Option<NonZeroU64>,
     /// Where members are dialled in place of what the log says (`RAFT_PEER_OVERRIDES`).
     pub peer_overrides: Vec<Peer>,
@@ -88,16 +94,26 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     /// Where the other members reach this one (`RAFT_PEER_ADVERTISE`).
     pub peer_advertise: HostPort,
-    /// Where the client port is bound (`RAFT_CLIENT_LISTEN`).
+    /// Where the client port is bound, with TLS if there is any (`RAFT_CLIENT_LISTEN`).
     pub client_listen: SocketAddr,
-    /// Where clients are told that they reach it (`RAFT_CLIENT_ADVERTISE`).
+    /// The other addresses in that variable.
+    pub more_client_listen: Vec<Endpoint<SocketAddr>>,
+    /// Where clients reach `client_listen` (`RAFT_CLIENT_ADVERTISE`).
     pub client_advertise: HostPort,
+    /// The other addresses in that variable.
+    pub more_client_advertise: Vec<Endpoint<HostPort>>,
+    /// Where only probes and metrics are served (`RAFT_METRICS_LISTEN`).
+    pub metrics_listen: Vec<Endpoint<SocketAddr>>,
     /// More names by which browsers may call the client port, or `*` (`RAFT_ALLOWED_HOSTS`).
     pub allowed_hosts: Vec<String>,
     /// TLS on the client port (`RAFT_TLS_*`).
     pub client_tls: Option<tls::Settings>,
     /// TLS between members (`RAFT_PEER_TLS_*`).
     pub peer_tls: Option<tls::Settings>,
+    /// The options of `client_tls`.
+    pub client_tls_options: tls::Options,
+    /// The options of `peer_tls`.
+    pub peer_tls_options: tls::Options,
     /// The file with the secret that members share (`RAFT_PEER_SECRET_FILE`).
     pub peer_secret_file: Option<PathBuf>,
     /// Log, snapshots, votes and identity (`RAFT_DATA_DIR`).
@@ -120,9 +136,9 @@ pub struct Config {
     pub cluster_token: String,
     /// Milliseconds between a leader's heartbeats (`RAFT_HEARTBEAT_INTERVAL_MS`).
     pub heartbeat_interval_ms: u64,
-    /// Least milliseconds of silence before a pre-vote (`RAFT_ELECTION_TIMEOUT_MIN_MS`).
+    /// The shortest election timeout in milliseconds (`RAFT_ELECTION_TIMEOUT_MIN_MS`).
     pub election_timeout_min_ms: u64,
-    /// Most milliseconds of silence before a pre-vote (`RAFT_ELECTION_TIMEOUT_MAX_MS`).
+    /// The longest election timeout in milliseconds (`RAFT_ELECTION_TIMEOUT_MAX_MS`).
     pub election_timeout_max_ms: u64,
     /// Whether this member asks for leadership (`RAFT_PREFERRED_LEADER`).
     pub preferred_leader: bool,
@@ -134,6 +150,8 @@ pub struct Config {
     pub log_cache_bytes: usize,
     /// Largest client request in bytes (`RAFT_MAX_REQUEST_BYTES`).
     pub max_request_bytes: usize,
+    /// The maximum length of each list in a transaction (`RAFT_MAX_TXN_OPS`).
+    pub max_txn_ops: usize,
     /// Between two notifications of progress, in milliseconds (`RAFT_WATCH_PROGRESS_INTERVAL_MS`).
     pub watch_progress_interval_ms: u64,
     /// Between two comparisons of all members' data, in milliseconds; 0 for none
@@ -142,13 +160,15 @@ pub struct Config {
     /// Between two readings of the data directory, in milliseconds; 0 for none
     /// (`RAFT_SCRUB_INTERVAL_MS`).
     pub scrub_interval_ms: u64,
-    /// What clients may take of this member: each field names its variable.
+    /// The limits of the client port.
     pub client_limits: ClientLimits,
     /// Which history is kept (`RAFT_AUTO_COMPACTION_MODE`, `RAFT_AUTO_COMPACTION_RETENTION`).
     pub auto_compaction: AutoCompaction,
-    /// How clients prove who they are, and what is noted of them.
+    /// Passwords, tokens and the audit log.
     pub authentication: Authentication,
-    /// What the large responses under way may hold, in bytes (`RAFT_RESPONSE_MEMORY_BYTES`).
+    /// Turns authentication on in a new cluster.
+    pub root_password: Option<RootPassword>,
+    /// Memory in bytes for large responses in progress (`RAFT_RESPONSE_MEMORY_BYTES`).
     pub response_memory_bytes: u64,
     /// The longest that a stop by SIGTERM may take, in milliseconds (`RAFT_SHUTDOWN_GRACE_MS`).
     pub shutdown_grace_ms: u64,
@@ -156,20 +176,29 @@ pub struct Config {
     pub log_filter: String,
     /// How a log line is written (`RAFT_LOG_FORMAT`).
     pub log_format: LogFormat,
-    /// From how many milliseconds on a request is logged as slow; 0 for none
+    /// The milliseconds from which a request is logged as slow; 0 for none
     /// (`RAFT_SLOW_REQUEST_MS`).
     pub slow_request_ms: u64,
     /// Where traces of requests go, if they are made (`RAFT_TRACING_*`).
     pub traces: Option<Traces>,
-    /// What is valid in the environment but probably not meant, one line each for the log.
+    /// Whether systemd waits for a notification (`NOTIFY_SOCKET`).
+    pub notifies_systemd: bool,
+    /// Settings that are valid but probably not intended, one line each for the log.
     pub warnings: Vec<String>,
 }
 
 impl Config {
     /// The configuration in this process's environment, under the memory limit of its cgroup.
     pub fn from_env() -> Result<Self, Faults> {
+        Self::for_this_process(std::env::vars_os())
+    }
+
+    /// The configuration in `pairs`, under the memory limit of this process's cgroup.
+    pub(crate) fn for_this_process(
+        pairs: impl Iterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, Faults> {
         let memory_limit = cgroup::memory_limit(|path| std::fs::read_to_string(path).ok());
-        Self::from_os_pairs(std::env::vars_os(), memory_limit)
+        Self::from_os_pairs(pairs, memory_limit)
     }
 
     /// The configuration in `pairs` of name and value, as if they were the whole environment.
@@ -196,14 +225,14 @@ impl Config {
         let mut reader = Reader::new(Environment::collect(pairs));
         let read = check::read(&mut reader, cgroup_limit);
         if reader.faults.is_empty() {
-            Ok(read.expect("a value that cannot be had leaves a fault"))
+            Ok(read.expect("a missing value leaves a fault"))
         } else {
             Err(Faults::new(reader.faults))
         }
     }
 
     /// The id of the cluster that the first members form, equal on all of its members and in their
-    /// data directories. One who joins is told it.
+    /// data directories. A node that joins gets it from the cluster.
     ///
     /// FNV-1a (64 bits) over a version tag, the token's length and bytes, and the ids of the first
     /// members in ascending order, each as eight little-endian bytes; then the 64-bit finaliser of
@@ -227,6 +256,12 @@ impl Config {
     /// Where this machine reaches the client port.
     pub fn client_loopback(&self) -> HostPort {
         reachable(self.client_listen)
+    }
+
+    /// All advertised client addresses, in the form in which the log has them.
+    pub(crate) fn published_client_addrs(&self) -> String {
+        let has_tls = self.client_tls.is_some();
+        addresses::published(&self.client_advertise, &self.more_client_advertise, has_tls)
     }
 
     /// The peer addresses of the other members that are configured, each once.
@@ -305,19 +340,20 @@ impl Provider for Defaults {
     }
 }
 
-/// Reads one variable at a time and remembers every fault.
+/// Reads one variable at a time and collects the faults.
 struct Reader {
     figment: Figment,
     set: BTreeMap<&'static str, String>,
     faults: Vec<Fault>,
     warnings: Vec<String>,
+    has_notify_socket: bool,
 }
 
 impl Reader {
     fn new(environment: Environment) -> Self {
         let figment = Figment::from(Defaults).merge(&environment);
-        let Environment { set, faults, warnings } = environment;
-        Self { figment, set, faults, warnings }
+        let Environment { set, faults, warnings, has_notify_socket } = environment;
+        Self { figment, set, faults, warnings, has_notify_socket }
     }
 
     /// The value of `name` by `parse`; `None` when it is neither set nor has a fixed default, or

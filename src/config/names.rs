@@ -6,12 +6,13 @@
 //! variables have this program's prefix. They are recognised by their form, and by their value
 //! where the name alone could be a misspelling (`RAFT_PEER_PORT`).
 
+use super::PREFIX;
 use super::variables::VARIABLES;
 
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 /// Whether `name` was put there by Kubernetes or docker to announce a service.
-pub(super) fn injected_for_a_service(name: &str, value: &str) -> bool {
+pub(crate) fn injected_for_a_service(name: &str, value: &str) -> bool {
     // RAFT_SERVICE_HOST, RAFT_SERVICE_PORT, RAFT_X_SERVICE_PORT_CLIENT
     if name.ends_with("_SERVICE_HOST") {
         return true;
@@ -42,40 +43,22 @@ fn is_service_url(value: &str) -> bool {
         .is_some_and(|(scheme, _)| PROTOCOLS.contains(&scheme.to_ascii_uppercase().as_str()))
 }
 
-/// What to say about `name`, which is not known.
+/// What is expected instead of the unknown variable `name`.
 pub(super) fn hint(name: &str) -> String {
-    match nearest(name) {
-        Some(known) => format!("a known variable; did you mean {known}?"),
+    // The common prefix would make all names look alike.
+    let bare = |name: &'static str| &name[PREFIX.len()..];
+    let known = VARIABLES.iter().map(|variable| bare(variable.name));
+    match nearest(name.strip_prefix(PREFIX).unwrap_or(name), known) {
+        Some(known) => format!("a known variable; did you mean {PREFIX}{known}?"),
         None => "a known variable; docs/configuration.md lists them".to_owned(),
     }
 }
 
-/// The known name of which the smallest part must be edited, unless that is most of it.
-fn nearest(name: &str) -> Option<&'static str> {
-    let edited_percent = |known: &str| {
-        // The common prefix tells nothing.
-        let telling = name.len().max(known.len()) - super::PREFIX.len();
-        edit_distance(name, known) * 100 / telling.max(1)
-    };
-    let (percent, known) =
-        VARIABLES.iter().map(|variable| (edited_percent(variable.name), variable.name)).min()?;
-    (percent <= 50).then_some(known)
-}
-
-/// Levenshtein's distance: the least number of insertions, deletions and replacements.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (line, left) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = line + 1;
-        for (column, right) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(left != *right);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
+/// The most similar of the `known` names, unless more than half of it differs.
+pub(crate) fn nearest<'k>(name: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
+    let scored = known.map(|known| (strsim::normalized_levenshtein(name, known), known));
+    let (similarity, known) = scored.max_by(|a, b| a.0.total_cmp(&b.0))?;
+    (similarity >= 0.5).then_some(known)
 }
 
 #[cfg(test)]
@@ -83,16 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distance_counts_edits() {
-        for (from, to, edits) in
-            [("", "", 0), ("", "abc", 3), ("abc", "", 3), ("kitten", "sitting", 3), ("ab", "ba", 2)]
-        {
-            assert_eq!(edit_distance(from, to), edits, "{from} to {to}");
-        }
-    }
-
-    #[test]
-    fn a_misspelling_finds_its_name() {
+    fn hint_names_the_nearest_variable() {
         for (wrong, right) in [
             ("RAFT_NODEID", "RAFT_NODE_ID"),
             ("RAFT_PEER", "RAFT_PEERS"),
@@ -108,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn service_variables_are_nobodys_fault() {
+    fn service_variables_are_recognized() {
         for (name, value) in [
             ("RAFT_SERVICE_HOST", "10.0.0.7"),
             ("RAFT_SERVICE_PORT", "2379"),

@@ -12,7 +12,7 @@ use std::str::FromStr;
 use super::{Reader, value};
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
-/// etcd's value. It changes nothing here, and has the member name the one that does.
+/// etcd's value. It only makes the member print the value that confirms it.
 const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
@@ -39,14 +39,14 @@ pub(super) fn bootstrap(reader: &mut Reader) -> Option<BootstrapPolicy> {
     })
 }
 
-/// What the operator says of a cluster that has lost its majority.
+/// The request to continue a cluster that has lost its majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceNewCluster {
-    /// That this member is to continue alone, but not yet which it is.
+    /// No member is named yet.
     Unconfirmed,
-    /// That this one is.
+    /// This member continues alone.
     Confirmed(LastMember),
-    /// That this one is, while the checksum of its state is this: `1@000000c10057e41d-5e0f21a7`.
+    /// The same, only while its state has this checksum: `1@000000c10057e41d-5e0f21a7`.
     ConfirmedFor(LastMember, u32),
 }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_confirmation_may_name_a_state() {
+    fn confirmation_may_include_a_checksum() {
         let member = "1@000000c10057e41d".parse().expect("a member");
         assert_eq!(confirmation("1@000000c10057e41d"), Ok(ForceNewCluster::Confirmed(member)));
         let whole = confirmation("1@000000c10057e41d-000000ff");
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_read_as_it_is_written() {
+    fn last_member_round_trips() {
         for text in ["1@000000c10057e41d", "18446744073709551615@ffffffffffffffff"] {
             let member: LastMember = text.parse().expect("a member");
             assert_eq!(member.to_string(), text);

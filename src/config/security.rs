@@ -4,30 +4,41 @@
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use crate::net::tls::{ClientAuth, PeerIdentity, Settings};
+use crate::net::tls::{CIPHER_SUITES, ClientAuth, MinVersion, Options, PeerIdentity, Settings};
 
 use super::{Reader, value};
 
-/// What is said about who may connect.
 pub(super) struct Security {
     pub(super) clients: Option<Settings>,
     pub(super) peers: Option<Settings>,
+    pub(super) client_options: Options,
+    pub(super) peer_options: Options,
     pub(super) peer_secret_file: Option<PathBuf>,
 }
 
 /// The variables of one port.
-struct Names {
+pub(super) struct Names {
     prefix: &'static str,
-    cert: &'static str,
+    pub(super) cert: &'static str,
     key: &'static str,
     ca: &'static str,
     crl: &'static str,
     allowed_cn: &'static str,
     allowed_hostnames: &'static str,
     min_version: &'static str,
+    max_version: &'static str,
+    cipher_suites: &'static str,
+    self_signed: &'static str,
 }
 
-const CLIENTS: Names = Names {
+impl Names {
+    /// Whether the port is meant to have TLS.
+    pub(super) fn is_on(&self, reader: &Reader) -> bool {
+        reader.is_set(self.cert) || reader.is_set(self.self_signed)
+    }
+}
+
+pub(super) const CLIENTS: Names = Names {
     prefix: "RAFT_TLS_",
     cert: "RAFT_TLS_CERT_FILE",
     key: "RAFT_TLS_KEY_FILE",
@@ -36,9 +47,12 @@ const CLIENTS: Names = Names {
     allowed_cn: "RAFT_TLS_ALLOWED_CN",
     allowed_hostnames: "RAFT_TLS_ALLOWED_HOSTNAMES",
     min_version: "RAFT_TLS_MIN_VERSION",
+    max_version: "RAFT_TLS_MAX_VERSION",
+    cipher_suites: "RAFT_TLS_CIPHER_SUITES",
+    self_signed: "RAFT_TLS_SELF_SIGNED",
 };
 
-const PEERS: Names = Names {
+pub(super) const PEERS: Names = Names {
     prefix: "RAFT_PEER_TLS_",
     cert: "RAFT_PEER_TLS_CERT_FILE",
     key: "RAFT_PEER_TLS_KEY_FILE",
@@ -47,15 +61,26 @@ const PEERS: Names = Names {
     allowed_cn: "RAFT_PEER_TLS_ALLOWED_CN",
     allowed_hostnames: "RAFT_PEER_TLS_ALLOWED_HOSTNAMES",
     min_version: "RAFT_PEER_TLS_MIN_VERSION",
+    max_version: "RAFT_PEER_TLS_MAX_VERSION",
+    cipher_suites: "RAFT_PEER_TLS_CIPHER_SUITES",
+    self_signed: "RAFT_PEER_TLS_SELF_SIGNED",
 };
 
 const CLIENT_AUTH: &str = "RAFT_TLS_CLIENT_AUTH";
+const IDENTITY: &str = "RAFT_PEER_TLS_IDENTITY";
 
-/// `id` is this member's, which its certificate for the others names.
+/// Stands for the files of a self-signed certificate in messages.
+const NO_FILE: &str = "(self-signed)";
+
+/// `id` is this member's, which its peer certificate must name.
 pub(super) fn read(reader: &mut Reader, id: Option<NonZeroU64>) -> Security {
+    let (clients, peers) = (clients(reader), peers(reader, id));
+    let names_users = reader.get("RAFT_TLS_CERT_USERS", value::switch).unwrap_or(true);
     Security {
-        clients: clients(reader),
-        peers: peers(reader, id),
+        client_options: Options { names_users, ..options(reader, &CLIENTS, clients.as_ref()) },
+        peer_options: options(reader, &PEERS, peers.as_ref()),
+        clients,
+        peers,
         peer_secret_file: reader.raw("RAFT_PEER_SECRET_FILE").map(PathBuf::from),
     }
 }
@@ -76,7 +101,7 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
     }
     if !has_ca {
         for name in [CLIENTS.crl, CLIENTS.allowed_cn, CLIENTS.allowed_hostnames] {
-            if reader.is_set(name) && reader.is_set(CLIENTS.cert) {
+            if reader.is_set(name) && CLIENTS.is_on(reader) {
                 reader.fault(name, "RAFT_TLS_CA_FILE beside it, to verify clients by");
             }
         }
@@ -88,14 +113,27 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
     settings
 }
 
-/// Members always show each other certificates.
+/// Members verify each other's certificates, unless these are self-signed.
 fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
     let settings = port(reader, &PEERS);
-    if settings.is_some() && !reader.is_set(PEERS.ca) {
+    let identity = reader.get(IDENTITY, peer_identity);
+    let settings = settings?;
+    if reader.is_set(PEERS.self_signed) {
+        for name in [PEERS.ca, PEERS.crl, PEERS.allowed_cn, PEERS.allowed_hostnames] {
+            if reader.is_set(name) {
+                reader.fault(name, format!("no {}, which verifies nobody", PEERS.self_signed));
+            }
+        }
+        return Some(Settings { identity: PeerIdentity::Host, ..settings });
+    }
+    if !reader.is_set(PEERS.ca) {
         reader.fault(PEERS.ca, "the authority of all members' certificates");
     }
-    let identity = reader.get("RAFT_PEER_TLS_IDENTITY", peer_identity)?;
-    settings.map(|settings| Settings { member: id.map(NonZeroU64::get), identity, ..settings })
+    let is_auto = reader.raw("RAFT_NODE_ID").is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
+    if is_auto && identity == Some(PeerIdentity::Id) {
+        reader.fault(IDENTITY, "host: with RAFT_NODE_ID=auto a certificate cannot name the id");
+    }
+    Some(Settings { member: id.map(NonZeroU64::get), identity: identity?, ..settings })
 }
 
 fn peer_identity(raw: &str) -> Result<PeerIdentity, String> {
@@ -113,14 +151,25 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
     let allowed_hostnames = reader.get(names.allowed_hostnames, value::host_list);
     let [cert_file, key_file, ca_file, crl_file] = [names.cert, names.key, names.ca, names.crl]
         .map(|name| reader.raw(name).map(PathBuf::from));
-    let (Some(cert_file), Some(key_file)) = (cert_file, key_file) else {
+    let is_self_signed = reader.get(names.self_signed, value::switch) == Some(true);
+    if is_self_signed && (cert_file.is_some() || key_file.is_some()) {
+        reader.fault(names.self_signed, format!("either this or {} and its key", names.cert));
+    }
+    let own = is_self_signed.then(|| (NO_FILE.into(), NO_FILE.into()));
+    let Some((cert_file, key_file)) = own.or(cert_file.zip(key_file)) else {
         let (cert, key) = (names.cert, names.key);
         match (reader.is_set(cert), reader.is_set(key)) {
             (true, _) => reader.fault(key, format!("the file with the key of {cert}")),
             (false, true) => reader.fault(cert, format!("the file with the certificate of {key}")),
             (false, false) => {
-                let rest =
-                    [names.ca, names.crl, names.allowed_cn, names.allowed_hostnames, CLIENT_AUTH];
+                let rest = [
+                    names.ca,
+                    names.crl,
+                    names.allowed_cn,
+                    names.allowed_hostnames,
+                    names.cipher_suites,
+                    CLIENT_AUTH,
+                ];
                 for name in rest.into_iter().filter(|name| name.starts_with(names.prefix)) {
                     if reader.is_set(name) {
                         reader.fault(name, format!("{cert} and {key} beside it: there is no TLS"));
@@ -143,4 +192,44 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
         identity: PeerIdentity::Id,
         min_version: min_version?,
     })
+}
+
+fn options(reader: &mut Reader, names: &Names, settings: Option<&Settings>) -> Options {
+    let offers_tls13 = reader.get(names.max_version, value::tls_version) != Some(MinVersion::Tls12);
+    if !offers_tls13 && settings.is_some_and(|port| port.min_version == MinVersion::Tls13) {
+        reader.fault(names.max_version, format!("at least {}=1.3", names.min_version));
+    }
+    let listed = reader.get(names.cipher_suites, |raw| cipher_suites(raw, offers_tls13));
+    let (cipher_suites, unsupported) = listed.unwrap_or((CIPHER_SUITES.to_vec(), Vec::new()));
+    if !unsupported.is_empty() {
+        let (name, suites) = (names.cipher_suites, unsupported.join(", "));
+        reader.warnings.push(format!("{name}: these are not supported, and not offered: {suites}"));
+    }
+    let is_self_signed = reader.is_set(names.self_signed);
+    Options { cipher_suites, offers_tls13, is_self_signed, names_users: true }
+}
+
+/// The supported suites of TLS 1.2 in a list, and the unsupported ones. Lists for Go often contain
+/// some with CBC or without forward secrecy, and leaving those out weakens nothing.
+fn cipher_suites(
+    raw: &str,
+    offers_tls13: bool,
+) -> Result<(Vec<&'static str>, Vec<String>), String> {
+    const OF_TLS13: [&str; 3] =
+        ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+    let (mut supported, mut unsupported, mut has_tls13) = (Vec::new(), Vec::new(), false);
+    for item in value::items(raw) {
+        let name = item.to_ascii_uppercase();
+        // Go also has the names of ChaCha20 without their hash.
+        let is_named = |suite: &&str| *suite == name || *suite == format!("{name}_SHA256");
+        match CIPHER_SUITES.into_iter().find(is_named) {
+            Some(suite) => supported.push(suite),
+            None if OF_TLS13.contains(&name.as_str()) => has_tls13 = true,
+            None => unsupported.push(format!("{item:?}")),
+        }
+    }
+    if supported.is_empty() && !(has_tls13 && offers_tls13) {
+        return Err(format!("at least one of {}", CIPHER_SUITES.join(", ")));
+    }
+    Ok((supported, unsupported))
 }

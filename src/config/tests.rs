@@ -29,7 +29,7 @@ pub(super) fn fault(pairs: &[(&str, &str)], variable: &str) -> String {
 const THREE: (&str, &str) = ("RAFT_PEERS", "1=node1:5001,2=node2:5001,3=node3:5001");
 
 #[test]
-fn nothing_set_is_a_cluster_of_one_on_this_machine() {
+fn defaults_form_a_single_local_member() {
     let config = config(&[]);
     assert_eq!(config.node_id.get(), 1);
     assert_eq!(config.node_name, "node1");
@@ -93,7 +93,7 @@ fn limits_for_clients_are_as_documented_or_as_set() {
 }
 
 #[test]
-fn a_member_of_three_in_containers() {
+fn container_member_derives_its_addresses() {
     let config = config(&[
         ("RAFT_NODE_ID", "2"),
         ("RAFT_PEERS", " 3=node3:5001, 1=node1:5001 ,2=node2:5001"),
@@ -118,7 +118,7 @@ fn a_member_of_three_in_containers() {
 }
 
 #[test]
-fn this_machine_reaches_a_listener_on_all_interfaces_at_loopback() {
+fn unspecified_listen_address_is_reached_at_loopback() {
     for (listen, reached) in [
         ("0.0.0.0:2379", "127.0.0.1:2379"),
         ("[::]:2379", "[::1]:2379"),
@@ -131,7 +131,7 @@ fn this_machine_reaches_a_listener_on_all_interfaces_at_loopback() {
 }
 
 #[test]
-fn other_members_are_those_of_all_variables_each_once() {
+fn other_members_merges_all_variables() {
     let others = |config: Config| -> Vec<String> {
         config.other_members().iter().map(ToString::to_string).collect()
     };
@@ -146,7 +146,7 @@ fn other_members_are_those_of_all_variables_each_once() {
 }
 
 #[test]
-fn history_is_kept_by_age_or_by_number_of_revisions() {
+fn auto_compaction_is_periodic_or_by_revision() {
     let read = |mode: &str, retention: &str| {
         let pairs =
             [("RAFT_AUTO_COMPACTION_MODE", mode), ("RAFT_AUTO_COMPACTION_RETENTION", retention)];
@@ -168,7 +168,7 @@ fn history_is_kept_by_age_or_by_number_of_revisions() {
 }
 
 #[test]
-fn raw_strings_stay_what_they_were() {
+fn numeric_text_is_not_converted() {
     let config = config(&[("RAFT_CLUSTER_TOKEN", "00123"), ("RAFT_NODE_NAME", "1.50")]);
     assert_eq!((config.cluster_token.as_str(), config.node_name.as_str()), ("00123", "1.50"));
 }
@@ -181,7 +181,7 @@ fn empty_is_unset() {
 }
 
 #[test]
-fn every_fault_is_told_at_once() {
+fn all_faults_are_reported_at_once() {
     let lines = faults(&[
         ("RAFT_NODE_ID", "0"),
         ("RAFT_PEER_LISTEN", "node1:5001"),
@@ -198,7 +198,7 @@ fn every_fault_is_told_at_once() {
 }
 
 #[test]
-fn values_out_of_their_range() {
+fn invalid_values_are_faults() {
     for (name, value) in [
         ("RAFT_NODE_ID", "-1"),
         ("RAFT_NODE_ID", "+1"),
@@ -245,6 +245,8 @@ fn values_out_of_their_range() {
         ("RAFT_LOG", "inof"),
         ("RAFT_LOG", "raft_node=loud"),
         ("RAFT_LOG", "[span]=debug"),
+        ("RAFT_MAX_TXN_OPS", "32769"),
+        ("RAFT_ETCD_WAL_DIR", "/no/wal"),
         ("RAFT_REPLACES", "2"),
         ("RAFT_TLS_CRL_FILE", "/etc/crl.pem"),
         ("RAFT_TLS_MIN_VERSION", "1.1"),
@@ -257,7 +259,7 @@ fn values_out_of_their_range() {
 }
 
 #[test]
-fn traces_are_made_where_a_collector_is_named() {
+fn tracing_needs_a_collector() {
     let address = ("RAFT_TRACING_ADDRESS", "collector:4317");
     let samples = ("RAFT_TRACING_SAMPLES_PER_MILLION", "1000000");
     assert_eq!(config(&[]).traces, None);
@@ -272,7 +274,7 @@ fn traces_are_made_where_a_collector_is_named() {
 }
 
 #[test]
-fn a_certificate_comes_with_its_key_and_its_authority() {
+fn tls_files_must_be_complete() {
     let cert = ("RAFT_TLS_CERT_FILE", "/etc/cert.pem");
     let key = ("RAFT_TLS_KEY_FILE", "/etc/key.pem");
     let ca = ("RAFT_TLS_CA_FILE", "/etc/ca.pem");
@@ -296,7 +298,39 @@ fn a_certificate_comes_with_its_key_and_its_authority() {
 }
 
 #[test]
-fn values_at_the_edge_are_taken() {
+fn client_addresses_are_lists_with_or_without_tls() {
+    let tls = ("RAFT_TLS_SELF_SIGNED", "true");
+    let listen = ("RAFT_CLIENT_LISTEN", "http://127.0.0.1:1, 10.0.0.1:1");
+    let mixed = config(&[tls, listen, ("RAFT_CLIENT_ADVERTISE", "http://a:1,b:1,https://c:1")]);
+    assert_eq!(mixed.client_listen.to_string(), "10.0.0.1:1");
+    assert_eq!(
+        mixed.more_client_listen,
+        [Endpoint { address: ([127, 0, 0, 1], 1).into(), tls: false }]
+    );
+    assert_eq!(mixed.published_client_addrs(), "b:1,http://a:1,c:1");
+    assert!(!config(&[tls, ("RAFT_METRICS_LISTEN", ":2381")]).metrics_listen[0].tls);
+    fault(&[tls, ("RAFT_CLIENT_ADVERTISE", "http://a:1")], "RAFT_CLIENT_ADVERTISE");
+    fault(&[("RAFT_CLIENT_ADVERTISE", &"host:2379,".repeat(60))], "RAFT_CLIENT_ADVERTISE");
+    fault(&[("RAFT_CLIENT_LISTEN", "0.0.0.0:1,127.0.0.1:1")], "RAFT_CLIENT_LISTEN");
+    fault(&[("RAFT_METRICS_LISTEN", ":2379")], "RAFT_METRICS_LISTEN");
+    fault(&[("RAFT_METRICS_LISTEN", "https://:2381")], "RAFT_METRICS_LISTEN");
+}
+
+#[test]
+fn tls_options_that_contradict_each_other_are_faults() {
+    let (clients, peers) =
+        (("RAFT_TLS_SELF_SIGNED", "true"), ("RAFT_PEER_TLS_SELF_SIGNED", "true"));
+    let (max, suites) = (("RAFT_TLS_MAX_VERSION", "1.2"), "RAFT_TLS_CIPHER_SUITES");
+    fault(&[clients, ("RAFT_TLS_CERT_FILE", "/c")], "RAFT_TLS_SELF_SIGNED");
+    fault(&[peers, ("RAFT_PEER_TLS_CA_FILE", "/ca")], "RAFT_PEER_TLS_CA_FILE");
+    fault(&[clients, max, ("RAFT_TLS_MIN_VERSION", "1.3")], "RAFT_TLS_MAX_VERSION");
+    fault(&[clients, (suites, "TLS_RSA_WITH_AES_128_CBC_SHA")], suites);
+    fault(&[clients, max, (suites, "TLS_AES_128_GCM_SHA256")], suites);
+    fault(&[(suites, "TLS_AES_128_GCM_SHA256")], suites);
+}
+
+#[test]
+fn boundary_values_are_accepted() {
     for (name, value) in [
         ("RAFT_NODE_ID", "18446744073709551615"),
         ("RAFT_PEER_LISTEN", "[::1]:65535"),
@@ -317,7 +351,7 @@ fn values_at_the_edge_are_taken() {
 }
 
 #[test]
-fn members_that_do_not_add_up() {
+fn invalid_peer_lists_are_faults() {
     for value in [
         "1=node1:5001,1=node2:5001",
         "1=node1:5001,2=NODE1:5001",
@@ -340,7 +374,7 @@ fn members_that_do_not_add_up() {
 }
 
 #[test]
-fn whoever_joins_says_who_it_is() {
+fn joining_needs_an_id_and_an_address() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001, node2:5001");
     const ID: (&str, &str) = ("RAFT_NODE_ID", "4");
     let joins = config(&[JOIN, ID, ("RAFT_REPLACES", "1")]);
@@ -357,7 +391,7 @@ fn whoever_joins_says_who_it_is() {
 }
 
 #[test]
-fn one_template_makes_first_members_and_those_who_join() {
+fn initial_and_joining_members_share_variables() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001,node2:5001");
     let first = config(&[THREE, JOIN, ("RAFT_NODE_ID", "2")]);
     assert_eq!((first.peers.len(), first.join.len()), (3, 2));
@@ -369,7 +403,7 @@ fn one_template_makes_first_members_and_those_who_join() {
 }
 
 #[test]
-fn a_default_that_clashes_says_that_it_is_one() {
+fn fault_marks_a_conflicting_default() {
     let line = fault(&[("RAFT_HEARTBEAT_INTERVAL_MS", "500")], "RAFT_ELECTION_TIMEOUT_MIN_MS");
     assert!(line.contains(r#"="150" (the default): expected at least 1000"#), "{line}");
 }
@@ -412,21 +446,21 @@ fn services_of_the_orchestrator_are_ignored() {
 }
 
 #[test]
-fn bytes_that_are_no_text() {
+fn invalid_utf8_is_a_fault() {
     let pairs = [("RAFT_CLUSTER_TOKEN", OsString::from_vec(vec![b'a', 0xff]))];
     let faults = Config::from_pairs(pairs).expect_err("must be refused");
     assert_eq!(faults.to_string(), "RAFT_CLUSTER_TOKEN=\"a\u{fffd}\": expected UTF-8 text");
 }
 
 #[test]
-fn a_long_value_is_cut_in_its_line() {
+fn fault_truncates_a_long_value() {
     let line = fault(&[("RAFT_LOG_FORMAT", &"é".repeat(5000))], "RAFT_LOG_FORMAT");
     assert!(line.len() < 400, "{line}");
 }
 
 /// The id is in data directories: should this test fail, old directories would be refused.
 #[test]
-fn the_cluster_id_is_for_ever() {
+fn cluster_id_is_stable() {
     assert_eq!(config(&[THREE]).cluster_id(), 0x9cfd_5727_218b_6704);
     assert_eq!(config(&[]).cluster_id(), 0x7d38_a937_df40_ddea);
 }
@@ -441,7 +475,7 @@ fn automatic_id_follows_from_the_name() {
 }
 
 #[test]
-fn the_cluster_id_is_of_token_and_ids_alone() {
+fn cluster_id_depends_only_on_token_and_ids() {
     let first = config(&[THREE]);
     let second = config(&[
         ("RAFT_NODE_ID", "2"),
@@ -456,7 +490,7 @@ fn the_cluster_id_is_of_token_and_ids_alone() {
 }
 
 #[test]
-fn the_table_is_the_documentation() {
+fn docs_list_every_variable() {
     let documented = include_str!("../../docs/configuration.md");
     for variable in Config::table() {
         let row = format!(

@@ -10,15 +10,15 @@ const SERVICE_NAME: &str = "RAFT_TRACING_SERVICE_NAME";
 
 const MILLION: u64 = 1_000_000;
 
-/// Where traces go, and of which requests there are some.
+/// The collector of traces, and the sampling rate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Traces {
     /// The collector (`RAFT_TRACING_ADDRESS`).
     pub address: HostPort,
-    /// Of a million requests whose callers say nothing of a trace, so many are traced
+    /// The sampling rate for requests without a trace context
     /// (`RAFT_TRACING_SAMPLES_PER_MILLION`).
     pub samples_per_million: u32,
-    /// What the cluster is called there (`RAFT_TRACING_SERVICE_NAME`).
+    /// The service name in traces (`RAFT_TRACING_SERVICE_NAME`).
     pub service_name: String,
 }
 

@@ -7,12 +7,13 @@ use super::VARIABLES;
 /// Every form of the command line, one a line.
 pub const USAGE: &str = "\
 usage: raft-node                     runs a node
-       raft-node health [service]    asks the node that runs with this environment
+       raft-node etcd [FLAGS]        runs a node with etcd's flags; so does the name `etcd`
+       raft-node health [service]    checks the node that runs with this environment
        raft-node inspect [PATH] [--json]
-                                     tells what is in a data directory or a file
+                                     shows what is in a data directory or a file
        raft-node --version, -V       prints the version
        raft-node --help, -h          prints the variables and the exit codes
-A node is configured by RAFT_* environment variables and by no flag.";
+A node is configured by RAFT_* environment variables and by no flag of its own.";
 
 /// What `--help` prints: the usage, every variable with its default, and the exit codes.
 pub fn help() -> String {

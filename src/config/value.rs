@@ -43,7 +43,7 @@ pub enum AutoCompaction {
     Off,
     /// The history of this time.
     Period(Duration),
-    /// So many revisions.
+    /// This number of revisions.
     Revisions(u64),
 }
 
@@ -162,7 +162,7 @@ fn directive(raw: &str) -> String {
     }
 }
 
-pub(super) fn switch(raw: &str) -> Result<bool, String> {
+pub(crate) fn switch(raw: &str) -> Result<bool, String> {
     match raw.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -171,7 +171,7 @@ pub(super) fn switch(raw: &str) -> Result<bool, String> {
 }
 
 /// The items between commas. A last comma adds none.
-fn items(raw: &str) -> impl Iterator<Item = &str> {
+pub(super) fn items(raw: &str) -> impl Iterator<Item = &str> {
     raw.strip_suffix(',').unwrap_or(raw).split(',').map(str::trim)
 }
 
@@ -241,7 +241,9 @@ pub(super) fn listen(raw: &str) -> Result<SocketAddr, String> {
                     [::]:5001";
     let address = without_url(raw);
     if address.contains(',') {
-        return Err(format!("{expected}; a port has one address, and 0.0.0.0 stands for all"));
+        return Err(format!(
+            "{expected}; the peer port has one address, and 0.0.0.0 stands for all"
+        ));
     }
     let address = match address.rsplit_once(':') {
         Some(("", port)) => format!("0.0.0.0:{port}"),
@@ -251,7 +253,7 @@ pub(super) fn listen(raw: &str) -> Result<SocketAddr, String> {
     address.parse().ok().filter(|addr: &SocketAddr| addr.port() != 0).ok_or(expected.to_owned())
 }
 
-/// The `host:port` of a URL as `member list` prints it. `check` compares the scheme with TLS.
+/// The `host:port` of a URL as `member list` prints it. `addresses` compares the scheme with TLS.
 fn without_url(raw: &str) -> &str {
     let is_web = |scheme: &str| ["http", "https"].contains(&scheme.to_ascii_lowercase().as_str());
     let url = raw.strip_suffix(',').unwrap_or(raw);

@@ -25,6 +25,8 @@ pub(super) enum Kind {
     Literal,
     /// Blanks and quotes, unless the path exists with them.
     Path,
+    /// Nothing, and no message shows it.
+    Secret,
 }
 
 impl Variable {
@@ -46,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 72] = [
+pub static VARIABLES: [Variable; 83] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -80,11 +82,21 @@ pub static VARIABLES: [Variable; 72] = [
         "unset",
         "where this member dials others, instead of their addresses in the log: `2=node2:5001`",
     ),
-    fixed("RAFT_CLIENT_LISTEN", "127.0.0.1:2379", "the listen address of the client port"),
+    fixed(
+        "RAFT_CLIENT_LISTEN",
+        "127.0.0.1:2379",
+        "the listen addresses for clients; with TLS, one that begins with `http://` stays plain",
+    ),
     derived(
         "RAFT_CLIENT_ADVERTISE",
-        "the listen address; if that is `0.0.0.0`, with the host of RAFT_PEER_ADVERTISE",
-        "`host:port` at which clients reach this member, as `member list` shows it",
+        "the first listen address; if that is `0.0.0.0`, with the host of RAFT_PEER_ADVERTISE",
+        "the addresses at which clients reach this member, as `member list` shows them",
+    ),
+    derived(
+        "RAFT_METRICS_LISTEN",
+        "unset",
+        "listen addresses for probes and metrics only: plain HTTP, unless one begins with \
+         `https://`",
     ),
     derived(
         "RAFT_ALLOWED_HOSTS",
@@ -168,6 +180,11 @@ pub static VARIABLES: [Variable; 72] = [
         "the log kept in memory for followers that lag; those further behind get a snapshot",
     ),
     fixed("RAFT_MAX_REQUEST_BYTES", "1536KiB", "the largest request of a client"),
+    fixed(
+        "RAFT_MAX_TXN_OPS",
+        "128",
+        "the maximum number of comparisons in a transaction, and of operations in each branch",
+    ),
     fixed(
         "RAFT_RESPONSE_MEMORY_BYTES",
         "512MiB",
@@ -280,6 +297,17 @@ pub static VARIABLES: [Variable; 72] = [
         "milliseconds for which a simple token is valid after its last use",
     ),
     fixed("RAFT_BCRYPT_COST", "10", "the cost of hashing a password; each step doubles the time"),
+    derived(
+        "RAFT_ROOT_PASSWORD",
+        "unset",
+        "the password of the user `root`, with which a new cluster turns authentication on",
+    )
+    .of_kind(Kind::Secret),
+    path(
+        "RAFT_ROOT_PASSWORD_FILE",
+        "unset",
+        "a file with that password, instead of the variable; a final line end is dropped",
+    ),
     path(
         "RAFT_AUDIT_LOG",
         "unset",
@@ -287,11 +315,22 @@ pub static VARIABLES: [Variable; 72] = [
     ),
     path("RAFT_TLS_CERT_FILE", "unset", "the certificate of the client port, in PEM; turns TLS on"),
     path("RAFT_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    fixed(
+        "RAFT_TLS_SELF_SIGNED",
+        "false",
+        "instead of these files, the member makes a certificate at each start; turns TLS on",
+    )
+    .of_kind(Kind::Switch),
     path("RAFT_TLS_CA_FILE", "unset", "the CAs that sign clients' certificates, in PEM"),
     derived(
         "RAFT_TLS_CLIENT_AUTH",
         "`required` with RAFT_TLS_CA_FILE, else `none`",
         "whether clients need a certificate: `none`, `optional` or `required`",
+    ),
+    fixed(
+        "RAFT_TLS_CERT_USERS",
+        "true",
+        "whether the common name of a client's certificate is its user",
     ),
     derived(
         "RAFT_TLS_ALLOWED_CN",
@@ -306,6 +345,13 @@ pub static VARIABLES: [Variable; 72] = [
     ),
     path("RAFT_TLS_CRL_FILE", "unset", "revoked certificates of clients, in PEM or DER"),
     fixed("RAFT_TLS_MIN_VERSION", "1.2", "the lowest version of TLS for clients: `1.2` or `1.3`"),
+    fixed("RAFT_TLS_MAX_VERSION", "1.3", "the highest version of TLS for clients"),
+    derived(
+        "RAFT_TLS_CIPHER_SUITES",
+        "all",
+        "the cipher suites of TLS 1.2 for clients, by IANA's names; those of TLS 1.3 are always \
+         offered",
+    ),
     path(
         "RAFT_PEER_TLS_CERT_FILE",
         "unset",
@@ -313,6 +359,13 @@ pub static VARIABLES: [Variable; 72] = [
          `<ID>.raft-node.internal`; turns TLS on",
     ),
     path("RAFT_PEER_TLS_KEY_FILE", "unset", "the key of this certificate, in PEM"),
+    fixed(
+        "RAFT_PEER_TLS_SELF_SIGNED",
+        "false",
+        "instead of these files and a CA: TLS between members that encrypts, but authenticates \
+         nobody",
+    )
+    .of_kind(Kind::Switch),
     path("RAFT_PEER_TLS_CA_FILE", "unset", "the CAs that sign all members' certificates, in PEM"),
     derived("RAFT_PEER_TLS_ALLOWED_CN", "any", "the same as RAFT_TLS_ALLOWED_CN, for members")
         .of_kind(Kind::Literal),
@@ -323,6 +376,12 @@ pub static VARIABLES: [Variable; 72] = [
     ),
     path("RAFT_PEER_TLS_CRL_FILE", "unset", "revoked certificates of members, in PEM or DER"),
     fixed("RAFT_PEER_TLS_MIN_VERSION", "1.2", "the lowest version of TLS between members"),
+    fixed("RAFT_PEER_TLS_MAX_VERSION", "1.3", "the highest version of TLS between members"),
+    derived(
+        "RAFT_PEER_TLS_CIPHER_SUITES",
+        "all",
+        "the same as RAFT_TLS_CIPHER_SUITES, for members",
+    ),
     fixed(
         "RAFT_PEER_TLS_IDENTITY",
         "id",

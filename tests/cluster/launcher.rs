@@ -1,1 +1,396 @@
-//! Members started with the flags, variables and config file of etcd.
+//! Members that are started with etcd's command line.
+
+use std::net::TcpStream;
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+use tempfile::TempDir;
+use tonic::Code;
+
+use crate::common::tls::Files;
+use crate::common::{Client, Member, PATIENCE, etcd, eventually, free_port, http};
+
+/// A member with the flags that every deployment has.
+struct Launched {
+    member: Member,
+    name: String,
+    peer_url: String,
+    flags: String,
+}
+
+impl Launched {
+    fn new(number: u64, root: &TempDir, peer_scheme: &str, client_scheme: &str) -> Self {
+        let mut member = Member::new(number, root.path(), Vec::new());
+        for name in ["RAFT_NODE_ID", "RAFT_PEER_LISTEN", "RAFT_CLIENT_LISTEN", "RAFT_DATA_DIR"] {
+            member.unset(name);
+        }
+        let (name, peer_url) =
+            (format!("m{number}"), format!("{peer_scheme}://{}", member.peer_addr));
+        let flags = format!(
+            "--name {name} --data-dir {} --listen-peer-urls {peer_url} --bcrypt-cost 4 \
+             --listen-client-urls {client_scheme}://{} --election-timeout 1000",
+            member.data_dir.display(),
+            member.client_addr,
+        );
+        Self { member, name, peer_url, flags }
+    }
+
+    fn plain(number: u64, root: &TempDir) -> Self {
+        Self::new(number, root, "http", "http")
+    }
+
+    /// With certificates that name only the host, as kubeadm's do.
+    fn with_certificates(number: u64, root: &TempDir, files: &Files) -> Self {
+        let mut launched = Self::new(number, root, "https", "https");
+        let pair = files.authority.issue(&launched.name, &["127.0.0.1"]);
+        let (cert, key) = pair.write(files.folder.path(), &launched.name);
+        let ca = files.path("ca.pem");
+        let [cert, key, ca] = [&cert, &key, &ca].map(|path| path.display());
+        let tls = ["--", "--peer-"].map(|port| {
+            format!(" {port}cert-file={cert} {port}key-file={key} {port}trusted-ca-file={ca}")
+        });
+        launched.flags += &tls.concat();
+        launched
+    }
+
+    fn start(&mut self, more_flags: &str) {
+        self.member.start_after(&format!("set -- etcd {} {more_flags}", self.flags));
+    }
+
+    fn client(&self) -> Client {
+        Client::new(self.member.id, &self.member.client_addr, &self.member.peer_addr)
+    }
+
+    fn tls_client(&self, files: &Files) -> Client {
+        let Member { id, client_addr, peer_addr, .. } = &self.member;
+        Client::dialling(&files.dialer("ca.pem"), *id, client_addr, peer_addr)
+    }
+}
+
+fn initial_cluster(members: &[&Launched]) -> String {
+    let entries: Vec<_> =
+        members.iter().map(|one| format!("{}={}", one.name, one.peer_url)).collect();
+    format!("--initial-cluster {}", entries.join(","))
+}
+
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a directory")
+}
+
+fn free_address() -> String {
+    format!("127.0.0.1:{}", free_port())
+}
+
+/// Waits until `client` lists voters of these names, and nothing else.
+async fn voters(client: &Client, names: &[&str]) -> Vec<pb::Member> {
+    eventually(&format!("the voters {names:?}"), async || {
+        let listed = client.members().member_list(pb::MemberListRequest::default()).await;
+        let mut members = listed.map_err(|status| status.to_string())?.into_inner().members;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        let is_complete = members.iter().map(|member| &member.name).eq(names)
+            && members.iter().all(|member| !member.is_learner);
+        if is_complete { Ok(members) } else { Err(format!("{members:?}")) }
+    })
+    .await
+}
+
+async fn responds(addr: &str, path: &str, status: u16) {
+    eventually(&format!("{status} from {path}"), async || {
+        match http::request(addr, "GET", path).await {
+            Ok(response) if response.status == status => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+/// Kubespray changes the state to `existing` after the first start, and others change the list.
+#[tokio::test]
+async fn cluster_forms_and_restarts_with_changed_bootstrap_flags() {
+    let root = directory();
+    let mut all = [1, 2, 3].map(|number| Launched::new(number, &root, "https", "http"));
+    let flags = format!("{} --peer-auto-tls", initial_cluster(&all.each_ref()));
+    for one in &mut all {
+        one.start(&flags);
+    }
+    all[0].client().surely_put("key", "value").await;
+    let before = voters(&all[1].client(), &["m1", "m2", "m3"]).await;
+    let changes = ["--initial-cluster-state existing", "--initial-cluster-token other", ""];
+    for one in &mut all {
+        one.member.kill();
+    }
+    // The third member has lost its disk.
+    std::fs::remove_dir_all(&all[2].member.data_dir).expect("removed");
+    for (one, change) in all.iter_mut().zip(changes) {
+        one.start(&format!("{flags} {change}"));
+    }
+    for one in &all {
+        assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
+    }
+    assert_eq!(voters(&all[0].client(), &["m1", "m2", "m3"]).await, before);
+}
+
+#[tokio::test]
+async fn learner_is_added_started_and_promoted_as_by_kubeadm() {
+    let (root, files, probes) = (directory(), Files::new(), free_address());
+    let [mut first, mut second] = [1, 2].map(|n| Launched::with_certificates(n, &root, &files));
+    first.start(&initial_cluster(&[&first]));
+    let client = first.tls_client(&files);
+    client.surely_put("key", "value").await;
+
+    let joining = format!(
+        "{} --initial-cluster-state=existing --listen-metrics-urls=http://{probes}",
+        initial_cluster(&[&first, &second])
+    );
+    second.start(&joining);
+    second.member.logged("add one with `etcdctl member add`").await;
+    voters(&client, &["m1"]).await;
+
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![second.peer_url.clone()], is_learner: true };
+    let added = client.members().member_add(add).await.expect("added").into_inner();
+    let id = added.member.expect("the new member").id;
+    responds(&probes, "/readyz/serializable_read", 200).await;
+    responds(&probes, "/readyz/non_learner", 503).await;
+    eventually("the promotion", async || {
+        let promoted = client.members().member_promote(pb::MemberPromoteRequest { id }).await;
+        promoted.map_err(|status| status.to_string())
+    })
+    .await;
+    responds(&probes, "/readyz", 200).await;
+
+    second.member.kill();
+    second.start(&joining);
+    assert_eq!(second.tls_client(&files).sure_value("key").await, Some(b"value".to_vec()));
+    assert_eq!(voters(&client, &["m1", "m2"]).await[1].id, id);
+}
+
+#[tokio::test]
+#[ignore = "needs etcdctl"]
+async fn member_joins_with_the_variables_that_etcdctl_prints() {
+    let root = directory();
+    let [mut first, mut second] = [1, 2].map(|number| Launched::plain(number, &root));
+    first.start("");
+    first.client().surely_put("key", "value").await;
+    let added = Command::new("etcdctl")
+        .args(["--endpoints", &first.member.client_addr, "--command-timeout", "30s"])
+        .args(["member", "add", &second.name, "--peer-urls", &second.peer_url])
+        .output()
+        .expect("etcdctl is installed");
+    assert!(added.status.success(), "{added:?}");
+    let printed = String::from_utf8_lossy(&added.stdout);
+    for (name, value) in printed.lines().filter_map(|line| line.split_once('=')) {
+        second.member.set(name, value.trim_matches('"'));
+    }
+    second.start("");
+    voters(&first.client(), &["m1", "m2"]).await;
+    assert_eq!(second.client().sure_value("key").await, Some(b"value".to_vec()));
+}
+
+#[tokio::test]
+async fn plain_and_tls_addresses_share_a_member_and_the_metrics_port_has_no_data() {
+    let (root, files) = (directory(), Files::new());
+    let (plain, metrics) = (free_address(), free_address());
+    let mut one = Launched::with_certificates(1, &root, &files);
+    let urls = [format!("https://{}", one.member.client_addr), format!("http://{plain}")];
+    one.start(&format!(
+        "--listen-client-urls {0} --advertise-client-urls {0} \
+         --listen-metrics-urls http://{metrics}",
+        urls.join(",")
+    ));
+    one.tls_client(&files).surely_put("key", "value").await;
+    let client = Client::new(1, &plain, &one.member.peer_addr);
+    assert_eq!(client.sure_value("key").await, Some(b"value".to_vec()));
+    assert_eq!(voters(&client, &["m1"]).await[0].client_ur_ls, urls);
+    one.client().get("key").await.expect_err("that address has TLS");
+
+    for path in ["/metrics", "/health", "/livez", "/readyz", "/version"] {
+        responds(&metrics, path, 200).await;
+    }
+    for path in ["/", "/status", "/cluster"] {
+        assert_eq!(http::get(&metrics, path).await.status, 404, "{path}");
+    }
+    assert_eq!(http::post(&metrics, "/v3/kv/range", r#"{"key":"a2V5"}"#).await.status, 404);
+    Client::new(1, &metrics, &metrics).get("key").await.expect_err("there is no gRPC");
+}
+
+#[tokio::test]
+async fn root_password_guards_a_new_cluster_from_its_first_request() {
+    let root = directory();
+    let mut all = [1, 2].map(|number| Launched::plain(number, &root));
+    let flags = initial_cluster(&all.each_ref());
+    for one in &mut all {
+        one.member.set("ETCD_ROOT_PASSWORD", "first");
+        one.start(&flags);
+    }
+    let client = all[0].client();
+    eventually("a refusal for lack of a user", async || {
+        client.get_local("key").await.expect_err("nothing is read without a user");
+        let status = client.put("key", "value").await.expect_err("nor written");
+        if status.message().contains("user name is empty") {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
+    })
+    .await;
+
+    all[1].member.kill();
+    all[1].member.set("ETCD_ROOT_PASSWORD", "second");
+    all[1].start(&flags);
+    let mut auth = AuthClient::new(all[1].client().channel());
+    let login =
+        |password: &str| pb::AuthenticateRequest { name: "root".into(), password: password.into() };
+    eventually("a login", async || {
+        auth.authenticate(login("first")).await.map_err(|status| status.to_string())
+    })
+    .await;
+    let refused = auth.authenticate(login("second")).await.expect_err("the cluster is not new");
+    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+}
+
+#[tokio::test]
+async fn root_password_leaves_a_used_cluster_alone() {
+    let root = directory();
+    let mut one = Launched::plain(1, &root);
+    one.start("");
+    one.client().surely_put("key", "value").await;
+    one.member.kill();
+    one.member.set("RAFT_ROOT_PASSWORD", "late");
+    one.start("");
+    one.member.logged("the root password has no effect").await;
+    assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
+}
+
+#[tokio::test]
+async fn members_with_different_txn_limits_apply_alike() {
+    let root = directory();
+    let mut all = [1, 2].map(|number| Launched::plain(number, &root));
+    let flags = initial_cluster(&all.each_ref());
+    all[0].start(&format!("{flags} --max-txn-ops 200"));
+    all[1].start(&flags);
+    let txn = |count: usize| {
+        let put = |number| pb::PutRequest {
+            key: format!("key{number}").into(),
+            value: "value".into(),
+            ..Default::default()
+        };
+        let op = |number| pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(put(number))),
+        };
+        pb::TxnRequest { success: (1..=count).map(op).collect(), ..Default::default() }
+    };
+    let [generous, strict] = all.each_ref().map(Launched::client);
+    eventually("the transaction", async || {
+        generous.kv().txn(txn(200)).await.map_err(|status| status.to_string())
+    })
+    .await;
+    assert_eq!(strict.sure_value("key200").await, Some(b"value".to_vec()));
+    for (client, count) in [(&generous, 201), (&strict, 129)] {
+        let refused = client.kv().txn(txn(count)).await.expect_err("beyond the limit");
+        assert!(refused.message().contains("too many operations"), "{refused}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs openssl"]
+async fn self_signed_port_offers_only_the_listed_version_and_suite() {
+    let root = directory();
+    let mut one = Launched::new(1, &root, "http", "https");
+    one.start(
+        "--auto-tls --tls-max-version TLS1.2 --cipher-suites \
+         TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_CBC_SHA",
+    );
+    let addr = &one.member.client_addr;
+    eventually("the port", async || TcpStream::connect(addr).map_err(|error| error.to_string()))
+        .await;
+    let connects = |options: &[&str]| {
+        let mut openssl = Command::new("openssl");
+        openssl.args(["s_client", "-connect", addr]).args(options);
+        openssl.output().expect("openssl is installed").status.success()
+    };
+    assert!(connects(&["-cipher", "ECDHE-ECDSA-AES256-GCM-SHA384"]));
+    assert!(!connects(&["-cipher", "ECDHE-ECDSA-AES128-GCM-SHA256"]));
+    assert!(!connects(&["-tls1_3"]));
+}
+
+#[tokio::test]
+async fn certificate_names_a_user_only_with_client_cert_auth() {
+    let (root, files) = (directory(), Files::new());
+    let mut one = Launched::with_certificates(1, &root, &files);
+    one.member.set("RAFT_ROOT_PASSWORD", "secret");
+    // The certificate is valid, and its name is that of no user.
+    for (flag, refusal) in [("", "user name is empty"), ("--client-cert-auth", "permission denied")]
+    {
+        one.start(flag);
+        let client = one.tls_client(&files);
+        eventually(refusal, async || {
+            let status = client.put("key", "value").await.expect_err("it has no permission");
+            if status.message().contains(refusal) { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+        one.member.kill();
+    }
+}
+
+#[tokio::test]
+async fn binary_named_etcd_notifies_systemd() {
+    let root = directory();
+    let (socket_path, program) = (root.path().join("notify"), root.path().join("etcd"));
+    let socket = UnixDatagram::bind(&socket_path).expect("a socket");
+    socket.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+    let received = || {
+        let mut buffer = [0; 64];
+        let length = socket.recv(&mut buffer).expect("a notification");
+        String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
+    };
+    let mut one = Launched::plain(1, &root);
+    std::os::unix::fs::symlink(&one.member.program, &program).expect("a link");
+    one.member.program = program;
+    one.member.set("NOTIFY_SOCKET", &socket_path.display().to_string());
+    one.member.start_after(&format!("set -- {}", one.flags));
+    assert_eq!(received(), "READY=1");
+    one.client().with_deadline(PATIENCE).put("key", "value").await.expect("it is ready");
+    assert!(one.member.data_dir.join("raft-node").is_dir());
+    one.member.terminate();
+    assert_eq!(received(), "STOPPING=1");
+    assert!(one.member.exit(PATIENCE).await.success());
+}
+
+#[test]
+fn commands_print_and_exit_without_creating_files() {
+    let root = directory();
+    let run = |arguments: &[&str]| {
+        let mut command = Launched::plain(1, &root).member.command();
+        let output =
+            command.current_dir(&root).arg("etcd").args(arguments).output().expect("it runs");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
+    };
+    for (arguments, code, expected) in [
+        (&["--version"][..], 0, "etcd Version: 3."),
+        (&["-h"], 0, "--listen-client-urls"),
+        (&["--name=a", "--print-env"], 0, "RAFT_DATA_DIR=a.etcd/raft-node\n"),
+        (&["--proxy=on"], 78, "--proxy is refused"),
+    ] {
+        let (exit, text) = run(arguments);
+        assert!(exit == Some(code) && text.contains(expected), "{arguments:?}: {exit:?} {text}");
+    }
+    assert_eq!(root.path().read_dir().expect("listed").count(), 0);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn every_flag_in_the_help_of_etcd_is_known() {
+    let help = Command::new(etcd::binary()).arg("--help").output().expect("etcd runs");
+    let help = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
+    let flags = help.lines().filter_map(|line| line.strip_prefix("  --")?.split(' ').next());
+    let flags: Vec<String> = flags.map(|name| format!("--{name}=")).collect();
+    assert!(flags.len() > 80, "{help}");
+    let mut command = Launched::plain(1, &directory()).member.command();
+    let output = command.arg("etcd").args(flags).arg("--print-env").output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+}

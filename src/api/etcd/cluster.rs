@@ -158,7 +158,9 @@ fn address_in(urls: &[String], scheme: Scheme) -> Result<HostPort, Error> {
 }
 
 fn member(member: Member, schemes: Schemes) -> pb::Member {
-    let client_url = |addr: &String| schemes.clients.url(addr);
+    // A plain address beside TLS is published with its scheme.
+    let client_url =
+        |addr: &String| if addr.contains("://") { addr.clone() } else { schemes.clients.url(addr) };
     pb::Member {
         id: member.id.get(),
         name: member.name,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::api;
-use crate::config::{AuditLog, Config, TokenKind};
+use crate::config::{AuditLog, Config, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind};
 use crate::net::dial::Dialer;
 use crate::platform::threads::{SystemError, start_thread};
 use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
@@ -30,22 +30,44 @@ use clocks::Clocks;
 /// and etcd's clients do not repeat a login that was refused.
 pub(super) const PASSWORDS_MAX: usize = 4096;
 
+/// bcrypt's limit.
+const PASSWORD_BYTES_MAX: usize = 72;
+
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
 /// That file is written so many times in the lifetime of a token. A restart takes so much of it.
 const SAVES_PER_TTL: u32 = 16;
 
-/// What is wrong with the files for tokens and for the audit log. They are used when the client
-/// port is opened, but a node that cannot use them must not have joined a cluster by then.
+/// The faults in the root password, and in the files for tokens and the audit log. They are used
+/// when the client port opens, but a node that cannot use them must not have joined a cluster.
 pub(super) fn faults(config: &Config) -> Vec<String> {
     let audit_log = match &config.authentication.audit_log {
         Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
         // The reader of a pipe would take the end of this check for the end of the log.
         Some(AuditLog::File(_) | AuditLog::StandardOutput) | None => Ok(()),
     };
-    let checked = [configured_tokens(config).map(drop), audit_log];
+    let checked = [configured_tokens(config).map(drop), root_password(config).map(drop), audit_log];
     checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
+}
+
+pub(super) fn root_password(config: &Config) -> Result<Option<String>, StartError> {
+    let (variable, password) = match &config.root_password {
+        None => return Ok(None),
+        Some(RootPassword::Text(text)) => (ROOT_PASSWORD, text.clone()),
+        Some(RootPassword::File(path)) => {
+            let text = fs::read_to_string(path).map_err(|error| StartError::File {
+                variable: ROOT_PASSWORD_FILE,
+                why: format!("{} cannot be read: {error}", path.display()),
+            })?;
+            (ROOT_PASSWORD_FILE, text.trim_end_matches(['\r', '\n']).to_owned())
+        }
+    };
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        let why = format!("the password must have 1 to {PASSWORD_BYTES_MAX} bytes");
+        return Err(StartError::File { variable, why });
+    }
+    Ok(Some(password))
 }
 
 fn is_pipe(path: &Path) -> bool {

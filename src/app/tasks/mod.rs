@@ -3,7 +3,9 @@
 pub(crate) mod backups;
 pub(crate) mod load;
 pub(crate) mod memory;
+pub(crate) mod metrics_port;
 pub(crate) mod preferred_leader;
 pub(crate) mod publish;
 pub(crate) mod scrub;
+pub(crate) mod systemd;
 pub(crate) mod traces;

@@ -18,7 +18,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The name and the address that this member publishes.
 pub(crate) fn attributes(config: &Config) -> Attributes {
-    let (name, client_addr) = (config.node_name.clone(), config.client_advertise.to_string());
+    let (name, client_addr) = (config.node_name.clone(), config.published_client_addrs());
     Attributes { name, client_addr }
 }
 

@@ -5,15 +5,16 @@ use std::sync::{Arc, LazyLock};
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use ring::digest::{self, SHA256, SHA384, SHA512};
-use rustls::SignatureScheme as Scheme;
 use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id,
 };
+use rustls::{SignatureScheme as Scheme, SupportedCipherSuite};
 use webpki::ring as of_ring;
 
 use super::server_name;
+use super::settings::Options;
 use super::verify::der;
 
 pub(super) type Algorithm = &'static dyn SignatureVerificationAlgorithm;
@@ -81,6 +82,18 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
         })
     });
     Arc::clone(&PROVIDER)
+}
+
+/// The provider with only the suites in `options`. `rustls` offers no version without a suite.
+pub(super) fn provider_with(options: &Options) -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&provider());
+    provider.cipher_suites.retain(|suite| match suite {
+        SupportedCipherSuite::Tls13(_) => options.offers_tls13,
+        SupportedCipherSuite::Tls12(_) => {
+            suite.suite().as_str().is_some_and(|name| options.cipher_suites.contains(&name))
+        }
+    });
+    Arc::new(provider)
 }
 
 /// The algorithms by which a certificate or a revocation list may have been signed: none if its

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::net::TcpStream;
@@ -36,7 +37,7 @@ impl Dialling {
     /// node may be serving with others than those on the disk. It accepts any certificate: the
     /// node's may not name an address of this machine, and the call contains no secret.
     pub fn itself(settings: &Settings) -> Self {
-        let mut config = config(settings.min_version, Servers::Any, None);
+        let mut config = config(provider(), settings.min_version, Servers::Any, None);
         config.alpn_protocols.push(PROBE.to_vec());
         Self::Fixed(Arc::new(config))
     }
@@ -99,7 +100,7 @@ pub fn client_config(
             Some(pair)
         }
     };
-    Ok(Arc::new(config(MinVersion::Tls12, Servers::Trusted(Arc::new(trust)), pair)))
+    Ok(Arc::new(config(provider(), MinVersion::Tls12, Servers::Trusted(Arc::new(trust)), pair)))
 }
 
 fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, String> {
@@ -109,13 +110,14 @@ fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Resul
 
 /// The settings of `rustls` for HTTP/2 to `servers`, with the certificate in `pair`.
 pub(super) fn config(
+    provider: Arc<CryptoProvider>,
     min_version: MinVersion,
     servers: Servers,
     pair: Option<Arc<CertifiedKey>>,
 ) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions(min_version))
-        .expect("the provider has suites for both versions")
+        .expect("the configuration leaves a suite for one of the versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers));
     let mut config = match pair {

@@ -6,12 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::sign::{CertifiedKey, SigningKey};
 
 use super::certificate::{Certificate, MEMBER_DOMAIN};
 use super::keys::{self, PublicKey};
+use super::self_signed::SelfSigned;
 use super::settings::{PeerIdentity, Settings};
 use super::verify::trust::Trust;
 use super::verify::x509;
@@ -64,6 +66,8 @@ pub(super) struct Contents {
 /// The parsed content of a port's files.
 pub(super) struct Material {
     pub(super) pair: Arc<CertifiedKey>,
+    /// Has the port's cipher suites.
+    pub(super) provider: Arc<CryptoProvider>,
     pub(super) trust: Option<Arc<Trust>>,
     /// The first and the last second in which the certificate is valid, since 1970.
     pub(super) validity: (i64, i64),
@@ -198,11 +202,16 @@ pub(super) fn not_valid_yet(settings: &Settings) -> Faults {
     Faults::of(format!("{}CERT_FILE", settings.variables), &settings.cert_file, why)
 }
 
-/// Reads the files of `settings`.
-pub(super) fn read(settings: &Settings) -> Result<Contents, Faults> {
+/// Reads the files of `settings`. `own` replaces those of the certificate and the key.
+pub(super) fn read(settings: &Settings, own: Option<&SelfSigned>) -> Result<Contents, Faults> {
     let mut reader = Reader::new(settings);
-    let cert = reader.bytes("CERT_FILE", &settings.cert_file);
-    let key = reader.bytes("KEY_FILE", &settings.key_file);
+    let (cert, key) = match own {
+        Some(SelfSigned { cert, key }) => (Some(cert.clone().into()), Some(key.clone().into())),
+        None => (
+            reader.bytes("CERT_FILE", &settings.cert_file),
+            reader.bytes("KEY_FILE", &settings.key_file),
+        ),
+    };
     let ca = settings.ca_file.as_ref().and_then(|file| reader.bytes("CA_FILE", file));
     let crl = settings.crl_file.as_ref().and_then(|file| reader.bytes("CRL_FILE", file));
     match (cert, key) {
@@ -214,6 +223,7 @@ pub(super) fn read(settings: &Settings) -> Result<Contents, Faults> {
 /// Parses `contents`, and checks them as of `now_s`.
 pub(super) fn parse(
     settings: &Settings,
+    provider: Arc<CryptoProvider>,
     contents: &Contents,
     now_s: i64,
 ) -> Result<Material, Faults> {
@@ -228,7 +238,9 @@ pub(super) fn parse(
     let trust = reader.trust(contents, &chain, now_s);
     let Reader { faults, warnings, .. } = reader;
     match pair {
-        Some(pair) if faults.is_empty() => Ok(Material { pair, trust, validity, warnings }),
+        Some(pair) if faults.is_empty() => {
+            Ok(Material { pair, provider, trust, validity, warnings })
+        }
         _ => Err(Faults(faults)),
     }
 }

@@ -21,6 +21,7 @@ mod keys;
 mod peer_connection;
 mod port;
 mod refusal;
+mod self_signed;
 mod server;
 mod server_name;
 mod settings;
@@ -43,4 +44,5 @@ pub use peer_connection::{
 };
 pub use port::{Accepting, Port, Watcher};
 pub use refusal::explain;
-pub use settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};
+pub(crate) use settings::CIPHER_SUITES;
+pub use settings::{ClientAuth, MinVersion, Options, PeerIdentity, Role, Settings};

@@ -19,12 +19,22 @@ pub struct PresentedCertificate(Arc<Presented>);
 struct Presented {
     certificate: OnceLock<Certificate>,
     is_probe: AtomicBool,
+    /// The port identifies nobody by a certificate.
+    is_anonymous: AtomicBool,
 }
 
 impl PresentedCertificate {
     /// The certificate, if one was presented.
     pub fn get(&self) -> Option<&Certificate> {
-        self.0.certificate.get()
+        self.0.certificate.get().filter(|_| !self.is_anonymous())
+    }
+
+    fn is_anonymous(&self) -> bool {
+        self.0.is_anonymous.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_anonymous(&self) {
+        self.0.is_anonymous.store(true, Ordering::Release);
     }
 
     /// Whether the other side is `raft-node health` on this host, which was not asked for a
@@ -106,16 +116,22 @@ pub struct Impostor {
 impl PeerConnection {
     /// Whether a certificate or the secret shows that a member makes this call.
     pub fn is_authenticated(&self) -> bool {
-        self.certificate.is_some() || self.has_secret
+        self.demanded_certificate().is_some() || self.has_secret
     }
 
-    /// Checks that the certificate is valid for the member `id`. Without TLS every id is accepted.
+    /// None if the port has no TLS, or a self-signed certificate.
+    fn demanded_certificate(&self) -> Option<&PresentedCertificate> {
+        self.certificate.as_ref().filter(|presented| !presented.is_anonymous())
+    }
+
+    /// Checks that the certificate is valid for the member `id`. Every id is accepted at a port
+    /// that demands no certificates.
     ///
     /// # Errors
     ///
     /// [`Impostor`] if there is no certificate, or it is not valid for `id`.
     pub fn check_member(&self, id: u64) -> Result<(), Impostor> {
-        let Some(presented) = &self.certificate else { return Ok(()) };
+        let Some(presented) = self.demanded_certificate() else { return Ok(()) };
         let is_valid = presented.get().is_some_and(|certificate| certificate.speaks_for(id));
         if is_valid { Ok(()) } else { Err(Impostor { member: id }) }
     }

@@ -11,12 +11,14 @@ use tokio_rustls::server::TlsStream;
 
 use crate::sync::RwLockExt;
 
+use super::algorithms::provider_with;
 use super::certificate::Certificate;
 use super::client;
 use super::files::{self, Contents, Fault, Faults, Material};
 use super::peer_connection::PresentedCertificate;
+use super::self_signed::SelfSigned;
 use super::server::Server;
-use super::settings::{PeerIdentity, Role, Settings};
+use super::settings::{Options, PeerIdentity, Role, Settings};
 use super::verify::verifier::Servers;
 
 /// TLS on one port. Clones share everything.
@@ -25,6 +27,8 @@ pub struct Port(Arc<Inner>);
 
 struct Inner {
     settings: Settings,
+    options: Options,
+    self_signed: Option<SelfSigned>,
     role: Role,
     current: RwLock<Arc<Loaded>>,
 }
@@ -39,15 +43,21 @@ struct Loaded {
 impl Loaded {
     fn load(
         settings: &Settings,
+        options: &Options,
         role: Role,
         contents: &Contents,
         now_s: i64,
     ) -> Result<Self, Faults> {
-        let material = files::parse(settings, contents, now_s)?;
-        // Without a CA file no member can be dialled.
-        let servers = Servers::Trusted(material.trust.clone().unwrap_or_default());
+        let material = files::parse(settings, provider_with(options), contents, now_s)?;
+        let servers = if options.is_self_signed {
+            Servers::Any
+        } else {
+            // Without a CA file no member can be dialled.
+            Servers::Trusted(material.trust.clone().unwrap_or_default())
+        };
+        let provider = Arc::clone(&material.provider);
         let pair = Some(Arc::clone(&material.pair));
-        let dialling = Arc::new(client::config(settings.min_version, servers, pair));
+        let dialling = Arc::new(client::config(provider, settings.min_version, servers, pair));
         Ok(Self { server: Server::new(settings, role, &material), dialling, material })
     }
 
@@ -65,7 +75,7 @@ impl Inner {
     /// Loads new files and checks whether they should replace the current ones. A certificate that
     /// is not valid yet must wait while the current one is valid, since clients would refuse it.
     fn load_new(&self, contents: &Contents, now_s: i64) -> Result<Loaded, Faults> {
-        let loaded = Loaded::load(&self.settings, self.role, contents, now_s)?;
+        let loaded = Loaded::load(&self.settings, &self.options, self.role, contents, now_s)?;
         if !loaded.is_valid(now_s) && self.current().is_valid(now_s) {
             return Err(files::not_valid_yet(&self.settings));
         }
@@ -87,10 +97,25 @@ impl Port {
     ///
     /// All faults in the files.
     pub fn open(settings: &Settings, role: Role) -> Result<(Self, Watcher), Faults> {
-        let contents = files::read(settings)?;
-        let loaded = Loaded::load(settings, role, &contents, files::now_s())?;
+        Self::open_with(settings, &Options::default(), role, &[])
+    }
+
+    /// As [`open`](Self::open). A self-signed certificate is made for `hosts`.
+    pub(crate) fn open_with(
+        settings: &Settings,
+        options: &Options,
+        role: Role,
+        hosts: &[String],
+    ) -> Result<(Self, Watcher), Faults> {
+        let generated = options.is_self_signed.then(|| SelfSigned::generate(hosts, files::now_s()));
+        let self_signed = generated.transpose().map_err(|error| {
+            Faults::of(format!("{}SELF_SIGNED", settings.variables), &settings.cert_file, error)
+        })?;
+        let contents = files::read(settings, self_signed.as_ref())?;
+        let loaded = Loaded::load(settings, options, role, &contents, files::now_s())?;
         let current = RwLock::new(Arc::new(loaded));
-        let inner = Arc::new(Inner { settings: settings.clone(), role, current });
+        let (settings, options) = (settings.clone(), options.clone());
+        let inner = Arc::new(Inner { settings, options, self_signed, role, current });
         let port = Arc::downgrade(&inner);
         Ok((Self(inner), Watcher { port, served: contents, found: None, reported: None }))
     }
@@ -123,6 +148,13 @@ impl Port {
     /// Begins the handshake on an accepted connection. The certificate of the other side will be in
     /// `presented`.
     pub fn accept(&self, stream: TcpStream, presented: PresentedCertificate) -> Accepting {
+        let is_anonymous = match self.0.role {
+            Role::Clients => !self.0.options.names_users,
+            Role::Peers => self.0.options.is_self_signed,
+        };
+        if is_anonymous {
+            presented.set_anonymous();
+        }
         let current = self.0.current();
         Accepting(Box::pin(async move { current.server.accept(stream, &presented).await }))
     }
@@ -176,7 +208,7 @@ impl Watcher {
     /// Does so as if it were `now_s`, in seconds since 1970.
     pub(super) fn look_at(&mut self, now_s: i64) -> Option<Result<(), Faults>> {
         let inner = self.port.upgrade()?;
-        let found = files::read(&inner.settings);
+        let found = files::read(&inner.settings, inner.self_signed.as_ref());
         if found.as_ref().is_ok_and(|found| *found == self.served) {
             (self.found, self.reported) = (None, None);
             return None;

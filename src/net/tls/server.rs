@@ -10,7 +10,6 @@ use rustls::{ServerConfig, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
-use super::algorithms::provider;
 use super::certificate::Certificate;
 use super::files::Material;
 use super::hello;
@@ -43,7 +42,7 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn new(settings: &Settings, role: Role, material: &Material) -> Self {
         let config = |verifier: Arc<dyn ClientCertVerifier>| {
-            let mut config = ServerConfig::builder_with_provider(provider())
+            let mut config = ServerConfig::builder_with_provider(Arc::clone(&material.provider))
                 .with_protocol_versions(versions(settings.min_version))
                 .expect("the provider has suites for both versions")
                 .with_client_cert_verifier(verifier)

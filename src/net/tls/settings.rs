@@ -80,3 +80,32 @@ pub struct Settings {
     /// The lowest version that is accepted.
     pub min_version: MinVersion,
 }
+
+/// The supported cipher suites of TLS 1.2, by IANA's names.
+pub(crate) const CIPHER_SUITES: [&str; 6] = [
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+];
+
+/// The settings of a port that few operators change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// Those of TLS 1.2 that are offered. As in Go, those of TLS 1.3 are not configurable.
+    pub(crate) cipher_suites: Vec<&'static str>,
+    pub(crate) offers_tls13: bool,
+    /// The port makes its own certificate. At the peer port nobody is authenticated then.
+    pub(crate) is_self_signed: bool,
+    /// Whether the common name of a client's certificate is its user.
+    pub(crate) names_users: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let cipher_suites = CIPHER_SUITES.to_vec();
+        Self { cipher_suites, offers_tls13: true, is_self_signed: false, names_users: true }
+    }
+}

@@ -1,0 +1,111 @@
+//! Collects etcd's settings: a configuration file alone, or else flags before `ETCD_*` variables.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use crate::config;
+
+use super::flags::{self, Flag};
+use super::translation::Translation;
+use super::{Environment, bitnami, config_file};
+
+pub(super) const ETCD_PREFIX: &str = "ETCD_";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Command {
+    Run,
+    PrintEnv,
+    Help,
+    Version,
+}
+
+/// The value of a flag, from any source.
+pub(super) struct Setting {
+    pub(super) flag: Flag,
+    pub(super) value: String,
+    /// As the operator wrote it: `--name`, `ETCD_NAME`, or a key of the file.
+    pub(super) origin: String,
+}
+
+/// By the flag's name in the table.
+pub(super) type Settings = BTreeMap<&'static str, Setting>;
+
+/// Parses as Go's `flag` does: one dash or two, a switch has a value only after `=`, and the last
+/// of repeated flags counts.
+pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settings), String> {
+    let text = |word: &OsString| word.clone().into_string().map_err(|_| "an argument is not UTF-8");
+    let mut words = arguments.iter().map(text).collect::<Result<Vec<_>, _>>()?.into_iter();
+    let (mut command, mut settings) = (Command::Run, Settings::new());
+    while let Some(word) = words.next() {
+        if word == "--" {
+            return words.next().map_or(Ok((command, settings)), |word| Err(positional(&word)));
+        }
+        let Some(bare) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
+            return Err(positional(&word));
+        };
+        let (name, value) = bare.split_once('=').map_or((bare, None), |(n, v)| (n, Some(v)));
+        match name {
+            "h" | "help" => return Ok((Command::Help, settings)),
+            "version" => return Ok((Command::Version, settings)),
+            "print-env" => command = Command::PrintEnv,
+            _ => {
+                let flag = flags::find(name).ok_or_else(|| unknown(name))?;
+                let value = match value {
+                    Some(value) => value.to_owned(),
+                    None if !flag.takes_value => "true".to_owned(),
+                    None => words.next().ok_or_else(|| format!("--{name} needs a value"))?,
+                };
+                settings.insert(flag.name, Setting { flag, value, origin: format!("--{name}") });
+            }
+        }
+    }
+    Ok((command, settings))
+}
+
+fn positional(word: &str) -> String {
+    match word {
+        "gateway" | "grpc-proxy" => format!("there is no `etcd {word}`: keep etcd's binary for it"),
+        "true" | "false" => format!("{word:?} is not a flag: a switch is set as --flag={word}"),
+        _ => format!("{word:?} is not a flag; --help lists them"),
+    }
+}
+
+fn unknown(name: &str) -> String {
+    let hint = config::nearest(name, flags::all().map(|flag| flag.name))
+        .map_or_else(|| "--help lists them".to_owned(), |near| format!("did you mean --{near}?"));
+    format!("--{} is not a flag of etcd 3.4 to 3.6; {hint}", name.escape_debug())
+}
+
+/// Adds the variables to the `settings` of the command line, or replaces both by the file.
+pub(super) fn collect(
+    mut settings: Settings,
+    environment: &Environment,
+) -> Result<Translation, String> {
+    let mut warnings = Vec::new();
+    for (variable, value) in environment {
+        let Some(name) = variable.strip_prefix(ETCD_PREFIX) else { continue };
+        let Some(flag) = flags::find(&name.to_ascii_lowercase().replace('_', "-")) else {
+            let is_expected = bitnami::VARIABLES.contains(&variable.as_str())
+                || config::injected_for_a_service(variable, &value.to_string_lossy());
+            if !is_expected {
+                let variable = variable.escape_debug();
+                warnings.push(format!("{variable} is ignored: etcd has no such flag"));
+            }
+            continue;
+        };
+        if let Some(Setting { origin, .. }) = settings.get(flag.name) {
+            warnings.push(format!("{variable} is ignored: {origin} takes precedence"));
+            continue;
+        }
+        let value = value.to_str().ok_or_else(|| format!("{variable} is not UTF-8"))?.to_owned();
+        settings.insert(flag.name, Setting { flag, value, origin: variable.clone() });
+    }
+    settings.retain(|_, setting| !setting.value.is_empty());
+    if let Some(file) = settings.remove("config-file") {
+        let replaced = std::mem::replace(&mut settings, config_file::read(&file, &mut warnings)?);
+        warnings.extend(replaced.values().map(|Setting { origin, .. }| {
+            format!("{origin} is ignored: as in etcd, only the configuration file counts")
+        }));
+    }
+    Ok(Translation::new(settings, warnings))
+}

@@ -1,0 +1,127 @@
+//! The launcher: translates etcd's flags, `ETCD_*` variables and configuration file to `RAFT_*`.
+//!
+//! `input` collects the settings with etcd's precedence. `flags` says what becomes of each: it is
+//! translated, ignored with a line in the log, or refused. `members` and `ports` translate those
+//! that depend on each other. The result is read like any environment, so the launcher can do
+//! nothing that variables cannot, and it contacts no other member.
+
+mod bitnami;
+mod config_file;
+mod flags;
+mod input;
+mod members;
+mod ports;
+#[cfg(test)]
+mod tests;
+mod translation;
+mod url;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use crate::config::{self, Config};
+
+use input::{Command, ETCD_PREFIX};
+use translation::Translation;
+
+const USAGE: &str = "\
+usage: etcd [FLAGS]              runs raft-node with etcd's flags and ETCD_* variables
+       etcd --config-file FILE   the same with etcd's configuration file, and nothing else
+       etcd --print-env [FLAGS]  prints the equivalent RAFT_* variables
+       etcd --version, --help";
+
+/// The variables of a process.
+type Environment = BTreeMap<String, OsString>;
+
+/// What a command line in etcd's form asks for.
+#[derive(Debug)]
+pub enum Launch {
+    /// A node. Its warnings include a line for each setting that is ignored.
+    Run(Box<Config>),
+    /// The equivalent variables.
+    PrintEnv {
+        /// One `NAME=value` a line.
+        variables: String,
+        /// What the log would warn of.
+        warnings: Vec<String>,
+    },
+    /// This help text.
+    Help(String),
+    /// The version.
+    Version,
+}
+
+/// Translates the `arguments` after the program's name, and the `environment`. The error has one
+/// line for each fault.
+pub fn launch(
+    arguments: &[OsString],
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Launch, String> {
+    let environment: Environment = environment
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
+    let (command, flags) = input::parse_arguments(arguments)?;
+    match command {
+        Command::Help => return Ok(Launch::Help(help())),
+        Command::Version => return Ok(Launch::Version),
+        Command::Run | Command::PrintEnv => {}
+    }
+    let mut translation = input::collect(flags, &environment)?;
+    bitnami::translate(&mut translation, &environment);
+    members::translate(&mut translation, &environment);
+    ports::translate_clients(&mut translation);
+    translation.finish()?;
+    let config = configure(&translation, environment)?;
+    Ok(match command {
+        Command::PrintEnv => {
+            Launch::PrintEnv { variables: print_env(&translation), warnings: config.warnings }
+        }
+        _ => Launch::Run(Box::new(config)),
+    })
+}
+
+/// Reads the translated variables, and the other `RAFT_*` ones. The translated ones win: an image
+/// may set `RAFT_DATA_DIR`, and the data is where etcd's flags say.
+fn configure(translation: &Translation, mut environment: Environment) -> Result<Config, String> {
+    let mut warnings = translation.warnings.clone();
+    environment.retain(|name, _| !name.starts_with(ETCD_PREFIX));
+    for (name, value) in &translation.variables {
+        if environment.insert((*name).to_owned(), value.into()).is_some_and(|old| old != **value) {
+            warnings.push(format!("{name} is ignored: etcd's settings and defaults decide it"));
+        }
+    }
+    let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
+    let mut config = Config::for_this_process(pairs).map_err(|faults| {
+        let lines = faults.iter().map(|fault| match &translation.origins(&fault.variable)[..] {
+            [] => fault.to_string(),
+            origins => format!("{fault} (from {})", origins.join(", ")),
+        });
+        lines.collect::<Vec<_>>().join("\n")
+    })?;
+    config.warnings.splice(..0, warnings);
+    Ok(config)
+}
+
+fn print_env(translation: &Translation) -> String {
+    let lines = Config::table().iter().filter_map(|config::Variable { name, .. }| {
+        let value = translation.variables.get(name)?;
+        Some(match *name {
+            config::ROOT_PASSWORD => format!("# {name} is not shown"),
+            _ => format!("{name}={value}"),
+        })
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn help() -> String {
+    let mut text = format!("{USAGE}\n\nFlags:");
+    for row in flags::TABLE {
+        let names: Vec<String> = row.flags().map(|flag| format!("--{}", flag.name)).collect();
+        let treatment = row.treatment.to_string().replace('`', "");
+        write!(text, "\n  {}\n      {treatment}", names.join("\n  ")).expect("a string takes all");
+    }
+    text
+}

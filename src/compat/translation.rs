@@ -1,0 +1,234 @@
+//! A translation in progress. It records which settings were read, so that none is dropped
+//! silently: at the end, each of the others gets the treatment of its row in the table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::config;
+
+use super::flags::{self, Bounded, Treatment};
+use super::input::{Setting, Settings};
+use super::url::{self, Url};
+
+const HEARTBEAT_MS: u64 = 100;
+const ELECTION_TIMEOUT_MS: u64 = 1000;
+const ELECTION_TIMEOUT_MAX_MS: u64 = 60_000;
+
+pub(super) struct Translation {
+    settings: Settings,
+    read: BTreeSet<&'static str>,
+    errors: Vec<String>,
+    pub(super) variables: BTreeMap<&'static str, String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Translation {
+    pub(super) fn new(settings: Settings, warnings: Vec<String>) -> Self {
+        let (read, errors, variables) = Default::default();
+        Self { settings, read, errors, variables, warnings }
+    }
+
+    /// The value of `flag` by `parse`, whose error says what it expected.
+    pub(super) fn parse<T>(
+        &mut self,
+        flag: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        debug_assert!(flags::find(flag).is_some(), "--{flag} is not in the table");
+        let Setting { value, origin, .. } = self.settings.get(flag)?;
+        self.read.insert(flag);
+        let fault = |expected| format!("{origin}={value:?}: expected {expected}");
+        parse(value).map_err(|expected| self.errors.push(fault(expected))).ok()
+    }
+
+    pub(super) fn text(&mut self, flag: &'static str) -> Option<String> {
+        self.parse(flag, |value| Ok(value.to_owned()))
+    }
+
+    pub(super) fn urls(&mut self, flag: &'static str) -> Option<Vec<Url>> {
+        self.parse(flag, Url::parse_list)
+    }
+
+    pub(super) fn is_on(&mut self, flag: &'static str) -> bool {
+        self.parse(flag, switch).unwrap_or(false)
+    }
+
+    /// Does not count as reading it.
+    pub(super) fn has(&self, flag: &str) -> bool {
+        self.settings.contains_key(flag)
+    }
+
+    pub(super) fn set(&mut self, variable: &'static str, value: impl Into<String>) {
+        self.variables.insert(variable, value.into());
+    }
+
+    pub(super) fn copy(&mut self, flag: &'static str, variable: &'static str) {
+        if let Some(value) = self.text(flag) {
+            self.set(variable, value);
+        }
+    }
+
+    /// Replaces etcd's default of `flag`.
+    pub(super) fn default_to(&mut self, flag: &'static str, value: &str, origin: &str) {
+        let flag = flags::find(flag).expect("it is in the table");
+        let setting = Setting { flag, value: value.to_owned(), origin: origin.to_owned() };
+        self.settings.entry(flag.name).or_insert(setting);
+    }
+
+    /// Logs `remark` about `flag`, if that is set.
+    pub(super) fn warn(&mut self, flag: &str, remark: &str) {
+        if let Some(Setting { origin, .. }) = self.settings.get(flag) {
+            self.warnings.push(format!("{origin}{remark}"));
+        }
+    }
+
+    /// Refuses to start if `flag` is set.
+    pub(super) fn refuse(&mut self, flag: &str, reason: &str) {
+        if let Some(Setting { origin, .. }) = self.settings.get(flag) {
+            self.errors.push(format!("{origin} is refused: {reason}"));
+        }
+    }
+
+    pub(super) fn fail(&mut self, error: impl Into<String>) {
+        self.errors.push(error.into());
+    }
+
+    /// The settings that `variable` comes from.
+    pub(super) fn origins(&self, variable: &str) -> Vec<&str> {
+        let sources = self.settings.values().filter(|one| one.flag.treatment.sets(variable));
+        sources.map(|setting| setting.origin.as_str()).collect()
+    }
+
+    /// Translates the settings that have not been read yet. The error has all faults.
+    pub(super) fn finish(&mut self) -> Result<(), String> {
+        self.timeouts();
+        self.browsers();
+        self.log();
+        self.traces();
+        if let Some(seconds) = self.parse("auth-token-ttl", integer).filter(|ttl| *ttl > 0) {
+            self.set("RAFT_AUTH_TOKEN_TTL_MS", format!("{seconds}s"));
+        }
+        for flag in flags::all() {
+            if self.has(flag.name) && !self.read.contains(flag.name) {
+                self.treat(flag.name, flag.treatment);
+            }
+        }
+        if self.errors.is_empty() { Ok(()) } else { Err(self.errors.join("\n")) }
+    }
+
+    fn treat(&mut self, flag: &'static str, treatment: Treatment) {
+        match treatment {
+            Treatment::Copied(variable) => self.copy(flag, variable),
+            Treatment::Number(bounded) => self.limit(flag, bounded, limit),
+            Treatment::Duration(bounded) => self.limit(flag, bounded, milliseconds),
+            // Configuration files list unused switches as `false`.
+            Treatment::Derived(..) if self.settings[flag].value == "false" => {}
+            Treatment::Derived(_, remark) => {
+                self.warn(flag, &format!(" is ignored: it counts {remark}"));
+            }
+            Treatment::Ignored(reason) => self.warn(flag, &format!(" is ignored: {reason}")),
+            Treatment::Refused(_) if self.settings[flag].value == "off" => {}
+            Treatment::Refused(reason) => self.refuse(flag, reason),
+        }
+    }
+
+    fn limit(
+        &mut self,
+        flag: &'static str,
+        Bounded { variable, min, max }: Bounded,
+        parse: fn(&str) -> Result<u64, String>,
+    ) {
+        let Some(given) = self.parse(flag, parse).filter(|given| *given > 0) else { return };
+        let value = given.clamp(min, max);
+        if value != given {
+            self.warn(flag, &format!(" is beyond the range of {variable}: {value} is used"));
+        }
+        self.set(variable, value.to_string());
+    }
+
+    /// Without either flag the node keeps its own timeouts, which are shorter than etcd's.
+    fn timeouts(&mut self) {
+        let heartbeat = self.parse("heartbeat-interval", integer);
+        let election = self.parse("election-timeout", integer);
+        if heartbeat.is_none() && election.is_none() {
+            return;
+        }
+        let heartbeat = heartbeat.unwrap_or(HEARTBEAT_MS);
+        let shortest = election.unwrap_or(ELECTION_TIMEOUT_MS);
+        // The shortest lease follows the longest timeout. With etcd's 1 s it stays at etcd's 2 s.
+        let longest = shortest.saturating_add(heartbeat.max(shortest / 3));
+        self.set("RAFT_HEARTBEAT_INTERVAL_MS", heartbeat.to_string());
+        self.set("RAFT_ELECTION_TIMEOUT_MIN_MS", shortest.to_string());
+        self.set("RAFT_ELECTION_TIMEOUT_MAX_MS", longest.min(ELECTION_TIMEOUT_MAX_MS).to_string());
+    }
+
+    fn browsers(&mut self) {
+        let origins = self.text("cors").unwrap_or_default();
+        let names = self.text("host-whitelist").unwrap_or_default();
+        // `*` in the list of names must not also open the member to all origins.
+        let names = names.split(',').filter(|name| name.trim() != "*");
+        let hosts = origins.split(',').chain(names).map(host).filter(|host| !host.is_empty());
+        let hosts: BTreeSet<&str> = hosts.collect();
+        if !hosts.is_empty() {
+            self.set("RAFT_ALLOWED_HOSTS", url::join(hosts));
+        }
+    }
+
+    fn log(&mut self) {
+        let level = self.parse("log-level", |level| match level.to_ascii_lowercase().as_str() {
+            "dpanic" | "panic" | "fatal" => Ok("error".to_owned()),
+            level @ ("debug" | "info" | "warn" | "error") => Ok(level.to_owned()),
+            _ => Err("debug, info, warn, error, panic or fatal".to_owned()),
+        });
+        if let Some(level) = self.is_on("debug").then(|| "debug".to_owned()).or(level) {
+            self.set("RAFT_LOG", level);
+        }
+        let logger = self.text("logger").map(|name| if name == "zap" { "json" } else { "text" });
+        let format = self.parse("log-format", |format| match format {
+            "json" => Ok("json"),
+            "console" => Ok("text"),
+            _ => Err("json or console".to_owned()),
+        });
+        if let Some(format) = format.or(logger) {
+            self.set("RAFT_LOG_FORMAT", format);
+        }
+    }
+
+    fn traces(&mut self) {
+        if self.is_on("enable-distributed-tracing") {
+            self.set("RAFT_TRACING_ADDRESS", "localhost:4317");
+            self.set("RAFT_TRACING_SERVICE_NAME", "etcd");
+            self.copy("distributed-tracing-address", "RAFT_TRACING_ADDRESS");
+            self.copy("distributed-tracing-service-name", "RAFT_TRACING_SERVICE_NAME");
+            self.copy("distributed-tracing-sampling-rate", "RAFT_TRACING_SAMPLES_PER_MILLION");
+        }
+    }
+}
+
+/// The host in an origin such as `https://example.com:8443`.
+fn host(origin: &str) -> &str {
+    let address = origin.trim().rsplit("://").next().unwrap_or_default().trim_end_matches('/');
+    let with_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    with_port.map_or(address, |(host, _)| host)
+}
+
+/// The words of Go's `strconv.ParseBool`.
+fn switch(value: &str) -> Result<bool, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" => Ok(true),
+        "0" | "f" | "false" => Ok(false),
+        _ => Err("true or false".to_owned()),
+    }
+}
+
+fn integer(value: &str) -> Result<u64, String> {
+    value.parse().map_err(|_| "a whole number".to_owned())
+}
+
+fn limit(value: &str) -> Result<u64, String> {
+    if value.parse::<i64>().is_ok_and(i64::is_negative) { Ok(u64::MAX) } else { integer(value) }
+}
+
+fn milliseconds(value: &str) -> Result<u64, String> {
+    let duration = config::go_duration(value).ok_or("a duration such as 500ms or 5m")?;
+    Ok(u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX))
+}
