@@ -1,0 +1,18 @@
+# shellcheck shell=sh
+# Removes the members beyond $REPLICAS while their pods still run, so that a quorum remains at every
+# step. A failure stops the upgrade, and the job tries again.
+
+if ! listed=$(members); then
+    # An upgrade that removes no pod may be the repair of a cluster that is down.
+    if getent hosts "$NAME-$((REPLICAS + 1)).$DOMAIN" >/dev/null; then
+        echo "cannot shrink to $REPLICAS: no member is ready, or root's password is another" >&2
+        exit 1
+    fi
+    exit 0
+fi
+
+echo "$listed" | sort -k2,2nr | while read -r id ordinal; do
+    [ "${ordinal:-0}" -gt "$REPLICAS" ] || continue
+    echo "removing $NAME-$ordinal"
+    etcdctl member remove "$id"
+done

@@ -1,0 +1,40 @@
+{{/* The members' variables, as a map. `env` in the values overrides them. */}}
+{{- define "raft-node.variables" -}}
+RAFT_NODE_NAME: $(POD)
+RAFT_DATA_DIR: /data/member
+RAFT_CLUSTER_TOKEN: {{ include "raft-node.domain" . }}
+RAFT_BOOTSTRAP: all
+RAFT_PEER_LISTEN: 0.0.0.0:5001
+RAFT_PEER_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:5001
+RAFT_CLIENT_LISTEN: 0.0.0.0:2379
+RAFT_CLIENT_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:2379
+RAFT_METRICS_LISTEN: 0.0.0.0:2381
+RAFT_LOG_FORMAT: json
+{{- if include "raft-node.authSecret" . }}
+RAFT_ROOT_PASSWORD_FILE: /auth/password
+{{- end }}
+{{- if include "raft-node.clientSecret" . }}
+RAFT_TLS_CERT_FILE: /tls/tls.crt
+RAFT_TLS_KEY_FILE: /tls/tls.key
+{{- if ne .Values.tls.client.clientAuth "none" }}
+RAFT_TLS_CA_FILE: /tls/ca.crt
+RAFT_TLS_CLIENT_AUTH: {{ .Values.tls.client.clientAuth }}
+{{- end }}
+{{- else if ne .Values.tls.client.clientAuth "none" }}
+{{- fail "tls.client.clientAuth needs tls.client.existingSecret or tls.client.issuerRef" }}
+{{- end }}
+{{- if include "raft-node.peerSecret" . }}
+RAFT_PEER_TLS_CERT_FILE: /peer-tls/tls.crt
+RAFT_PEER_TLS_KEY_FILE: /peer-tls/tls.key
+RAFT_PEER_TLS_CA_FILE: /peer-tls/ca.crt
+{{- end }}
+{{- if .Values.backup.enabled }}
+RAFT_BACKUP_DIR: /backup
+RAFT_BACKUP_INTERVAL_MS: {{ quote .Values.backup.interval }}
+RAFT_BACKUP_KEEP: {{ .Values.backup.keep | int | quote }}
+{{- end }}
+{{- with .Values.restore.file }}
+RAFT_RESTORE: {{ printf "/restore/%s" . | quote }}
+RAFT_RESTORE_BUMP_REVISION: {{ $.Values.restore.bumpRevision | int64 | quote }}
+{{- end }}
+{{- end }}

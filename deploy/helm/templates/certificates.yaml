@@ -1,0 +1,34 @@
+{{- $name := include "raft-node.name" . }}
+{{- $pods := printf "*.%s" (include "raft-node.domain" .) }}
+{{- with .Values.tls.client.issuerRef }}
+{{- $service := printf "%s.%s" $name $.Release.Namespace }}
+{{- $names := list $name $service (print $service ".svc") (print $service ".svc.cluster.local") }}
+{{- $names = concat $names (list $pods (print $pods ".cluster.local") "localhost") }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-client
+  labels: {{- include "raft-node.labels" $ | nindent 4 }}
+spec:
+  secretName: {{ include "raft-node.clientSecret" $ }}
+  issuerRef: {{ toJson . }}
+  privateKey: {algorithm: ECDSA, size: 256}
+  usages: [digital signature, server auth]
+  dnsNames: {{ concat $names $.Values.tls.client.dnsNames | toJson }}
+  ipAddresses: [127.0.0.1]
+{{- end }}
+{{- with .Values.tls.peer.issuerRef }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  name: {{ $name }}-peer
+  labels: {{- include "raft-node.labels" $ | nindent 4 }}
+spec:
+  secretName: {{ include "raft-node.peerSecret" $ }}
+  issuerRef: {{ toJson . }}
+  privateKey: {algorithm: ECDSA, size: 256}
+  usages: [digital signature, server auth, client auth]
+  dnsNames: {{ list $pods "*.raft-node.internal" | toJson }}
+{{- end }}

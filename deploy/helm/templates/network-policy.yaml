@@ -1,0 +1,25 @@
+{{- if .Values.networkPolicy.enabled }}
+# Without TLS, any caller of the peer port could join the cluster.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "raft-node.name" . }}
+  labels: {{- include "raft-node.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "raft-node.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: peer}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "raft-node.selector" . | nindent 14 }}
+    - ports: [{port: metrics}]
+    - ports: [{port: client}]
+      {{- with .Values.networkPolicy.clients }}
+      from:
+        - podSelector:
+            matchLabels: {{- include "raft-node.release" $ | nindent 14 }}
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+{{- end }}
