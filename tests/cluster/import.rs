@@ -1,1 +1,0 @@
-//! Members that start on etcd's data directories.
