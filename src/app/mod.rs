@@ -31,7 +31,7 @@
 //! | `keep_alarms`, `compare_data` | raises and clears alarms; compares the members' data |
 //! | `compact_automatically` | compacts history, if that is configured |
 //! | `Backups::run` | writes backups, if that is configured |
-//! | `give_up_places` | deletes the keys of clients that left a lock or an election |
+//! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |
 //! | `ResponseMemory::cancel_stalled` | cancels responses that their clients do not read |
 //! | `server::Overview` | collects the status of all members for the status page |
 //! | `tasks::load::sample` | samples the load from clients, for the status page |
@@ -124,7 +124,7 @@ pub fn run(config: &Config) -> ExitCode {
     info!(
         version = VERSIONS.node,
         etcd_api = VERSIONS.server,
-        node_id = config.node_id.get(),
+        node_id = (!config.node_id_is_auto).then(|| config.node_id.get()),
         name = config.node_name,
         "starting"
     );
