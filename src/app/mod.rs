@@ -37,6 +37,9 @@
 //! | `tasks::load::sample` | samples the load from clients, for the status page |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
 //! | `publish`, `tasks::memory::give_back` | publishes this member's name and address; returns freed memory to the system |
+//! | `create_root` | turns authentication on in a new cluster, if there is a root password |
+//! | `tasks::metrics_port` | serves probes and metrics on a port of their own, if that is configured |
+//! | `tasks::systemd::notify` | tells systemd that the member is ready, and that it stops |
 //! | `tasks::preferred_leader::run` | asks for leadership, if that is configured |
 //! | `crate::net::listener::Rounds`, also in `consensus` | lets connections take turns while they bring much work |
 //!

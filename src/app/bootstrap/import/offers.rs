@@ -109,7 +109,8 @@ pub(super) async fn agree(config: &Config, security: &Security, etcd: &DataDir) 
                 info!("another member's copy of etcd's data is chosen; waiting for its import");
             }
             Turn::Other if notice.is_due() => {
-                info!(errors = failures.join("; "), "waiting for another member's import");
+                let errors = (!failures.is_empty()).then(|| failures.join("; "));
+                info!(errors, "waiting for another member's import");
             }
             Turn::Missing(missing) if notice.is_due() => warn_of(&missing, &failures),
             Turn::Other | Turn::Missing(_) => {}
