@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tracing::{debug, info, warn};
 
-use crate::kv::{self, AuthRequest, AuthResponse, ROOT, Store};
+use crate::kv::{self, AuthRequest, ROOT, Store};
 use crate::node::RequestError;
 
-use super::super::{Error, Outcome, Server};
+use super::super::{Error, Server};
 use super::Caller;
 
 /// The auth revision after the user, the role and the grant. Turning authentication off raises it,
@@ -56,8 +56,10 @@ impl Server {
             return Ok(());
         }
         let (member, root) = (Caller::member(), || ROOT.to_owned());
-        unless_done(self.user_add(&member, root(), Some(password.to_owned())).await)?;
-        unless_done(self.administer(&member, AuthRequest::RoleAdd { name: root() }).await)?;
+        unless_done(self.user_add(&member, root(), Some(password.to_owned())).await.map(drop))?;
+        unless_done(
+            self.administer(&member, AuthRequest::RoleAdd { name: root() }).await.map(drop),
+        )?;
         self.administer(&member, AuthRequest::UserGrantRole { name: root(), role: root() }).await?;
         self.auth_enable(&member).await?;
         info!("authentication is on, with the user root");
@@ -84,9 +86,9 @@ fn is_new(store: &Store) -> bool {
     is_empty && !auth.is_enabled() && auth.revision() <= PREPARED_REVISION
 }
 
-fn unless_done(step: Result<Outcome<AuthResponse>, Error>) -> Result<(), Error> {
+fn unless_done(step: Result<(), Error>) -> Result<(), Error> {
     match step {
-        Ok(_) | Err(Error::Kv(kv::Error::UserExists | kv::Error::RoleExists)) => Ok(()),
+        Ok(()) | Err(Error::Kv(kv::Error::UserExists | kv::Error::RoleExists)) => Ok(()),
         Err(error) => Err(error),
     }
 }
