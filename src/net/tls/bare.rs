@@ -34,6 +34,8 @@ pub fn keys(pem: &[u8]) -> (bool, bool) {
 /// The message in the first `record` of a connection, as it enters the transcript after its server
 /// name was hidden. None if it has no server name.
 pub fn transcript(record: &[u8]) -> Option<Vec<u8>> {
-    let mut record = record.to_vec();
-    server_name::hide(&mut record).then(|| server_name::restored(&record[5..]).into_owned())
+    let sent = record.get(5..)?;
+    let mut hello = sent.to_vec();
+    server_name::hide(&mut hello);
+    (hello != sent).then(|| server_name::restored(&hello).into_owned())
 }

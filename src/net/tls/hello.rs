@@ -1,49 +1,107 @@
-//! Reads the `ClientHello` of a connection, by which the port chooses its settings.
+//! The start of a handshake: the client's `ClientHello`, and its second one if the server asks for
+//! another key share. `rustls` gets both without their server name (`server_name`).
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 
 use rustls::server::{Accepted, AcceptedAlert, Acceptor};
+use rustls::{HandshakeKind, ServerConfig, ServerConnection};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::server_name;
 
 /// Four times the largest record. Usual messages have less than 2 KiB.
-const HELLO_BYTES_MAX: usize = 64 * 1024;
+const HELLO_BYTES_MAX: usize = 64 << 10;
+const FRAGMENT_BYTES_MAX: usize = 16 << 10;
 
-pub(super) async fn read(stream: &TcpStream) -> io::Result<Accepted> {
-    let (mut acceptor, mut received) = (Acceptor::default(), Vec::new());
-    while received.len() < HELLO_BYTES_MAX {
-        stream.readable().await?;
-        let mut buffer = [0; 4096];
-        let bytes = match stream.try_read(&mut buffer) {
-            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Ok(count) => &buffer[..count],
-            Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
-            Err(error) => return Err(error),
-        };
-        received.extend(bytes);
-        let mut fed = feed(&mut acceptor, bytes)?;
-        if fed.is_err() && server_name::hide(&mut received) {
-            acceptor = Acceptor::default();
-            fed = feed(&mut acceptor, &received)?;
-        }
-        match fed {
+const ALERT: u8 = 21;
+const HANDSHAKE: u8 = 22;
+
+/// Reads the first `ClientHello`.
+pub(super) async fn read(stream: &mut TcpStream) -> io::Result<Accepted> {
+    let records = read_records(stream).await?;
+    let (mut acceptor, mut rest) = (Acceptor::default(), &records[..]);
+    while acceptor.read_tls(&mut rest)? > 0 {
+        match acceptor.accept() {
             Ok(Some(accepted)) => return Ok(accepted),
             Ok(None) => {}
-            Err((error, mut alert)) => {
-                // The connection ends anyway, so an alert that does not fit is not waited for.
-                let mut bytes = Vec::new();
-                let _ = alert.write_all(&mut bytes).and_then(|()| stream.try_write(&bytes));
-                return Err(io::Error::new(ErrorKind::InvalidData, error));
+            Err(refusal) => return Err(refuse(stream, refusal)),
+        }
+    }
+    Err(invalid("its first message of TLS is no ClientHello"))
+}
+
+/// Answers `hello`. The rest of the handshake has no further `ClientHello`.
+pub(super) async fn answer(
+    stream: &mut TcpStream,
+    hello: Accepted,
+    config: Arc<ServerConfig>,
+) -> io::Result<ServerConnection> {
+    let mut connection = hello.into_connection(config).map_err(|why| refuse(stream, why))?;
+    if connection.handshake_kind() == Some(HandshakeKind::FullWithHelloRetryRequest) {
+        flush(&mut connection, stream).await?;
+        let records = read_records(stream).await?;
+        let mut rest = &records[..];
+        while !rest.is_empty() && connection.read_tls(&mut rest)? > 0 {
+            if let Err(error) = connection.process_new_packets() {
+                let _ = flush(&mut connection, stream).await;
+                return Err(invalid(error));
             }
         }
     }
-    Err(io::Error::new(ErrorKind::InvalidData, "its first message of TLS is too long"))
+    Ok(connection)
 }
 
-type Fed = Result<Option<Accepted>, (rustls::Error, AcceptedAlert)>;
+/// Reads records until one handshake message is whole, and hides the server name in it. Record
+/// boundaries are no part of the transcript, so the message is cut anew.
+async fn read_records(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let (mut records, mut message, mut read_bytes) = (Vec::new(), Vec::new(), 0);
+    while !is_whole(&message) {
+        let mut header = [0; 5];
+        stream.read_exact(&mut header).await?;
+        let [kind, major_version, _, length @ ..] = header;
+        let length = usize::from(u16::from_be_bytes(length));
+        read_bytes += header.len() + length;
+        if major_version != 3 || read_bytes > HELLO_BYTES_MAX {
+            return Err(invalid("its ClientHello is malformed or too long"));
+        }
+        let mut fragment = vec![0; length];
+        stream.read_exact(&mut fragment).await?;
+        match kind {
+            HANDSHAKE => message.extend(fragment),
+            ALERT => return Ok([&header[..], &fragment].concat()),
+            _ => records.extend(header.into_iter().chain(fragment)),
+        }
+    }
+    server_name::hide(&mut message);
+    for fragment in message.chunks(FRAGMENT_BYTES_MAX) {
+        let [high, low] = (fragment.len() as u16).to_be_bytes();
+        records.extend([HANDSHAKE, 3, 3, high, low].iter().chain(fragment));
+    }
+    Ok(records)
+}
 
-fn feed(acceptor: &mut Acceptor, mut bytes: &[u8]) -> io::Result<Fed> {
-    while !bytes.is_empty() && acceptor.read_tls(&mut bytes)? > 0 {}
-    Ok(acceptor.accept())
+fn is_whole(message: &[u8]) -> bool {
+    let [_, high, middle, low, body @ ..] = message else { return false };
+    body.len() >= u32::from_be_bytes([0, *high, *middle, *low]) as usize
+}
+
+async fn flush(connection: &mut ServerConnection, stream: &mut TcpStream) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    while connection.wants_write() {
+        connection.write_tls(&mut bytes)?;
+    }
+    stream.write_all(&bytes).await
+}
+
+fn refuse(stream: &TcpStream, (error, mut alert): (rustls::Error, AcceptedAlert)) -> io::Error {
+    // The connection ends anyway, so an alert that does not fit is not waited for.
+    let mut bytes = Vec::new();
+    let _ = alert.write_all(&mut bytes).and_then(|()| stream.try_write(&bytes));
+    invalid(error)
+}
+
+fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
 }

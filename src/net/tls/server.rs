@@ -8,7 +8,8 @@ use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ServerConfig, SupportedProtocolVersion};
 use tokio::net::TcpStream;
-use tokio_rustls::server::{StartHandshake, TlsStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::certificate::Certificate;
 use super::files::Material;
@@ -68,10 +69,10 @@ impl Server {
     /// Makes a handshake, and puts what it shows of the client into `presented`.
     pub(super) async fn accept(
         &self,
-        stream: TcpStream,
+        mut stream: TcpStream,
         presented: &PresentedCertificate,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let hello = hello::read(&stream).await?;
+        let hello = hello::read(&mut stream).await?;
         let is_probe = hello.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == PROBE));
         let config = match &self.for_probes {
             Some(config) if is_probe && is_local(&stream) => {
@@ -80,8 +81,9 @@ impl Server {
             }
             _ => &self.config,
         };
-        let stream =
-            StartHandshake::from_parts(hello, stream).into_stream(Arc::clone(config)).await?;
+        let begun = hello::answer(&mut stream, hello, Arc::clone(config)).await?;
+        let acceptor = TlsAcceptor::from(Arc::clone(config));
+        let stream = acceptor.accept_with(stream, |fresh| *fresh = begun).await?;
         if let (Some(verifier), Some(chain @ [leaf, ..])) =
             (&self.verifier, stream.get_ref().1.peer_certificates())
             && verifier.names_a_user(chain)

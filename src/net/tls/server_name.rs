@@ -1,16 +1,15 @@
 //! Keeps a server name (SNI) that is no DNS name from ending a handshake.
 //!
 //! Clients send `host:2379`, `[::1]` or `etcd.0` there. A member does not use the name, and Go
-//! accepts any, but `rustls` refuses these and has no setting for it. So in a `ClientHello` that it
-//! has refused, the extension gets a type that means nothing. Both sides must hash and sign the
-//! same bytes, so the type is put back wherever the message enters the transcript.
+//! accepts any, but `rustls` refuses these and has no setting for it. So in each `ClientHello` the
+//! extension gets a type that means nothing. Both sides must hash and sign the same bytes, so the
+//! type is put back wherever the message enters the transcript.
 
 use std::borrow::Cow;
 
 use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
 use rustls::{CipherSuiteCommon, SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
-const RECORD_HEADER_BYTES: usize = 5;
 const CLIENT_HELLO: u8 = 1;
 
 /// The type and length of the message, the version, and the random number.
@@ -21,11 +20,10 @@ const SERVER_NAME: [u8; 2] = [0, 0];
 /// From the range for private use.
 const HIDDEN: [u8; 2] = [0xff, 0xd7];
 
-/// Hides the server name in the first record of a connection. False if there is none.
-pub(super) fn hide(record: &mut [u8]) -> bool {
-    let hello = record.get_mut(RECORD_HEADER_BYTES..).unwrap_or_default();
-    let found = find(hello, SERVER_NAME);
-    found.inspect(|at| hello[*at..*at + 2].copy_from_slice(&HIDDEN)).is_some()
+pub(super) fn hide(hello: &mut [u8]) {
+    if let Some(at) = find(hello, SERVER_NAME) {
+        hello[at..at + 2].copy_from_slice(&HIDDEN);
+    }
 }
 
 /// Handshake messages as the client has sent them.

@@ -201,10 +201,18 @@ async fn no_server_name_ends_a_handshake() {
     let (cert, key) = fixture.authority.issue("alice", &[]).write(fixture.path(), "alice");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
-    for version in ["-tls1_2", "-tls1_3"] {
+    // Long protocol names make the message span records of 512 bytes. The port has no X448, so it
+    // asks for a second message.
+    let alpn = format!("{0}a,{0}b,{0}c,h2", "x".repeat(200));
+    let fragmented = format!("-max_send_frag 512 -alpn {alpn}");
+    let versions = ["-tls1_2", "-tls1_3", "-tls1_3 -groups X448:P-256"];
+    for version in
+        versions.iter().flat_map(|how| [(*how).to_owned(), format!("{how} {fragmented}")])
+    {
         for server_name in ["node:2379", "[::1]", "etcd.0", "a b", "node.example"] {
             let mut command = Command::new("openssl");
-            command.args(["s_client", version, "-servername", server_name, "-connect", &addr]);
+            command.args(["s_client", "-servername", server_name, "-connect", &addr]);
+            command.args(version.split(' '));
             command.arg("-cert").arg(&cert).arg("-key").arg(&key);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
             let mut client = command.spawn().expect("openssl is installed");
