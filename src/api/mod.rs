@@ -1,14 +1,14 @@
 //! gRPC: etcd's API for clients, and the services for members and joining nodes.
 //!
-//! A handler converts the request, calls an operation of [`server`](crate::server), converts the
-//! error, and fills the header of the response. Before any handler, every call passes `admission`,
-//! `client_service` and `multiplex`, which check, limit and count it. Handlers have no state.
+//! A request passes the `pipeline`, and reaches a handler in `etcd`. The handler converts it, calls
+//! an operation of [`server`](crate::server), and converts the outcome. Handlers have no state.
+//! `peer` has the services of the peer port.
 
 pub(crate) mod etcd;
 mod health;
 pub mod health_client;
 pub(crate) mod peer;
-pub(crate) mod pipeline;
+mod pipeline;
 #[cfg(test)]
 mod tests;
 
@@ -21,28 +21,24 @@ use tonic_reflection::server::Builder;
 
 use crate::net::dial::Dialer;
 use crate::proto;
-use crate::proto::etcdserverpb::auth_server::AuthServer;
-use crate::proto::etcdserverpb::cluster_server::ClusterServer;
-use crate::proto::etcdserverpb::lease_server::LeaseServer;
-use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::proto::node::node_registration_server::NodeRegistrationServer;
 use crate::proto::raft::diagnostics_server::DiagnosticsServer;
 use crate::proto::raft::leader_server::LeaderServer;
 use crate::proto::raft::leadership_server::LeadershipServer;
 use crate::proto::raft::membership_server::MembershipServer;
-use crate::proto::v3electionpb::election_server::ElectionServer;
-use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::server::{MESSAGE_BYTES_MAX, Membership, Server};
 use crate::telemetry::metrics::{RpcName, Rpcs};
 
-pub use crate::net::listener::client_connection::ClientConnection;
+use pipeline::methods;
+
+pub use crate::net::listener::ClientConnection;
 pub use etcd::cluster::{Scheme, Schemes};
 pub use etcd::snapshot::Snapshots;
 pub use peer::leader::{lease_requests, lease_times};
 pub use peer::registration::RequestVote;
 pub use pipeline::audit::AuditLog;
 pub(crate) use pipeline::http_server::serve_http;
-pub use pipeline::logs::CallLogs;
+pub use pipeline::observer::CallLogs;
 pub use pipeline::origin::Names;
 pub use pipeline::router::Multiplexer;
 pub use pipeline::service::{ClientService, ClientServiceFuture};
@@ -110,14 +106,14 @@ const HEALTH: &str = HealthServer::<health::HealthService>::NAME;
 
 /// The services of the client port, by full name.
 const CLIENT_SERVICES: &[&str] = &[
-    etcd::kv::KvCalls::NAME,
-    etcd::watch::WatchService::NAME,
-    LeaseServer::<etcd::lease::LeaseService>::NAME,
-    ClusterServer::<etcd::cluster::ClusterService>::NAME,
-    MaintenanceServer::<etcd::maintenance::MaintenanceService>::NAME,
-    AuthServer::<etcd::auth::AuthService>::NAME,
-    LockServer::<etcd::lock::LockService>::NAME,
-    ElectionServer::<etcd::election::ElectionService>::NAME,
+    methods::KV,
+    methods::WATCH,
+    methods::LEASE,
+    methods::CLUSTER,
+    methods::MAINTENANCE,
+    methods::AUTH,
+    methods::LOCK,
+    methods::ELECTION,
     HEALTH,
     REFLECTION,
     REFLECTION_ALPHA,
@@ -152,24 +148,20 @@ pub fn client_service(
     schemes: Schemes,
     logs: CallLogs,
 ) -> ClientService {
-    let context = etcd::context::Context::new(server.clone());
     let (handle, monitor) = (server.handle().clone(), server.health().clone());
+    let context = etcd::context::Context::new(server);
     let services = Routes::new(etcd::cluster::ClusterService::server(context.clone(), schemes))
         .add_service(etcd::maintenance::MaintenanceService::server(context.clone()))
-        .add_service(etcd::watch::WatchService::new(context.clone()))
-        .add_service(etcd::lease::LeaseService::server(context.clone()))
         .add_service(etcd::auth::AuthService::server(context.clone()))
         .add_service(etcd::lock::LockService::server(context.clone()))
-        .add_service(etcd::election::ElectionService::server(context.clone()))
         .add_service(health::HealthService::server(handle, CLIENT_SERVICES, Some(monitor)));
     let services = with_reflection(services, proto::CLIENT_DESCRIPTORS, CLIENT_SERVICES);
-    let kv = etcd::kv::KvCalls::new(context);
-    ClientService::new(Multiplexer::new(server, rpcs, logs, kv, services, http), names)
+    ClientService::new(Multiplexer::new(context, rpcs, logs, services, http), names)
 }
 
 /// The names of all calls of the client port, in the order in which they are counted.
 pub fn rpc_names() -> impl Iterator<Item = RpcName> {
-    pipeline::methods::METHODS.iter().map(|method| RpcName {
+    methods::METHODS.iter().map(|method| RpcName {
         service: method.service,
         method: method.name,
         kind: method.kind,

@@ -41,7 +41,6 @@
 //! | `tasks::metrics_port` | serves probes and metrics on a port of their own, if that is configured |
 //! | `tasks::systemd::notify` | tells systemd that the member is ready, and that it stops |
 //! | `tasks::preferred_leader::run` | asks for leadership, if that is configured |
-//! | `crate::net::listener::Rounds`, also in `consensus` | lets connections take turns while they bring much work |
 //!
 //! The tasks of `consensus` are those of the [transport](crate::transport), the `survey` of the
 //! members' data directories, and one for each lease request of a peer, until that is answered.

@@ -14,8 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-/// The flag and the length before a message.
-pub(super) const HEAD_BYTES: usize = 5;
+use crate::proto::frame::{HEAD_BYTES, Head};
 
 /// The length of the longest varint.
 const VARINT_BYTES_MAX: usize = 10;
@@ -158,14 +157,11 @@ impl Writer {
     }
 
     fn begin(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
-        let Some([compressed, length @ ..]) = bytes.first_chunk::<HEAD_BYTES>() else {
-            return Ok(None);
-        };
+        let Some(Head { is_compressed, length }) = Head::read(bytes) else { return Ok(None) };
         // The request does not allow compression.
-        if *compressed != 0 {
+        if is_compressed {
             return Err(Malformed);
         }
-        let length = u32::from_be_bytes(*length) as usize;
         out.extend_from_slice(if self.lines { b"{\"result\":{" } else { b"{" });
         self.open.push(Open::new(self.descriptor.clone(), length));
         Ok(Some(HEAD_BYTES))

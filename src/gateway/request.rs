@@ -7,18 +7,16 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame};
-use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use crate::proto::frame;
 use crate::proto::json_nesting::Nesting;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
-
-use super::json::HEAD_BYTES;
 
 /// Headers with this prefix become metadata, without it. [`UNPREFIXED`] do so too, as they are.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -152,13 +150,7 @@ pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
             DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &lenient);
         message = read.map_err(|error| invalid(&error.to_string()))?;
     }
-    let length = message.encoded_len();
-    let mut framed = BytesMut::with_capacity(HEAD_BYTES + length);
-    framed.put_u8(0);
-    // The JSON is limited to far less.
-    framed.put_u32(u32::try_from(length).expect("a message of less than 4 GiB"));
-    message.encode(&mut framed).expect("room was made for it");
-    Ok(framed.freeze())
+    Ok(frame::encode(&message))
 }
 
 /// `json` without line breaks in its base64, if it may have some. Tools such as `base64` wrap long

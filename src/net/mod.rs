@@ -1,7 +1,9 @@
-//! The network below the protocols: addresses, dialling, TLS and listeners.
+//! The network below the protocols: addresses, dialling, TLS, listeners, and their limits.
 
 pub mod address;
 pub(crate) mod backoff;
+pub(crate) mod budget;
 pub mod dial;
 pub(crate) mod listener;
 pub mod tls;
+mod token_bucket;

@@ -5,6 +5,7 @@
 //! peers, and `api` those of clients.
 
 pub mod checked;
+pub(crate) mod frame;
 pub mod json_nesting;
 pub mod timeout;
 

@@ -22,6 +22,7 @@ mod lock;
 mod maintenance;
 mod members;
 mod overview;
+mod per_connection;
 mod range_stream;
 mod read;
 mod response_memory;

@@ -20,7 +20,6 @@
 //!
 //! [`Estimate`]: crate::kv::Estimate
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, Weak};
@@ -30,6 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::sync::MutexExt;
 
+use super::per_connection::PerConnection;
 use super::{ConnectionId, Error};
 
 /// The largest message that gRPC in Go, and so an etcd client, can receive.
@@ -77,7 +77,7 @@ struct Shared {
     /// Of all connections together.
     total: Budget,
     /// Of each connection that has a response.
-    connections: Mutex<BTreeMap<ConnectionId, Weak<Budget>>>,
+    connections: PerConnection<Budget>,
     in_progress: Mutex<Vec<Weak<dyn Outgoing>>>,
     work: SyncSender<Work>,
 }
@@ -165,7 +165,7 @@ impl ResponseMemory {
             bytes_max,
             medium_bytes_max: medium / 4,
             total: Budget::new(memory_bytes - medium, medium),
-            connections: Mutex::default(),
+            connections: PerConnection::new(),
             in_progress: Mutex::default(),
             work,
         };
@@ -178,10 +178,7 @@ impl ResponseMemory {
     }
 
     /// Reserves `bytes` for a response on the connection `client`, and waits until they are free.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::TooManyResponses`] if that takes too long.
+    /// Fails with [`Error::TooManyResponses`] if that takes too long.
     pub async fn reserve(
         &self,
         client: Option<ConnectionId>,
@@ -224,20 +221,12 @@ impl ResponseMemory {
 
     fn connection(&self, client: Option<ConnectionId>) -> Arc<Budget> {
         let Shared { bytes_max, medium_bytes_max, .. } = *self.shared;
-        let new = || Arc::new(Budget::new(bytes_max, medium_bytes_max));
-        let Some(client) = client else { return new() };
-        let mut connections = lock(&self.shared.connections);
-        if let Some(known) = connections.get(&client).and_then(Weak::upgrade) {
-            return known;
-        }
-        let budget = new();
-        connections.insert(client, Arc::downgrade(&budget));
-        budget
+        self.shared.connections.get_or(client, || Budget::new(bytes_max, medium_bytes_max))
     }
 
     /// Registers a response that is about to be sent, so that it is cancelled if it stalls.
     pub fn track(&self, outgoing: Weak<dyn Outgoing>) {
-        lock(&self.shared.in_progress).push(outgoing);
+        self.shared.in_progress.locked().push(outgoing);
     }
 
     /// The bytes that responses have reserved.
@@ -271,20 +260,15 @@ impl ResponseMemory {
     pub async fn cancel_stalled(self) {
         loop {
             tokio::time::sleep(STALL_LOOK_INTERVAL).await;
-            lock(&self.shared.connections).retain(|_, budget| budget.strong_count() > 0);
-            let in_progress = std::mem::take(&mut *lock(&self.shared.in_progress));
+            let in_progress = std::mem::take(&mut *self.shared.in_progress.locked());
             for outgoing in in_progress {
                 let Some(response) = outgoing.upgrade() else { continue };
                 if !response.cancel_if_stalled() {
-                    lock(&self.shared.in_progress).push(outgoing);
+                    self.shared.in_progress.locked().push(outgoing);
                 }
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.locked()
 }
 
 #[cfg(test)]
@@ -339,7 +323,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn medium_responses_take_of_the_rest_too_while_there_is_some() {
+    async fn medium_responses_borrow_from_large_budget() {
         let memory = memory();
         let (all, most) = (memory.available_bytes(), memory.shared.medium_bytes_max);
         let medium = |port| memory.reserve(Some(client(port)), most);

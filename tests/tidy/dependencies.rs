@@ -37,7 +37,15 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("kv", &[]),
     ("storage", &[RAFT_TYPES, &["raft::peer_claim", "platform"]]),
     ("node", &[METRICS, &["raft", "kv", "storage"]]),
-    ("server", &[NODE_HANDLE, RAFT_TYPES, RAFT_CHANGES, &["kv", "net::address", "net::tls::keys"]]),
+    (
+        "server",
+        &[
+            NODE_HANDLE,
+            RAFT_TYPES,
+            RAFT_CHANGES,
+            &["kv", "net::address", "net::budget", "net::tls::keys"],
+        ],
+    ),
     (
         "api",
         &[

@@ -8,15 +8,15 @@ use crate::api::pipeline::audit::Login;
 use crate::kv::{
     self, AuthRead, AuthRequest, AuthResponse, Permission, PermissionKind, WriteRequest,
 };
-use crate::net::listener::client_connection::ClientConnection;
+use crate::net::listener::ClientConnection;
 use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::auth_server::{Auth, AuthServer};
 use crate::proto::{authpb, etcdserverpb as pb};
 use crate::server::{Caller, Error, Outcome, Password};
 
 use super::context::Context;
+use super::context::caller;
 use super::error::to_status;
-use super::identity::caller;
 
 /// The implementation of the service.
 pub(crate) struct AuthService {

@@ -1,18 +1,73 @@
-//! The state that all handlers share: the operations of the store, and what they need to check
-//! permissions and to fill the header of a response.
+//! The context of a handler: the store's operations, the caller, and the request's messages.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use http_body_util::BodyExt;
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::body::Body;
+use tonic::codec::BufferSettings;
+use tonic::{Request, Status, Streaming};
+use tonic_prost::ProstCodec;
 
-use crate::api::pipeline::response_body::Handover;
 use crate::kv::Access;
+use crate::net::listener::ClientConnection;
 use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::frame;
 use crate::raft::Term;
-use crate::server::{Reservation, Server};
+use crate::server::{Caller, ConnectionId, Credentials, Server};
+use crate::telemetry::stages::{self, Stage};
 
-use super::encode::Parts;
 use super::error::to_status;
-use super::identity::caller;
+
+/// The initial size of a stream's buffer. There may be many thousand streams, and most are idle.
+const BUFFER_BYTES: usize = 256;
+
+/// The room for a request beyond the largest command.
+const ENVELOPE_BYTES_MAX: usize = 512 << 10;
+
+/// Takes the body of a request, and returns that of its response.
+pub(crate) type Handler = fn(Call, Body) -> BoxFuture<'static, Result<Body, Status>>;
+
+/// One call of a [`Handler`].
+pub(crate) struct Call {
+    pub(super) context: Arc<Context>,
+    pub(super) caller: Caller,
+    /// Whether a stream ends when the member has no leader.
+    pub(super) requires_leader: bool,
+}
+
+impl Call {
+    pub(crate) fn new(context: Arc<Context>, caller: Caller, requires_leader: bool) -> Self {
+        Self { context, caller, requires_leader }
+    }
+
+    /// The single message of a request, which `request_body` and the gateway deliver in one piece.
+    pub(super) async fn receive_bytes(&self, mut body: Body) -> Result<Bytes, Status> {
+        let data = body.frame().await.transpose()?.and_then(|frame| frame.into_data().ok());
+        frame::payload(data.unwrap_or_default(), self.context.decode_bytes_max)
+    }
+
+    pub(super) async fn receive<M: Message + Default>(&self, body: Body) -> Result<M, Status> {
+        decode(self.receive_bytes(body).await?)
+    }
+
+    pub(super) fn receive_stream<M: Message + Default + 'static>(
+        &self,
+        body: Body,
+    ) -> Streaming<M> {
+        let decoder = ProstCodec::<(), M>::raw_decoder(BufferSettings::new(BUFFER_BYTES, 0));
+        Streaming::new_request(decoder, body, None, Some(self.context.decode_bytes_max))
+    }
+}
+
+pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    let message = M::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    stages::enter(Stage::Other);
+    Ok(message)
+}
 
 /// Gives handlers access to the node.
 #[derive(Clone)]
@@ -20,18 +75,21 @@ pub(crate) struct Context {
     pub(crate) server: Server,
     cluster_id: u64,
     member_id: u64,
+    decode_bytes_max: usize,
 }
 
 impl Context {
     pub(crate) fn new(server: Server) -> Self {
         let status = server.handle().status();
         let (cluster_id, member_id) = (status.cluster_id, status.node_id.get());
-        Self { server, cluster_id, member_id }
+        let decode_bytes_max = server.handle().limits().request_bytes_max + ENVELOPE_BYTES_MAX;
+        Self { server, cluster_id, member_id, decode_bytes_max }
     }
 
-    /// The largest request that is decoded.
+    /// The largest request that is decoded. A command that is a little too large gets etcd's error,
+    /// and only a larger one gets that of gRPC.
     pub(crate) fn decode_bytes_max(&self) -> usize {
-        decode_bytes_max(&self.server)
+        self.decode_bytes_max
     }
 
     /// Refuses a call if its user does not have the permission for it.
@@ -55,31 +113,30 @@ impl Context {
         }
     }
 
-    /// The response with `message`, which keeps the memory reserved for it until the client has
-    /// taken it.
-    pub(crate) fn respond<M: Message + Default>(
-        &self,
-        message: M,
-        reservation: Option<Reservation>,
-    ) -> Result<Response<M>, Status> {
-        match reservation {
-            None => Ok(Response::new(message)),
-            Some(reservation) => {
-                let parts = Parts::message(&message);
-                Handover::response(self.server.response_memory(), reservation, parts)
-            }
-        }
-    }
-
     /// The header of a response at `revision`, in the present term.
     pub(super) fn header_now(&self, revision: i64) -> ResponseHeader {
         self.header(revision, self.server.handle().status().term)
     }
 }
 
-/// The largest request that is decoded: somewhat more than the largest command. So a command that
-/// is a little too large gets etcd's error, and only a larger one gets that of gRPC.
-pub(crate) fn decode_bytes_max(server: &Server) -> usize {
-    const ENVELOPE_BYTES_MAX: usize = 512 * 1024;
-    server.handle().limits().request_bytes_max + ENVELOPE_BYTES_MAX
+/// The sender of a request to one of tonic's generated servers.
+pub(super) fn caller<T>(request: &Request<T>) -> Caller {
+    caller_of(request.metadata().as_ref(), request.extensions().get())
+}
+
+/// The sender of a request, by its token or else by its verified certificate. As in etcd, only the
+/// token counts if there is one, even if it is invalid.
+pub(crate) fn caller_of(metadata: &HeaderMap, connection: Option<&ClientConnection>) -> Caller {
+    let certificate = connection.and_then(ClientConnection::certificate_name);
+    let token = metadata.get("token").or_else(|| metadata.get("authorization"));
+    let credentials = match (token, certificate) {
+        (Some(token), _) => {
+            // A value that is not text becomes an empty token, which is refused.
+            let token = token.to_str().unwrap_or_default();
+            Credentials::Token(token.strip_prefix("Bearer ").unwrap_or(token).into())
+        }
+        (None, Some(name)) => Credentials::Certificate(name),
+        (None, None) => Credentials::None,
+    };
+    Caller::new(connection.map(|known| ConnectionId(known.id())), credentials)
 }

@@ -1,128 +1,67 @@
 //! `v3electionpb.Election`. Its errors are like those of locks.
 
-use futures_util::future::BoxFuture;
-use tonic::{Request, Response, Status};
+use futures_util::stream;
+use tonic::Status;
+use tonic::body::Body;
 
-use crate::api::pipeline::response_body::Handover;
-use crate::api::pipeline::router;
+use crate::api::pipeline::response_body::{any, small, streamed};
 use crate::proto::v3electionpb as pb;
-use crate::proto::v3electionpb::election_server::{Election, ElectionServer};
-use crate::server::{LeaderKey, Observer, Outcome};
+use crate::server::{LeaderKey, Outcome};
 
-use super::context::Context;
+use super::context::Call;
 use super::convert;
 use super::encode::Parts;
-use super::identity::caller;
 use super::lock::uncoded;
-use super::messages::{Collect, NextMessage};
 
-/// The implementation of the service.
-pub(crate) struct ElectionService {
-    context: Context,
-}
-
-impl ElectionService {
-    pub(crate) fn server(context: Context) -> ElectionServer<Self> {
-        let decode_max = context.decode_bytes_max();
-        ElectionServer::new(Self { context })
-            .max_decoding_message_size(decode_max)
-            .max_encoding_message_size(crate::api::ANSWER_BYTES_MAX)
-    }
-}
-
-/// What an observer sees, as messages.
-struct Leaders {
-    observer: Observer,
-    context: Context,
-}
-
-impl Leaders {
-    async fn see(&mut self) -> NextMessage {
-        let Outcome { response: (revision, leader), term, reservation } =
-            self.observer.next().await.map_err(uncoded)?;
-        let header = Some(self.context.header(revision, term));
-        let message = pb::LeaderResponse { header, kv: Some(convert::key_value(leader)) };
-        Ok(Some((Parts::message(&message), reservation)))
-    }
-}
-
-impl Collect for Leaders {
-    fn next(&mut self) -> BoxFuture<'_, NextMessage> {
-        Box::pin(self.see())
-    }
-}
-
-fn given(leader: Option<pb::LeaderKey>) -> Result<LeaderKey, Status> {
+fn required(leader: Option<pb::LeaderKey>) -> Result<LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))?;
     let pb::LeaderKey { name, key, rev, lease } = leader;
     Ok(LeaderKey { name, key, rev, lease })
 }
 
-#[tonic::async_trait]
-impl Election for ElectionService {
-    async fn campaign(
-        &self,
-        request: Request<pb::CampaignRequest>,
-    ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let caller = caller(&request);
-        let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let won = self.context.server.campaign(&caller, name, lease, value).await;
-        let won = won.map_err(uncoded)?;
-        let LeaderKey { name, key, rev, lease } = won.leader;
-        let header = Some(self.context.header_now(won.revision));
-        let leader = Some(pb::LeaderKey { name, key, rev, lease });
-        Ok(Response::new(pb::CampaignResponse { header, leader }))
-    }
+pub(crate) async fn campaign(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::CampaignRequest { name, lease, value } = call.receive(body).await?;
+    let won = call.context.server.campaign(&call.caller, name, lease, value).await;
+    let won = won.map_err(uncoded)?;
+    let LeaderKey { name, key, rev, lease } = won.leader;
+    let header = Some(call.context.header_now(won.revision));
+    let leader = Some(pb::LeaderKey { name, key, rev, lease });
+    Ok(small(&pb::CampaignResponse { header, leader }))
+}
 
-    async fn proclaim(
-        &self,
-        request: Request<pb::ProclaimRequest>,
-    ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let caller = caller(&request);
-        let pb::ProclaimRequest { leader, value } = request.into_inner();
-        let proclaimed = self.context.server.proclaim(&caller, given(leader)?, value).await;
-        let proclaimed = proclaimed.map_err(uncoded)?;
-        let header = Some(self.context.header(proclaimed.response.revision, proclaimed.term));
-        Ok(Response::new(pb::ProclaimResponse { header }))
-    }
+pub(crate) async fn proclaim(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::ProclaimRequest { leader, value } = call.receive(body).await?;
+    let outcome = call.context.server.proclaim(&call.caller, required(leader)?, value).await;
+    let Outcome { response, term, .. } = outcome.map_err(uncoded)?;
+    Ok(small(&pb::ProclaimResponse { header: Some(call.context.header(response.revision, term)) }))
+}
 
-    async fn leader(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let caller = caller(&request);
-        let name = request.into_inner().name;
-        let found = self.context.server.leader_of(&caller, &name).await;
-        let Outcome { response: (revision, leader), term, reservation } = found.map_err(uncoded)?;
-        let header = Some(self.context.header(revision, term));
-        let kv = Some(convert::key_value(leader));
-        self.context.respond(pb::LeaderResponse { header, kv }, reservation)
-    }
+pub(crate) async fn leader(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaderRequest { name } = call.receive(body).await?;
+    let outcome = call.context.server.leader_of(&call.caller, &name).await;
+    let Outcome { response: (revision, leader), term, reservation } = outcome.map_err(uncoded)?;
+    let header = Some(call.context.header(revision, term));
+    let message = pb::LeaderResponse { header, kv: Some(convert::key_value(leader)) };
+    any(call.context.server.response_memory(), reservation, &message)
+}
 
-    /// Always empty: `multiplex` replaces the body of the response by one with the messages.
-    type ObserveStream = tokio_stream::Empty<Result<pb::LeaderResponse, Status>>;
+pub(crate) async fn observe(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaderRequest { name } = call.receive(body).await?;
+    let observer = call.context.server.observe(&call.caller, &name, call.requires_leader);
+    let state = (observer, call.context.clone());
+    let leaders = stream::try_unfold(state, |(mut observer, context)| async move {
+        let outcome = observer.next().await.map_err(uncoded)?;
+        let Outcome { response: (revision, leader), term, reservation } = outcome;
+        let header = Some(context.header(revision, term));
+        let message = pb::LeaderResponse { header, kv: Some(convert::key_value(leader)) };
+        Ok(Some(((Parts::message(&message), reservation), (observer, context))))
+    });
+    Ok(streamed(call.context.server.response_memory(), leaders))
+}
 
-    async fn observe(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
-        let caller = caller(&request);
-        let requires_leader = router::requires_leader(request.metadata().as_ref());
-        let name = request.into_inner().name;
-        let observer = self.context.server.observe(&caller, &name, requires_leader);
-        let (memory, context) = (self.context.server.response_memory(), self.context.clone());
-        let leaders = Box::new(Leaders { observer, context });
-        Ok(Handover::streaming(memory, leaders, tokio_stream::empty()))
-    }
-
-    async fn resign(
-        &self,
-        request: Request<pb::ResignRequest>,
-    ) -> Result<Response<pb::ResignResponse>, Status> {
-        let caller = caller(&request);
-        let leader = given(request.into_inner().leader)?;
-        let resigned = self.context.server.resign(&caller, leader).await.map_err(uncoded)?;
-        let header = Some(self.context.header(resigned.response.revision, resigned.term));
-        Ok(Response::new(pb::ResignResponse { header }))
-    }
+pub(crate) async fn resign(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::ResignRequest { leader } = call.receive(body).await?;
+    let outcome = call.context.server.resign(&call.caller, required(leader)?).await;
+    let Outcome { response, term, .. } = outcome.map_err(uncoded)?;
+    Ok(small(&pb::ResignResponse { header: Some(call.context.header(response.revision, term)) }))
 }

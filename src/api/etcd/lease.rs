@@ -4,126 +4,86 @@
 //! in progress at the same time, and the responses have the order of the requests.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
+use std::sync::Arc;
 
 use futures_util::stream;
 use tokio::sync::watch;
-use tokio_stream::Stream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::body::Body;
+use tonic::codec::{Codec, EncodeBody, SingleMessageCompressionOverride};
+use tonic::{Status, Streaming};
+use tonic_prost::ProstCodec;
 
-use crate::api::pipeline::router;
+use crate::api::pipeline::response_body::{any, small};
 use crate::kv::LeaseId;
 use crate::node::{LeaseTime, RequestError};
 use crate::proto::etcdserverpb as pb;
-use crate::proto::etcdserverpb::lease_server::{Lease, LeaseServer};
 use crate::server::{Caller, Error, LeaseAnswer, Outcome};
 
-use super::context::Context;
+use super::context::{Call, Context};
 use super::error::to_status;
-use super::identity::caller;
 
-/// Most keep-alives of one stream in progress. Further ones wait in the HTTP library, and
-/// at the client once the window of the stream is full.
+/// Maximum keep-alives in progress on one stream. Beyond it, HTTP/2's flow control applies
+/// backpressure.
 const UNDER_WAY_MAX: usize = 1024;
 
-/// The implementation of the service.
-pub(crate) struct LeaseService {
-    context: Context,
+pub(crate) async fn grant(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaseGrantRequest { ttl, id } = call.receive(body).await?;
+    let outcome = call.context.server.lease_grant(&call.caller, LeaseId(id), ttl).await;
+    let Outcome { response, term, .. } = outcome.map_err(to_status)?;
+    let header = Some(call.context.header(response.revision, term));
+    let (id, ttl) = (response.id.0, response.ttl_s);
+    Ok(small(&pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
 }
 
-impl LeaseService {
-    pub(crate) fn server(context: Context) -> LeaseServer<Self> {
-        let decode_max = context.decode_bytes_max();
-        LeaseServer::new(Self { context })
-            .max_decoding_message_size(decode_max)
-            .max_encoding_message_size(crate::api::ANSWER_BYTES_MAX)
-    }
+pub(crate) async fn revoke(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaseRevokeRequest { id } = call.receive(body).await?;
+    let outcome = call.context.server.lease_revoke(&call.caller, LeaseId(id)).await;
+    let Outcome { response, term, .. } = outcome.map_err(to_status)?;
+    let header = Some(call.context.header(response.revision, term));
+    Ok(small(&pb::LeaseRevokeResponse { header }))
 }
 
-#[tonic::async_trait]
-impl Lease for LeaseService {
-    async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let caller = caller(&request);
-        let pb::LeaseGrantRequest { ttl, id } = *request.get_ref();
-        let granted = self.context.server.lease_grant(&caller, LeaseId(id), ttl).await;
-        let outcome = granted.map_err(to_status)?;
-        Ok(Response::new(pb::LeaseGrantResponse {
-            header: Some(self.context.header(outcome.response.revision, outcome.term)),
-            id: outcome.response.id.0,
-            ttl: outcome.response.ttl_s,
-            error: String::new(),
-        }))
-    }
+pub(crate) async fn time_to_live(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaseTimeToLiveRequest { id, keys } = call.receive(body).await?;
+    let server = &call.context.server;
+    let details = server.lease_time_to_live(&call.caller, LeaseId(id), keys).await;
+    let details = details.map_err(to_status)?;
+    // As in etcd, a lease that does not exist has a TTL of -1.
+    let (ttl, granted_ttl) =
+        details.time.map_or((-1, 0), |time| (time.remaining_s, time.granted_ttl_s));
+    let header = Some(call.context.header_now(details.revision));
+    let message = pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: details.keys };
+    any(server.response_memory(), details.reservation, &message)
+}
 
-    async fn lease_revoke(
-        &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let caller = caller(&request);
-        let id = LeaseId(request.get_ref().id);
-        let outcome = self.context.server.lease_revoke(&caller, id).await.map_err(to_status)?;
-        let header = Some(self.context.header(outcome.response.revision, outcome.term));
-        Ok(Response::new(pb::LeaseRevokeResponse { header }))
-    }
+pub(crate) async fn leases(call: Call, body: Body) -> Result<Body, Status> {
+    let pb::LeaseLeasesRequest {} = call.receive(body).await?;
+    let outcome = call.context.server.lease_list(&call.caller).await;
+    let Outcome { response: (revision, ids), term, reservation } = outcome.map_err(to_status)?;
+    let leases = ids.into_iter().map(|LeaseId(id)| pb::LeaseStatus { id }).collect();
+    let header = Some(call.context.header(revision, term));
+    let message = pb::LeaseLeasesResponse { header, leases };
+    any(call.context.server.response_memory(), reservation, &message)
+}
 
-    type LeaseKeepAliveStream =
-        Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let health = self.context.server.health();
-        let requires_leader = router::requires_leader(request.metadata().as_ref());
-        let calling = KeepAlives {
-            caller: caller(&request),
-            context: self.context.clone(),
-            requests: Some(request.into_inner()),
-            under_way: VecDeque::new(),
-            failure: None,
-            stopping: health.stopping(),
-            leaderless: requires_leader.then(|| health.leaderless()),
-        };
-        let answers = stream::unfold(Some(calling), |calling| async move {
-            let mut calling = calling?;
-            match calling.next().await {
-                Ok(answer) => answer.map(|answer| (Ok(answer), Some(calling))),
-                Err(status) => Some((Err(status), None)),
-            }
-        });
-        Ok(Response::new(Box::pin(answers)))
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let caller = caller(&request);
-        let pb::LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
-        let asked = self.context.server.lease_time_to_live(&caller, LeaseId(id), keys).await;
-        let details = asked.map_err(to_status)?;
-        // As in etcd, a lease that does not exist has a TTL of -1.
-        let (ttl, granted_ttl) =
-            details.time.map_or((-1, 0), |time| (time.remaining_s, time.granted_ttl_s));
-        let header = Some(self.context.header_now(details.revision));
-        let keys = details.keys;
-        let response = pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys };
-        self.context.respond(response, details.reservation)
-    }
-
-    async fn lease_leases(
-        &self,
-        request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let listed = self.context.server.lease_list(&caller(&request)).await;
-        let Outcome { response: (revision, ids), term, reservation } = listed.map_err(to_status)?;
-        let leases = ids.into_iter().map(|LeaseId(id)| pb::LeaseStatus { id }).collect();
-        let header = Some(self.context.header(revision, term));
-        self.context.respond(pb::LeaseLeasesResponse { header, leases }, reservation)
-    }
+#[allow(clippy::unused_async, reason = "the form of all handlers")]
+pub(crate) async fn keep_alive(call: Call, body: Body) -> Result<Body, Status> {
+    let health = call.context.server.health();
+    let keep_alives = KeepAlives {
+        requests: Some(call.receive_stream(body)),
+        under_way: VecDeque::new(),
+        failure: None,
+        stopping: health.stopping(),
+        leaderless: call.requires_leader.then(|| health.leaderless()),
+        caller: call.caller,
+        context: call.context,
+    };
+    let responses = stream::try_unfold(keep_alives, |mut keep_alives| async move {
+        Ok(keep_alives.next().await?.map(|response| (response, keep_alives)))
+    });
+    let encoder = ProstCodec::<pb::LeaseKeepAliveResponse, ()>::default().encoder();
+    let compression = SingleMessageCompressionOverride::default();
+    Ok(Body::new(EncodeBody::new_server(encoder, responses, None, compression, None)))
 }
 
 /// A keep-alive without a response yet.
@@ -138,7 +98,7 @@ struct UnderWay {
 /// One stream of keep-alives.
 struct KeepAlives {
     caller: Caller,
-    context: Context,
+    context: Arc<Context>,
     /// `None` after the client's last request, or after one that failed.
     requests: Option<Streaming<pb::LeaseKeepAliveRequest>>,
     under_way: VecDeque<UnderWay>,
@@ -229,7 +189,7 @@ async fn next_request(
     requests: &mut Option<Streaming<pb::LeaseKeepAliveRequest>>,
 ) -> Result<Option<pb::LeaseKeepAliveRequest>, Status> {
     match requests {
-        Some(requests) => requests.message().await.map_err(router::requests_error),
+        Some(requests) => requests.message().await,
         None => Ok(None),
     }
 }

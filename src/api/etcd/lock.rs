@@ -7,8 +7,8 @@ use crate::proto::v3lockpb::lock_server::{Lock, LockServer};
 use crate::server::Error;
 
 use super::context::Context;
+use super::context::caller;
 use super::error::to_status;
-use super::identity::caller;
 
 /// The implementation of the service.
 pub(crate) struct LockService {

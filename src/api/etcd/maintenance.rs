@@ -21,8 +21,8 @@ use crate::raft::NodeId;
 use crate::server::Error;
 
 use super::context::Context;
+use super::context::caller;
 use super::error::to_status;
-use super::identity::caller;
 use super::snapshot::Snapshots;
 
 /// The implementation of the service.

@@ -5,126 +5,58 @@
 //! the stream.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::future::{Future, Ready, ready};
-use std::pin::Pin;
-use std::task::{Context as TaskContext, Poll};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use tonic::body::Body;
-use tonic::server::{Grpc, NamedService, StreamingService};
-use tonic::{Request, Response, Status, Streaming};
-use tower::Service;
+use tonic::{Status, Streaming};
 
-use crate::api::pipeline::router;
+use crate::api::pipeline::response_body::trailers;
 use crate::kv::KeySet;
-use crate::net::listener::client_connection::ClientConnection;
-use crate::node::RequestError;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::server::{Caller, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
 
-use super::context::Context;
+use super::context::{Call, Context};
 use super::error::to_status;
-use super::identity::caller;
-use super::watch_response::{Events, FRAME_BYTES, Handover, WatchCodec, Writer, event_len};
+use super::watch_response::{Events, FRAME_BYTES, Writer, event_len};
 
-/// The service. This is what `tonic` would generate, but with another codec and another body.
-#[derive(Clone)]
-pub(crate) struct WatchService {
-    context: Context,
-}
-
-type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-type Empty = stream::Empty<Result<pb::WatchResponse, Status>>;
-
-impl NamedService for WatchService {
-    const NAME: &'static str = "etcdserverpb.Watch";
-}
-
-impl Service<http::Request<Body>> for WatchService {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Boxed<Result<Self::Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut TaskContext<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let service = self.clone();
-        Box::pin(async move {
-            let message_bytes_max = service.context.decode_bytes_max();
-            let mut grpc = Grpc::new(WatchCodec).max_decoding_message_size(message_bytes_max);
-            let mut response = grpc.streaming(service, request).await;
-            if let Some(handover) = response.extensions_mut().remove::<Handover>() {
-                *response.body_mut() = handover.into_body();
-            }
-            Ok(response)
+#[allow(clippy::unused_async, reason = "the form of all handlers")]
+pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
+    // Boxed, because it is moved at each response.
+    let conversation = Box::new(Conversation {
+        watches: call.context.server.watch(call.requires_leader).map_err(to_status)?,
+        requests: Some(call.receive_stream(body)),
+        caller: call.caller,
+        context: call.context,
+        writer: Writer::default(),
+        fragments: VecDeque::new(),
+        within_message: false,
+        handled: 0,
+        is_busy: false,
+        failure: None,
+    });
+    let frames = stream::unfold(Some(conversation), |conversation| async {
+        let mut conversation = conversation?;
+        Some(match conversation.frame().await {
+            Ok(data) => (Ok(Frame::data(data)), Some(conversation)),
+            Err(status) => (trailers(&status), None),
         })
-    }
+    });
+    Ok(Body::new(StreamBody::new(frames.fuse())))
 }
 
-impl StreamingService<pb::WatchRequest> for WatchService {
-    type Response = pb::WatchResponse;
-    type ResponseStream = Empty;
-    type Future = Ready<Result<Response<Empty>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<pb::WatchRequest>>) -> Self::Future {
-        ready(self.watch(request))
-    }
-}
-
-impl WatchService {
-    pub(crate) fn new(context: Context) -> Self {
-        Self { context }
-    }
-
-    fn watch(
-        &self,
-        request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Empty>, Status> {
-        let connection = request.extensions().get::<ClientConnection>();
-        if connection.is_some_and(|connection| !connection.has_room_for_watches()) {
-            return Err(to_status(RequestError::TooManyRequests));
-        }
-        let requires_leader = router::requires_leader(request.metadata().as_ref());
-        let watches = self.context.server.watch(requires_leader).map_err(to_status)?;
-        // In a box, because it is moved at each response.
-        let conversation = Box::new(Conversation {
-            caller: caller(&request),
-            context: self.context.clone(),
-            requests: Some(request.into_inner()),
-            watches,
-            writer: Writer::default(),
-            fragments: VecDeque::new(),
-            within_message: false,
-            handled: 0,
-            is_busy: false,
-            failure: None,
-        });
-        let frames = stream::unfold(Some(conversation), |conversation| async {
-            let mut conversation = conversation?;
-            match conversation.frame().await {
-                Ok(frame) => Some((Ok(frame), Some(conversation))),
-                Err(status) => Some((Err(status), None)),
-            }
-        });
-        let mut response = Response::new(stream::empty());
-        response.extensions_mut().insert(Handover::new(frames));
-        Ok(response)
-    }
-}
-
-/// After so many responses or requests, the stream looks for both again.
+/// After this number of responses or requests, the stream looks for both again.
 const HANDLED_MAX: usize = 64;
 
 struct Conversation {
     caller: Caller,
-    context: Context,
+    context: Arc<Context>,
     /// `None` after the client's last request.
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: WatchStream,
@@ -321,7 +253,7 @@ async fn heard(
     requests: &mut Option<Streaming<pb::WatchRequest>>,
 ) -> Result<Option<pb::WatchRequest>, Status> {
     match requests {
-        Some(requests) => requests.message().await.map_err(router::requests_error),
+        Some(requests) => requests.message().await,
         None => std::future::pending().await,
     }
 }

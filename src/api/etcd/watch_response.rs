@@ -3,33 +3,21 @@
 //! A small event is encoded once for all watches that receive it in the same form, and each
 //! response has a copy of those bytes. A large one is copied from the store piece by piece. So a
 //! response of any size takes the memory of a frame.
-//!
-//! tonic would encode each message as a whole. So the handler returns an empty stream and attaches
-//! the frames as a [`Handover`], from which [`WatchService`](super::watch::WatchService) makes the
-//! body.
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use http::HeaderMap;
-use http_body::Frame;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
-use tokio_stream::Stream;
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec};
-use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 use crate::api::ANSWER_BYTES_MAX;
-use crate::api::pipeline::unary::HEAD_BYTES;
 use crate::kv;
+use crate::proto::frame::{self, HEAD_BYTES};
 use crate::proto::{etcdserverpb as pb, mvccpb};
 use crate::server::{Error, SharedEvent};
-use crate::sync::MutexExt;
 
 use super::convert;
 use super::encode::encode_key_value;
@@ -47,10 +35,6 @@ pub(super) const FRAME_BYTES: usize = 32 << 10;
 
 /// The size from which an event is large.
 const LARGE_BYTES: usize = 8 << 10;
-
-/// The size of a stream's buffers at first. There may be many thousand streams, and most are idle.
-/// Those of tonic would take 16 KiB each.
-const BUFFER_BYTES: usize = 256;
 
 /// Consecutive events of a response.
 #[derive(Clone, Debug)]
@@ -116,8 +100,7 @@ impl Writer {
             return Err(to_status(Error::ResponseTooLarge));
         };
         frame.reserve(HEAD_BYTES + (FRAME_BYTES + LARGE_BYTES).min(len as usize));
-        frame.put_u8(0);
-        frame.put_u32(len);
+        frame.put_slice(&frame::head(len));
         head.encode_raw(frame);
         Ok(())
     }
@@ -194,78 +177,6 @@ fn pieces(event: &kv::Event, prev_kv: bool) -> VecDeque<Bytes> {
         pieces.extend([Bytes::from(head), before.value.clone()]);
     }
     pieces
-}
-
-/// The frames of a stream. An error ends it.
-type Frames = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-
-/// The frames that a handler passes on, as an extension of an empty response.
-#[derive(Clone)]
-pub(crate) struct Handover(Arc<Mutex<Option<Frames>>>);
-
-impl Handover {
-    pub(crate) fn new(frames: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
-        let frames: Frames = Box::pin(frames);
-        Self(Arc::new(Mutex::new(Some(frames))))
-    }
-
-    /// The body of the response.
-    pub(crate) fn into_body(self) -> tonic::body::Body {
-        let frames = self.0.locked().take();
-        tonic::body::Body::new(Body { frames })
-    }
-}
-
-/// The body that the HTTP server reads.
-struct Body {
-    /// None after the end.
-    frames: Option<Frames>,
-}
-
-impl http_body::Body for Body {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(frames) = &mut self.frames else { return Poll::Ready(None) };
-        let status = match ready!(frames.as_mut().poll_next(cx)) {
-            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data(frame)))),
-            Some(Err(status)) => status,
-            None => Status::ok(""),
-        };
-        self.frames = None;
-        let mut trailers = HeaderMap::new();
-        status.add_header(&mut trailers)?;
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.frames.is_none()
-    }
-}
-
-type Messages = ProstCodec<pb::WatchResponse, pb::WatchRequest>;
-
-/// Decodes the requests of a stream of watches.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WatchCodec;
-
-impl Codec for WatchCodec {
-    type Encode = pb::WatchResponse;
-    type Decode = pb::WatchRequest;
-    type Encoder = ProstEncoder<pb::WatchResponse>;
-    type Decoder = ProstDecoder<pb::WatchRequest>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        Messages::raw_encoder(BufferSettings::new(BUFFER_BYTES, FRAME_BYTES))
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        Messages::raw_decoder(BufferSettings::new(BUFFER_BYTES, FRAME_BYTES))
-    }
 }
 
 #[cfg(test)]

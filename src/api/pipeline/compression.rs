@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder, Streaming};
 use tonic::metadata::MetadataValue;
 
-use super::unary::HEAD_BYTES;
+use crate::proto::frame::{self, HEAD_BYTES};
 
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -67,8 +67,7 @@ impl Decoder for Framed {
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         let length = message.remaining();
         let mut framed = BytesMut::with_capacity(HEAD_BYTES + length);
-        framed.put_u8(0);
-        framed.put_u32(u32::try_from(length).expect("the limit is far less"));
+        framed.put_slice(&frame::head(u32::try_from(length).expect("the limit is far less")));
         framed.put(message);
         Ok(Some(framed.freeze()))
     }

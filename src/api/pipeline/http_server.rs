@@ -1,28 +1,22 @@
-//! Serves HTTP on the connections of the client port.
+//! Runs hyper on the connections of the client port.
 //!
-//! tonic has a server, too, which the peer port uses. But that adds seven allocations to each
-//! request: for a copy of its services, for their future, for both bodies, and for the extensions
-//! that contain the connection. Here the HTTP library calls the [`ClientService`] directly, with
-//! the connection as an argument.
+//! tonic's server, which the peer port uses, adds seven allocations to each request. Here hyper
+//! calls the [`ClientService`] directly, with the connection as an argument.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::time::Duration;
 
-use http::{Request, Response};
-use hyper::body::Incoming as RequestBody;
-use hyper::service::Service;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio_stream::StreamExt;
-use tonic::body::Body;
 use tonic::transport::server::Connected;
 use tracing::debug;
 
-use crate::api::{ClientConnection, ClientService, ClientServiceFuture};
-use crate::net::listener::Connection;
-use crate::net::listener::Incoming;
+use crate::net::listener::{ClientConnection, Connection, Incoming};
+
+use super::service::ClientService;
 
 /// How often an idle connection is probed, and how long the reply may take.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -32,20 +26,17 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// somewhat larger headers gets an error of gRPC. Much larger ones close the connection.
 const HEADER_BYTES_MAX: u32 = 512 << 10;
 
-/// After so many streams that this side had to reset for errors of the client, the connection is
-/// closed. This protects against floods of resets.
+/// Maximum streams that h2 resets for errors of the client, before it closes the connection.
 const ERROR_RESETS_MAX: usize = 4096;
 
-/// Most streams that the client has reset before they were accepted. Each takes 1 or 2 kB of memory
-/// until the task of the connection has handled it. Clients may cancel any number of calls: one
-/// that cancels real requests as fast as it can write stays below this limit, since a connection
-/// reads about 64 KiB in a turn.
+/// Maximum streams that the client has reset before hyper accepted them. Each takes 1 or 2 kB. The
+/// port's token bucket pauses a client that cancels calls before it reaches this.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
 
 /// How much a client may send on one stream before its handler reads it.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// The same for all streams of a connection, so that one that waits holds up no other. The library
+/// The window of a connection is large, so that a stream that waits holds up no other. h2
 /// also closes a connection whose unread frames, at 256 bytes each, exceed half of this. The window
 /// of a stream ends before that, even if each frame is an empty message of 5 bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
@@ -76,7 +67,7 @@ pub async fn serve_http(
     connections.shutdown().await;
 }
 
-/// The limits of the client port, for the HTTP library. A connection may have `requests_max`
+/// The limits of the client port, for hyper. A connection may have `requests_max`
 /// requests in progress; further ones wait at the client.
 fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
@@ -98,14 +89,15 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     builder
 }
 
-/// Starts the task of a connection. The library starts another one for each stream of HTTP/2.
+/// Starts the task of a connection. hyper starts another one for each stream of HTTP/2.
 fn start(
     builder: &Builder<TokioExecutor>,
     connections: &GracefulShutdown,
     connection: Connection<ClientConnection>,
     service: ClientService,
 ) {
-    let requests = Requests { service, connection: connection.connect_info() };
+    let info = connection.connect_info();
+    let requests = service_fn(move |request| service.serve(request, Some(&info)));
     let serving = builder.serve_connection(TokioIo::new(connection), requests);
     let serving = connections.watch(serving.into_owned());
     tokio::spawn(async move {
@@ -113,22 +105,6 @@ fn start(
             debug!(%error, "a connection has failed");
         }
     });
-}
-
-/// Answers the requests of one connection.
-struct Requests {
-    service: ClientService,
-    connection: ClientConnection,
-}
-
-impl Service<Request<RequestBody>> for Requests {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ClientServiceFuture;
-
-    fn call(&self, request: Request<RequestBody>) -> ClientServiceFuture {
-        self.service.serve(request, Some(&self.connection))
-    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use http_body::{Body as HttpBody, Frame};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::request_memory::Held;
+use crate::net::budget::Held;
 
 /// How the piece begins that ends a failed stream. No message has such a field.
 const ERROR_START: &[u8] = br#"{"error":{"#;
@@ -64,8 +64,8 @@ impl WholeLines {
         if self.begun.is_empty() && end.is_some() {
             return Some(part);
         }
-        let bytes = i64::try_from(self.begun.len() + part.len()).unwrap_or(i64::MAX);
-        if self.memory.hold(bytes).is_err() {
+        if self.memory.resize(self.begun.len() + part.len()).is_err() {
+            drop(self.memory.split_off());
             (self.pieces, self.piece, self.begun) = (None, Bytes::new(), Vec::new());
             return Some(Bytes::from_static(NO_MEMORY.as_bytes()));
         }
@@ -102,16 +102,15 @@ impl HttpBody for WholeLines {
 mod tests {
     use std::convert::Infallible;
     use std::future::poll_fn;
+    use std::sync::Arc;
 
     use super::*;
-    use crate::api::pipeline::request_memory::{ConnectionMemory, RequestKind, RequestMemory};
-    use crate::telemetry::metrics::RequestMetrics;
+    use crate::net::budget::FairBudget;
 
     /// The frames for these pieces with 10 bytes of memory, and how much of it they take.
-    async fn frames(pieces: &'static [&'static str]) -> (Vec<Bytes>, i64) {
-        let metrics = RequestMetrics::default();
-        let memory = RequestMemory::new(10, RequestMetrics::default(), metrics.clone());
-        let memory = memory.nothing(&ConnectionMemory::default(), RequestKind::Stream);
+    async fn frames(pieces: &'static [&'static str]) -> (Vec<Bytes>, usize) {
+        let budget = Arc::new(FairBudget::new(10, 0));
+        let memory = Held::empty(&budget, &Arc::default());
         let pieces = tokio_stream::iter(pieces.iter().copied().map(Ok::<_, Infallible>));
         let mut lines = WholeLines::new(Body::new(axum::body::Body::from_stream(pieces)), memory);
         let mut frames = Vec::new();
@@ -119,7 +118,7 @@ mod tests {
             frames.push(frame.expect("no error").into_data().expect("data"));
         }
         drop(lines);
-        (frames, metrics.memory_bytes.get())
+        (frames, budget.used_bytes())
     }
 
     #[tokio::test]

@@ -1,147 +1,122 @@
-//! The table of all calls of the client port: their labels in metrics, and whether a learner serves
-//! them.
-//!
-//! Both are looked up by path before any handler runs, so no handler can forget them.
+//! The table of all calls of the client port. The router looks a call up once, before any handler
+//! runs, so no handler can forget a rule.
 
-use crate::telemetry::metrics::RpcKind;
+use crate::api::etcd::context::Handler;
+use crate::api::etcd::{election, kv, lease, watch};
+use crate::api::{HEALTH, REFLECTION, REFLECTION_ALPHA};
+use crate::telemetry::metrics::RpcKind::{self, BidiStream, ServerStream, Unary};
 
-/// What a learner does with a call. Its data may be far behind, and it is part of no quorum. So as
-/// in etcd, it serves only calls that need neither recent data nor a quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LearnerPolicy {
-    /// Serves it.
-    Served,
-    /// Serves it if the request allows data that are out of date. The handler has to check that.
-    IfSerializable,
-    /// Refuses it.
-    Refused,
-}
+/// A call's properties, as a set of the following bits.
+pub(crate) type Flags = u8;
+/// It may change something, so a client must not repeat it blindly. `Lock` and `Campaign` may be
+/// repeated: the second call takes over the key of the first.
+pub(crate) const WRITE: Flags = 1;
+/// The audit log has it: it is a login, or for administrators.
+pub(crate) const AUDITED: Flags = 2;
+/// Its client may wait for days, so its memory counts with that of streams, and it is never slow.
+pub(crate) const LONG: Flags = 4;
+/// A learner serves it. As in etcd, these calls need neither recent data nor a quorum.
+pub(crate) const LEARNER: Flags = 8;
+/// Its request contains little more than a name.
+pub(crate) const SMALL: Flags = 16;
 
-/// One call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
     pub(crate) kind: RpcKind,
-    pub(crate) learner_policy: LearnerPolicy,
+    flags: Flags,
+    /// `None` if tonic's generated server has the handler. That costs more CPU, and encodes each
+    /// response as a whole, so frequent calls and large responses have their own.
+    pub(crate) handler: Option<Handler>,
 }
 
-const fn unary(service: &'static str, name: &'static str, learner_policy: LearnerPolicy) -> Method {
-    Method { service, name, kind: RpcKind::Unary, learner_policy }
+impl Method {
+    pub(crate) fn is(&self, flag: Flags) -> bool {
+        self.flags & flag != 0
+    }
+}
+
+macro_rules! methods {
+    (@handler) => { None };
+    (@handler $handler:path) => { Some(|call, body| Box::pin($handler(call, body))) };
+    ($($service:ident $name:ident $kind:ident [$($flag:ident)*] $($handler:path)?;)*) => {
+        &[$(Method {
+            service: $service,
+            name: stringify!($name),
+            kind: $kind,
+            flags: 0 $(| $flag)*,
+            handler: methods!(@handler $($handler)?),
+        }),*]
+    };
 }
 
 pub(crate) const KV: &str = "etcdserverpb.KV";
-const WATCH: &str = "etcdserverpb.Watch";
-const LEASE: &str = "etcdserverpb.Lease";
-const CLUSTER: &str = "etcdserverpb.Cluster";
-const MAINTENANCE: &str = "etcdserverpb.Maintenance";
-const AUTH: &str = "etcdserverpb.Auth";
-pub(super) const LOCK: &str = "v3lockpb.Lock";
-pub(super) const ELECTION: &str = "v3electionpb.Election";
+pub(crate) const WATCH: &str = "etcdserverpb.Watch";
+pub(crate) const LEASE: &str = "etcdserverpb.Lease";
+pub(crate) const CLUSTER: &str = "etcdserverpb.Cluster";
+pub(crate) const MAINTENANCE: &str = "etcdserverpb.Maintenance";
+pub(crate) const AUTH: &str = "etcdserverpb.Auth";
+pub(crate) const LOCK: &str = "v3lockpb.Lock";
+pub(crate) const ELECTION: &str = "v3electionpb.Election";
 
-/// All calls, with the most frequent first, where [`find`] begins.
-pub(crate) const METHODS: &[Method] = &[
-    unary(KV, "Range", LearnerPolicy::IfSerializable),
-    unary(KV, "Put", LearnerPolicy::Refused),
-    unary(KV, "Txn", LearnerPolicy::Refused),
-    unary(KV, "DeleteRange", LearnerPolicy::Refused),
-    unary(KV, "Compact", LearnerPolicy::Refused),
-    Method { kind: RpcKind::ServerStream, ..unary(KV, "RangeStream", LearnerPolicy::Refused) },
-    Method { kind: RpcKind::BidiStream, ..unary(WATCH, "Watch", LearnerPolicy::Refused) },
-    Method { kind: RpcKind::BidiStream, ..unary(LEASE, "LeaseKeepAlive", LearnerPolicy::Refused) },
-    unary(LEASE, "LeaseGrant", LearnerPolicy::Refused),
-    unary(LEASE, "LeaseRevoke", LearnerPolicy::Refused),
-    unary(LEASE, "LeaseTimeToLive", LearnerPolicy::Refused),
-    unary(LEASE, "LeaseLeases", LearnerPolicy::Refused),
-    unary(CLUSTER, "MemberAdd", LearnerPolicy::Refused),
-    unary(CLUSTER, "MemberRemove", LearnerPolicy::Refused),
-    unary(CLUSTER, "MemberUpdate", LearnerPolicy::Refused),
-    unary(CLUSTER, "MemberList", LearnerPolicy::Refused),
-    unary(CLUSTER, "MemberPromote", LearnerPolicy::Refused),
-    unary(MAINTENANCE, "Status", LearnerPolicy::Served),
-    unary(MAINTENANCE, "Alarm", LearnerPolicy::Refused),
-    unary(MAINTENANCE, "Defragment", LearnerPolicy::Refused),
-    unary(MAINTENANCE, "Hash", LearnerPolicy::Refused),
-    unary(MAINTENANCE, "HashKV", LearnerPolicy::Refused),
-    Method { kind: RpcKind::ServerStream, ..unary(MAINTENANCE, "Snapshot", LearnerPolicy::Served) },
-    unary(MAINTENANCE, "MoveLeader", LearnerPolicy::Refused),
-    unary(MAINTENANCE, "Downgrade", LearnerPolicy::Refused),
-    unary(LOCK, "Lock", LearnerPolicy::Refused),
-    unary(LOCK, "Unlock", LearnerPolicy::Refused),
-    unary(ELECTION, "Campaign", LearnerPolicy::Refused),
-    unary(ELECTION, "Proclaim", LearnerPolicy::Refused),
-    unary(ELECTION, "Leader", LearnerPolicy::Refused),
-    Method { kind: RpcKind::ServerStream, ..unary(ELECTION, "Observe", LearnerPolicy::Refused) },
-    unary(ELECTION, "Resign", LearnerPolicy::Refused),
-    unary(AUTH, "AuthEnable", LearnerPolicy::Refused),
-    unary(AUTH, "AuthDisable", LearnerPolicy::Refused),
-    unary(AUTH, "AuthStatus", LearnerPolicy::Refused),
-    unary(AUTH, "Authenticate", LearnerPolicy::Refused),
-    unary(AUTH, "UserAdd", LearnerPolicy::Refused),
-    unary(AUTH, "UserGet", LearnerPolicy::Refused),
-    unary(AUTH, "UserList", LearnerPolicy::Refused),
-    unary(AUTH, "UserDelete", LearnerPolicy::Refused),
-    unary(AUTH, "UserChangePassword", LearnerPolicy::Refused),
-    unary(AUTH, "UserGrantRole", LearnerPolicy::Refused),
-    unary(AUTH, "UserRevokeRole", LearnerPolicy::Refused),
-    unary(AUTH, "RoleAdd", LearnerPolicy::Refused),
-    unary(AUTH, "RoleGet", LearnerPolicy::Refused),
-    unary(AUTH, "RoleList", LearnerPolicy::Refused),
-    unary(AUTH, "RoleDelete", LearnerPolicy::Refused),
-    unary(AUTH, "RoleGrantPermission", LearnerPolicy::Refused),
-    unary(AUTH, "RoleRevokePermission", LearnerPolicy::Refused),
-    // Every process answers questions about itself, from probes and from people.
-    unary(crate::api::HEALTH, "Check", LearnerPolicy::Served),
-    Method {
-        kind: RpcKind::ServerStream,
-        ..unary(crate::api::HEALTH, "Watch", LearnerPolicy::Served)
-    },
-    Method {
-        kind: RpcKind::BidiStream,
-        ..unary(crate::api::REFLECTION, "ServerReflectionInfo", LearnerPolicy::Served)
-    },
-    Method {
-        kind: RpcKind::BidiStream,
-        ..unary(crate::api::REFLECTION_ALPHA, "ServerReflectionInfo", LearnerPolicy::Served)
-    },
-];
-
-/// Whether the audit log has this call. It has logins, and calls for administrators only.
-pub(super) fn is_administrative(method: &Method) -> bool {
-    match method.service {
-        AUTH => method.name != "AuthStatus",
-        CLUSTER => method.name != "MemberList",
-        MAINTENANCE => method.name != "Status",
-        KV => method.name == "Compact",
-        _ => false,
-    }
-}
-
-/// Whether the call may change something, so that a client must not repeat it blindly. `Lock` and
-/// `Campaign` may be repeated: the second call takes over the key of the first.
-pub(super) fn is_write(method: &Method) -> bool {
-    const READS: [&str; 4] = ["Get", "List", "Status", "Authenticate"];
-    match method.service {
-        KV => !method.name.starts_with("Range"),
-        LEASE => matches!(method.name, "LeaseGrant" | "LeaseRevoke"),
-        CLUSTER | AUTH => !READS.iter().any(|read| method.name.ends_with(read)),
-        MAINTENANCE => matches!(method.name, "Alarm" | "MoveLeader"),
-        LOCK | ELECTION => matches!(method.name, "Unlock" | "Proclaim" | "Resign"),
-        _ => false,
-    }
-}
-
-/// Whether its client may wait for days: for another client, or for a change of the cluster.
-pub(super) fn is_long(method: &Method) -> bool {
-    method.kind == RpcKind::BidiStream
-        || matches!(method.name, "Lock" | "Campaign" | "Observe" | "Watch")
-}
-
-/// The place in [`METHODS`] of the call with this path.
-pub(crate) fn find(path: &str) -> Option<usize> {
-    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-    METHODS.iter().position(|method| method.name == name && method.service == service)
-}
+/// The most frequent calls come first, since the lookup is linear.
+pub(crate) const METHODS: &[Method] = methods! {
+    // The handler refuses a linearizable range at a learner.
+    KV Range Unary [LEARNER] kv::range;
+    KV Put Unary [WRITE] kv::put;
+    KV Txn Unary [WRITE] kv::txn;
+    KV DeleteRange Unary [WRITE] kv::delete_range;
+    KV Compact Unary [WRITE AUDITED] kv::compact;
+    KV RangeStream ServerStream [] kv::range_stream;
+    WATCH Watch BidiStream [LONG] watch::watch;
+    LEASE LeaseKeepAlive BidiStream [LONG] lease::keep_alive;
+    LEASE LeaseGrant Unary [WRITE] lease::grant;
+    LEASE LeaseRevoke Unary [WRITE] lease::revoke;
+    LEASE LeaseTimeToLive Unary [] lease::time_to_live;
+    LEASE LeaseLeases Unary [] lease::leases;
+    CLUSTER MemberAdd Unary [WRITE AUDITED];
+    CLUSTER MemberRemove Unary [WRITE AUDITED];
+    CLUSTER MemberUpdate Unary [WRITE AUDITED];
+    CLUSTER MemberList Unary [];
+    CLUSTER MemberPromote Unary [WRITE AUDITED];
+    MAINTENANCE Status Unary [LEARNER];
+    MAINTENANCE Alarm Unary [WRITE AUDITED];
+    MAINTENANCE Defragment Unary [AUDITED];
+    MAINTENANCE Hash Unary [AUDITED];
+    MAINTENANCE HashKV Unary [AUDITED];
+    MAINTENANCE Snapshot ServerStream [AUDITED LEARNER];
+    MAINTENANCE MoveLeader Unary [WRITE AUDITED];
+    MAINTENANCE Downgrade Unary [AUDITED];
+    LOCK Lock Unary [LONG];
+    LOCK Unlock Unary [WRITE];
+    ELECTION Campaign Unary [LONG] election::campaign;
+    ELECTION Proclaim Unary [WRITE] election::proclaim;
+    ELECTION Leader Unary [] election::leader;
+    ELECTION Observe ServerStream [LONG] election::observe;
+    ELECTION Resign Unary [WRITE] election::resign;
+    AUTH AuthEnable Unary [WRITE AUDITED];
+    AUTH AuthDisable Unary [WRITE AUDITED];
+    AUTH AuthStatus Unary [];
+    AUTH Authenticate Unary [AUDITED];
+    AUTH UserAdd Unary [WRITE AUDITED];
+    AUTH UserGet Unary [AUDITED];
+    AUTH UserList Unary [AUDITED];
+    AUTH UserDelete Unary [WRITE AUDITED];
+    AUTH UserChangePassword Unary [WRITE AUDITED];
+    AUTH UserGrantRole Unary [WRITE AUDITED];
+    AUTH UserRevokeRole Unary [WRITE AUDITED];
+    AUTH RoleAdd Unary [WRITE AUDITED];
+    AUTH RoleGet Unary [AUDITED];
+    AUTH RoleList Unary [AUDITED];
+    AUTH RoleDelete Unary [WRITE AUDITED];
+    AUTH RoleGrantPermission Unary [WRITE AUDITED];
+    AUTH RoleRevokePermission Unary [WRITE AUDITED];
+    HEALTH Check Unary [LEARNER SMALL];
+    HEALTH Watch ServerStream [LEARNER SMALL LONG];
+    REFLECTION ServerReflectionInfo BidiStream [LEARNER SMALL LONG];
+    REFLECTION_ALPHA ServerReflectionInfo BidiStream [LEARNER SMALL LONG];
+};
 
 #[cfg(test)]
 mod tests {
@@ -185,17 +160,5 @@ mod tests {
             .collect();
         assert_eq!(listed, declared);
         assert_eq!(listed.len(), METHODS.len(), "none is listed twice");
-    }
-
-    #[test]
-    fn a_call_is_found_by_its_path_and_nothing_else_is() {
-        for (at, method) in METHODS.iter().enumerate() {
-            assert_eq!(find(&format!("/{}/{}", method.service, method.name)), Some(at));
-        }
-        for other in ["", "/", "/etcdserverpb.KV", "/etcdserverpb.KV/", "etcdserverpb.KV/Put"] {
-            assert_eq!(find(other), None, "{other:?}");
-        }
-        assert_eq!(find("/etcdserverpb.KV/Put/"), None);
-        assert_eq!(find("/etcdserverpb.Cluster/Put"), None);
     }
 }

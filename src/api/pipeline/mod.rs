@@ -1,19 +1,21 @@
-//! The way of a request from a client's connection to its service: checks, limits, routing, metrics.
+//! The way of a request from a client's connection to its handler.
+//!
+//! 1. `http_server` runs hyper, which calls the `service` for each request.
+//! 2. The `service` reserves memory. Requests that a browser may have sent pass `origin`.
+//! 3. `request_body` assembles the messages.
+//! 4. The `router` finds the call in the table of `methods`, and runs its handler. An `observer`
+//!    reports the call to the metrics, the `audit` log and the `slow_log`.
+//! 5. The handler returns a `response_body`.
 
-pub(crate) mod assembly;
-pub(crate) mod audit;
-pub(crate) mod compression;
-pub(crate) mod http_server;
-pub(crate) mod json_lines;
-pub(crate) mod logs;
-pub(crate) mod methods;
-pub(crate) mod metrics;
-pub(crate) mod origin;
-pub(crate) mod request_body;
-pub(crate) mod request_memory;
-pub(crate) mod response_body;
-pub(crate) mod router;
-pub(crate) mod service;
-pub(crate) mod slow_log;
-pub(crate) mod timed;
-pub(crate) mod unary;
+pub(super) mod audit;
+mod compression;
+pub(super) mod http_server;
+mod json_lines;
+pub(super) mod methods;
+pub(super) mod observer;
+pub(super) mod origin;
+mod request_body;
+pub(super) mod response_body;
+pub(super) mod router;
+pub(super) mod service;
+pub(super) mod slow_log;

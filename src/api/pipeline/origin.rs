@@ -17,16 +17,7 @@ use std::str::FromStr;
 
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
-use tonic::Status;
 use tonic::body::Body;
-
-use super::request_memory::Exhausted;
-
-/// Most bytes that the decoded headers of a gRPC call may have: room for a token and little else.
-const HEADER_BYTES_MAX: usize = 32 * 1024;
-
-/// What HTTP/2 adds to the size of each header for its overhead.
-const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// Ends of host names that nobody can register, since each network gives them a meaning of its own.
 const PRIVATE_ENDS: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
@@ -67,20 +58,12 @@ fn is_private(host: &str) -> bool {
     }
 }
 
-/// What a request is, if it may be served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    /// A gRPC call.
-    Grpc,
-    /// Any other request: for a page, a probe, or a call in JSON.
-    Http,
-}
-
-/// Says what `request` is. If it may not be served, gives the response that refuses it.
-pub(super) fn classify<B>(
+/// The response that refuses `request`, unless it may be served.
+pub(super) fn check<B>(
     request: &Request<B>,
+    has_grpc_type: bool,
     names: &Names,
-) -> Result<Protocol, Box<Response<Body>>> {
+) -> Result<(), Box<Response<Body>>> {
     let headers = request.headers();
     if let Some(origin) = headers.get(header::ORIGIN)
         && !is_own(origin, host(request), names)
@@ -88,10 +71,10 @@ pub(super) fn classify<B>(
         let why = "requests on behalf of this origin are not allowed (RAFT_ALLOWED_HOSTS)\n";
         return Err(Box::new(refusal(StatusCode::FORBIDDEN, why)));
     }
-    if is_grpc(headers) && request.version() == Version::HTTP_2 {
-        return Ok(Protocol::Grpc);
+    if has_grpc_type && request.version() == Version::HTTP_2 {
+        return Ok(());
     }
-    if is_grpc(headers) || names_a_method(request) {
+    if has_grpc_type || names_a_method(request) {
         let why = "gRPC is served over HTTP/2 with the content type application/grpc\n";
         return Err(Box::new(refusal(StatusCode::UNSUPPORTED_MEDIA_TYPE, why)));
     }
@@ -105,26 +88,7 @@ pub(super) fn classify<B>(
         let why = "browsers are not served under this name (RAFT_ALLOWED_HOSTS)\n";
         return Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)));
     }
-    Ok(Protocol::Http)
-}
-
-/// If the headers of a gRPC call are too large, gives the response that refuses it.
-pub(super) fn check_metadata(headers: &HeaderMap) -> Result<(), Box<Response<Body>>> {
-    let bytes = header_bytes(headers);
-    if bytes <= HEADER_BYTES_MAX {
-        return Ok(());
-    }
-    let why = format!("the metadata has {bytes} bytes, and at most {HEADER_BYTES_MAX} fit");
-    Err(Box::new(Status::resource_exhausted(why).into_http()))
-}
-
-/// The response to a request for which there is no memory.
-pub(super) fn exhausted(protocol: Protocol, exhausted: Exhausted) -> Response<Body> {
-    let why = exhausted.to_string();
-    match protocol {
-        Protocol::Grpc => Status::resource_exhausted(why).into_http(),
-        Protocol::Http => refusal(StatusCode::SERVICE_UNAVAILABLE, why + "\n"),
-    }
+    Ok(())
 }
 
 /// Whether a browser may have sent these headers. Over plain HTTP it sends no `Sec-Fetch-*`, and a
@@ -137,25 +101,11 @@ fn is_browser(headers: &HeaderMap) -> bool {
         || headers.contains_key(header::ACCEPT_LANGUAGE) && !headers.contains_key("sec-fetch-mode")
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let Some(kind) = headers.get(header::CONTENT_TYPE) else { return false };
-    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
-    rest.is_some_and(|rest| rest.first().is_none_or(|next| b"+;".contains(next)))
-}
-
 /// Whether the path is that of a gRPC method: `POST /package.Service/Method`.
 fn names_a_method<B>(request: &Request<B>) -> bool {
     let path = request.uri().path().strip_prefix('/').unwrap_or_default();
     let service = path.split_once('/').map(|(service, _)| service);
     request.method() == Method::POST && service.is_some_and(|service| service.contains('.'))
-}
-
-/// The size of the headers of a request, as HTTP/2 defines it.
-pub(super) fn header_bytes(headers: &HeaderMap) -> usize {
-    let bytes = |(name, value): (&http::HeaderName, &HeaderValue)| {
-        name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES
-    };
-    headers.iter().map(bytes).sum()
 }
 
 /// The host name that the client used to reach this member.
@@ -186,7 +136,7 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
     is("sec-fetch-site", &["cross-site", "same-site"]) && !is("sec-fetch-mode", &["navigate"])
 }
 
-fn refusal(status: StatusCode, why: impl Into<axum::body::Body>) -> Response<Body> {
+pub(super) fn refusal(status: StatusCode, why: impl Into<axum::body::Body>) -> Response<Body> {
     let mut response = Response::new(Body::new(why.into()));
     *response.status_mut() = status;
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");

@@ -1,6 +1,9 @@
-//! The checks and limits that every request to the client port passes before it is served:
-//! admission, the time that it may take to arrive, and the memory that requests may take. Requests
-//! in progress are counted here too.
+//! The entry of every request to the client port. It checks the request's origin, reserves its
+//! memory, and passes it to the router.
+//!
+//! A request takes memory before its content is known: for its stream, its headers, and the message
+//! that is arriving. A client can keep that memory for any time, so all of it is counted. Streams
+//! and single requests have separate budgets, so a client with many watches can still write.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -9,22 +12,52 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{BoxError, Service};
 
-use crate::net::listener::client_connection::{ClientConnection, RequestGuard};
-use crate::telemetry::metrics::{ClientTraffic, Metrics, RpcKind};
+use crate::api::NAME_BYTES_MAX;
+use crate::net::budget::{Exhausted, FairBudget, Held};
+use crate::net::listener::{ClientConnection, RequestGuard};
+use crate::telemetry::metrics::{ClientTraffic, Metrics, RequestMetrics, RpcKind};
 
 use super::compression::Encoding;
 use super::json_lines::WholeLines;
-use super::methods::{self, METHODS};
-use super::origin::{self, Names, Protocol};
-use super::request_body::{Arriving, BodyDelivery, Memory, UntilAnswered};
-use super::request_memory::{Exhausted, Held, RequestKind, RequestMemory};
+use super::methods::{LONG, METHODS, SMALL};
+use super::origin::{self, Names};
+use super::request_body::{Arriving, BodyDelivery, Memory, NO_MEMORY, RequestKind, UntilAnswered};
 use super::router::{MultiplexFuture, Multiplexer, Route};
+
+/// The default budget for each kind of request: enough for all requests of one connection.
+const BUDGET_BYTES: usize = 256 << 20;
+
+/// The memory of a request without its headers and its message, as measured with idle streams.
+const REQUEST_BYTES: usize = 8 << 10;
+
+/// The maximum size of the decoded headers of a gRPC call: a token and little else.
+const METADATA_BYTES_MAX: usize = 32 << 10;
+
+fn has_grpc_type(headers: &HeaderMap) -> bool {
+    let Some(kind) = headers.get(header::CONTENT_TYPE) else { return false };
+    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+    rest.is_some_and(|rest| rest.first().is_none_or(|next| b"+;".contains(next)))
+}
+
+/// The size of headers as HTTP/2 defines it.
+fn header_bytes(headers: &HeaderMap) -> usize {
+    const OVERHEAD_BYTES: usize = 32;
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + OVERHEAD_BYTES).sum()
+}
+
+fn budget(bytes: usize, metrics: RequestMetrics) -> Arc<FairBudget> {
+    Arc::new(FairBudget::new(bytes, bytes / 2).counted_in(metrics.memory_bytes, metrics.refused))
+}
+
+fn refusal(status: Status) -> Box<Response<Body>> {
+    Box::new(status.into_http())
+}
 
 /// The name of a call in JSON, such as `kv/put`, if `path` is that of one.
 fn json_call(path: &str) -> Option<&str> {
@@ -34,10 +67,9 @@ fn json_call(path: &str) -> Option<&str> {
 /// How a request arrives, and with which requests its memory is counted. Long calls count with
 /// streams, so that they leave room for short ones.
 fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
-    let (is_stream, is_long) = match (route, json_call(path)) {
-        (Route::Method(at), _) => {
-            (METHODS[at].kind == RpcKind::BidiStream, methods::is_long(&METHODS[at]))
-        }
+    let call = if route == Route::Http { json_call(path) } else { None };
+    let (is_stream, is_long) = match (route, call) {
+        (Route::Method(at), _) => (METHODS[at].kind == RpcKind::BidiStream, METHODS[at].is(LONG)),
         (Route::Http, Some("watch" | "lease/keepalive")) => (true, true),
         (Route::Http, Some("lock/lock" | "election/campaign" | "election/observe")) => {
             (false, true)
@@ -49,119 +81,149 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     (kind(is_stream), kind(is_long))
 }
 
-/// Whether the response to `path` has a line of JSON for each message.
-fn answers_in_lines(path: &str) -> bool {
-    let streams = ["watch", "lease/keepalive", "election/observe", "maintenance/snapshot"];
-    json_call(path).is_some_and(|call| streams.contains(&call))
-}
+/// The calls in JSON whose response has a line for each message.
+const JSON_STREAMS: [&str; 4] =
+    ["watch", "lease/keepalive", "election/observe", "maintenance/snapshot"];
 
 /// Everything that the client port serves, behind the checks. Clones share everything.
 #[derive(Clone)]
 pub struct ClientService {
     multiplexer: Multiplexer,
     names: Arc<Names>,
-    memory: RequestMemory,
+    calls: Arc<FairBudget>,
+    streams: Arc<FairBudget>,
     traffic: Arc<ClientTraffic>,
 }
 
 impl ClientService {
     /// Serves what `multiplexer` does. Browsers may call this member by `names`.
     pub(crate) fn new(multiplexer: Multiplexer, names: Names) -> Self {
-        let (memory, traffic) = (RequestMemory::default(), Arc::default());
-        Self { multiplexer, names: Arc::new(names), memory, traffic }
+        let [calls, streams] = [(); 2].map(|()| budget(BUDGET_BYTES, RequestMetrics::default()));
+        Self { multiplexer, names: Arc::new(names), calls, streams, traffic: Arc::default() }
     }
 
     /// Sets the memory of calls with one request, and that of streams, and shows both in `metrics`,
     /// with the bytes of calls.
     #[must_use]
     pub fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
-        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        let memory = RequestMemory::new(bytes, metrics.calls.clone(), metrics.streams.clone());
-        Self { memory, traffic: Arc::clone(&metrics.client_traffic), ..self }
-    }
-
-    /// Reserves memory for a request, and gives what will count the memory of
-    /// its messages. The memory of a message is kept until the request is answered if
-    /// `keeps_message`.
-    fn admit(
-        &self,
-        request: &Request<impl Sized>,
-        connection: &ClientConnection,
-        protocol: Protocol,
-        kind: RequestKind,
-        keeps_message: bool,
-    ) -> Result<(Admitted, Memory), Exhausted> {
-        // A short header takes twice the memory that HTTP/2 counts for it.
-        let header_bytes = 2 * origin::header_bytes(request.headers());
-        let memory = self.memory.begin(connection.memory(), kind, header_bytes)?;
-        let message = keeps_message.then(UntilAnswered::default);
-        let path = request.uri().path();
-        let is_call = protocol == Protocol::Grpc || json_call(path).is_some();
-        let lines = || self.memory.nothing(connection.memory(), RequestKind::Stream);
-        let admitted = Admitted {
-            protocol,
-            traffic: is_call.then(|| Arc::clone(&self.traffic)),
-            lines: answers_in_lines(path).then(lines),
-            _count: connection.begin_request(),
-            _memory: memory,
-            _message: message.clone(),
-        };
-        let held = self.memory.nothing(connection.memory(), kind);
-        Ok((admitted, Memory::new(held, self.multiplexer.message_bytes_max(), message)))
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let calls = budget(bytes, metrics.calls.clone());
+        let streams = budget(bytes, metrics.streams.clone());
+        Self { calls, streams, traffic: Arc::clone(&metrics.client_traffic), ..self }
     }
 
     /// Answers a request that came in on `connection`. Without that, the request is not counted.
     pub fn serve<B>(
         &self,
-        mut request: Request<B>,
+        request: Request<B>,
         connection: Option<&ClientConnection>,
     ) -> ClientServiceFuture
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
     {
-        let refused = |refusal| ClientServiceFuture::Refused(Some(refusal));
-        if connection.is_some_and(ClientConnection::is_probe)
-            && request.uri().path() != "/grpc.health.v1.Health/Check"
-        {
-            let status = Status::permission_denied("this connection serves health checks only");
-            return refused(Box::new(status.into_http()));
-        }
-        let protocol = match origin::classify(&request, &self.names) {
-            Ok(protocol) => protocol,
-            Err(refusal) => return refused(refusal),
-        };
-        let encoding = match protocol {
-            Protocol::Grpc => Encoding::take(request.headers_mut()),
-            Protocol::Http => Ok(Encoding::Identity),
-        };
-        let encoding = match encoding {
-            Ok(encoding) => encoding,
-            Err(status) => return refused(Box::new(status.into_http())),
-        };
-        let route = Route::of(protocol, request.uri().path());
+        let served = self.try_serve(request, connection);
+        served.unwrap_or_else(|refusal| ClientServiceFuture::Refused(Some(refusal)))
+    }
+
+    fn try_serve<B>(
+        &self,
+        mut request: Request<B>,
+        connection: Option<&ClientConnection>,
+    ) -> Result<ClientServiceFuture, Box<Response<Body>>>
+    where
+        B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
+    {
+        let route = self.route(&request, connection)?;
         let (arrival, kind) = kinds(route, request.uri().path());
-        if protocol == Protocol::Grpc
-            && let Err(refusal) = origin::check_metadata(request.headers())
-        {
-            self.memory.count_refusal(kind);
-            return refused(refusal);
-        }
-        // A compressed message may cost the client next to nothing, and a long call may keep its
-        // message for days.
-        let keeps_message = encoding == Encoding::Gzip || kind != arrival;
-        let admit = |known| self.admit(&request, known, protocol, kind, keeps_message);
-        let (admitted, memory) = match connection.map(admit).transpose() {
-            Ok(room) => room.unzip(),
-            Err(exhausted) => return refused(Box::new(origin::exhausted(protocol, exhausted))),
+        let header_bytes = header_bytes(request.headers());
+        let bytes_max = match route {
+            Route::Method(at) if METHODS[at].is(SMALL) => NAME_BYTES_MAX,
+            _ => self.multiplexer.message_bytes_max(),
         };
-        let message_bytes_max = self.multiplexer.message_bytes_max();
-        let delivery = BodyDelivery::new(protocol, arrival, encoding, message_bytes_max);
+        // A long call may keep its message for days.
+        let mut keeps_message = kind != arrival;
+        let delivery = if route == Route::Http {
+            BodyDelivery::http(arrival)
+        } else {
+            let encoding = Encoding::take(request.headers_mut()).map_err(refusal)?;
+            self.check_metadata(header_bytes, kind).map_err(refusal)?;
+            // A compressed message may cost the client next to nothing.
+            keeps_message |= encoding == Encoding::Gzip;
+            BodyDelivery::grpc(arrival, encoding, bytes_max)
+        };
+        let (mut admitted, mut memory) = (None, None);
+        if let Some(connection) = connection {
+            let message = keeps_message.then(UntilAnswered::default);
+            let mut held = self.reservation(connection, kind);
+            // A short header takes twice the memory that HTTP/2 counts for it.
+            held.resize(REQUEST_BYTES + 2 * header_bytes).map_err(|Exhausted| no_memory(route))?;
+            let call = (route == Route::Http).then(|| json_call(request.uri().path())).flatten();
+            let lines = call.filter(|call| JSON_STREAMS.contains(call));
+            admitted = Some(Admitted {
+                is_grpc: route != Route::Http,
+                traffic: (route != Route::Http || call.is_some()).then(|| self.traffic.clone()),
+                lines: lines.map(|_| self.reservation(connection, RequestKind::Stream)),
+                _count: connection.begin_request(),
+                _memory: held,
+                _message: message.clone(),
+            });
+            memory = Some(Memory::new(self.reservation(connection, kind), bytes_max, message));
+        }
         let traffic = admitted.as_ref().and_then(|admitted| admitted.traffic.clone());
         let arriving = |body| Arriving::new(body, arrival, delivery, memory).counted_in(traffic);
         let request = request.map(|body| Body::new(arriving(body)));
         let answer = self.multiplexer.serve(route, request, connection);
-        ClientServiceFuture::Served { answer, admitted }
+        Ok(ClientServiceFuture::Served { answer, admitted })
     }
+
+    /// The route of `request`, if its sender may use it.
+    fn route<B>(
+        &self,
+        request: &Request<B>,
+        connection: Option<&ClientConnection>,
+    ) -> Result<Route, Box<Response<Body>>> {
+        let (path, headers) = (request.uri().path(), request.headers());
+        if connection.is_some_and(ClientConnection::is_probe)
+            && path != "/grpc.health.v1.Health/Check"
+        {
+            let why = "this connection serves health checks only";
+            return Err(refusal(Status::permission_denied(why)));
+        }
+        let has_grpc_type = has_grpc_type(headers);
+        let is_grpc = has_grpc_type && request.version() == Version::HTTP_2;
+        // A browser sends gRPC's content type only together with an origin.
+        if !is_grpc || headers.contains_key(header::ORIGIN) {
+            origin::check(request, has_grpc_type, &self.names)?;
+        }
+        Ok(if is_grpc { Route::of_grpc(path) } else { Route::Http })
+    }
+
+    fn check_metadata(&self, bytes: usize, kind: RequestKind) -> Result<(), Status> {
+        if bytes <= METADATA_BYTES_MAX {
+            return Ok(());
+        }
+        let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
+        budget.refused().inc();
+        let why = format!("the metadata has {bytes} bytes, and at most {METADATA_BYTES_MAX} fit");
+        Err(Status::resource_exhausted(why))
+    }
+
+    fn reservation(&self, connection: &ClientConnection, kind: RequestKind) -> Held {
+        match kind {
+            RequestKind::Single => Held::empty(&self.calls, &connection.calls),
+            RequestKind::Stream => Held::empty(&self.streams, &connection.streams),
+        }
+    }
+}
+
+fn no_memory(route: Route) -> Box<Response<Body>> {
+    if route == Route::Http {
+        return Box::new(origin::refusal(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("{NO_MEMORY}\n"),
+        ));
+    }
+    refusal(Status::resource_exhausted(NO_MEMORY))
 }
 
 /// For callers that know only services of tower. The connection may be in the extensions.
@@ -182,7 +244,7 @@ impl Service<Request<Body>> for ClientService {
 
 /// Keeps the count and the memory of a request in progress.
 pub struct Admitted {
-    protocol: Protocol,
+    is_grpc: bool,
     /// Counts the bytes of a call. Pages and probes have none.
     traffic: Option<Arc<ClientTraffic>>,
     /// The memory for the lines of a stream in JSON.
@@ -262,12 +324,9 @@ impl HttpBody for Sending {
         self.body.is_end_stream()
     }
 
-    /// Of a known size the HTTP library makes a header, which gRPC does not need.
+    /// Hides the size of a gRPC response, so that hyper sends no `content-length`.
     fn size_hint(&self) -> SizeHint {
-        match self.admitted.protocol {
-            Protocol::Grpc => SizeHint::default(),
-            Protocol::Http => self.body.size_hint(),
-        }
+        if self.admitted.is_grpc { SizeHint::default() } else { self.body.size_hint() }
     }
 }
 
@@ -277,12 +336,11 @@ mod tests {
     use super::*;
 
     fn kinds(path: &str) -> (RequestKind, RequestKind) {
-        let protocol = if path.contains('.') { Protocol::Grpc } else { Protocol::Http };
-        super::kinds(Route::of(protocol, path), path)
+        super::kinds(if path.contains('.') { Route::of_grpc(path) } else { Route::Http }, path)
     }
 
     #[test]
-    fn calls_that_last_count_as_streams() {
+    fn long_calls_count_as_streams() {
         for (path, expected) in [
             ("/etcdserverpb.KV/Put", (Single, Single)),
             ("/etcdserverpb.Lease/LeaseGrant", (Single, Single)),

@@ -14,7 +14,7 @@ use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::stages::{Stage, Stages};
 use crate::telemetry::trace::Call;
 
-/// Most slow requests of one method that are logged in a period.
+/// Maximum log lines for one method in a period.
 const BURST: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -35,7 +35,6 @@ impl SlowLog {
         Self(Arc::new(Inner { threshold, limit }))
     }
 
-    /// Whether a call that took so long is logged.
     pub(super) fn is_slow(&self, took: Duration) -> bool {
         took >= self.0.threshold
     }

@@ -36,7 +36,7 @@ use crate::server::{self, Caller, Consistency, Outcome, Server};
 use crate::sync::RwLockExt;
 use crate::telemetry::metrics::{Constants, Format, Metrics, RpcKind};
 
-use super::pipeline::methods::{LearnerPolicy, METHODS, Method};
+use super::pipeline::methods::{LEARNER, METHODS, Method};
 
 mod auth;
 mod health;
@@ -504,7 +504,7 @@ async fn a_learner_answers_what_claims_neither_to_be_recent_nor_to_decide() {
         let refused = answer.is_err_and(|status| {
             (status.code(), status.message()) == (Code::FailedPrecondition, text)
         });
-        let expected = method.learner_policy != LearnerPolicy::Served;
+        let expected = !method.is(LEARNER) || method.name == "Range";
         assert_eq!(refused, expected, "{}/{}", method.service, method.name);
     }
     let mut kv = KvClient::new(node.client.clone());

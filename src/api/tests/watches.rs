@@ -16,12 +16,12 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt;
 
-use crate::api::pipeline::metrics::Messages;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::frame::MessageCounter;
 use crate::server::Caller;
 
 use super::{CLUSTER_ID, REQUEST_BYTES_MAX, member, put};
@@ -175,7 +175,7 @@ async fn others_have_their_turn_while_a_flood_of_requests_is_answered() {
         .body(Body::new(axum::body::Body::from(sent)))
         .expect("a request");
     let response = node.service.clone().oneshot(request).await.expect("infallible");
-    let (mut body, mut messages) = (response.into_body(), Messages::default());
+    let (mut body, mut messages) = (response.into_body(), MessageCounter::default());
     let (mut answers, mut turns) = (0, 0);
     while answers < 1 + REQUESTS as u64 {
         let frame = poll_fn(|cx| {

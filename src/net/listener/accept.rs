@@ -22,24 +22,17 @@ use tracing::warn;
 
 use crate::config::ClientLimits;
 use crate::net::tls::{self, PresentedCertificate};
+use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::platform::threads::SystemError;
+use crate::telemetry::log_limit::LogLimit;
 
-use super::connection::{Connection, Timeouts, charge_turn, set_options};
+use super::connection::{ByteStream, Connection, Timeouts, set_options};
 use super::connections::{ConnectionSlot, Connections};
-use super::flood_control::FloodControl;
-use super::tls_stream::{ByteStream, TlsAcceptor};
+use super::tls_stream::{LazyTlsStream, TlsAcceptor};
 
 /// Connections that the kernel holds until they are accepted: thousands of clients may reconnect at
 /// the same moment. The system's own limit may be lower.
 const BACKLOG: i32 = 4096;
-
-/// For the turn of the listener, a connection counts like so many bytes. So two are accepted in a
-/// turn. The listener at the client port has one after 8 tasks, however many are ready: with more
-/// connections in each, their tasks would pile up before those of others.
-const ACCEPT_BYTES: usize = 32 << 10;
-
-/// The least pace at which a burst of clients is accepted, per second.
-const CLIENT_BURST_PER_S: u32 = 1400;
 
 /// How long accepting pauses when the system cannot give a connection.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -78,59 +71,30 @@ pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
 pub struct IntakeLimits {
     /// The limit for new connections.
     rate: Rate,
-    /// The pace within a burst, at which the thread has time for its other work.
-    pace: Rate,
-    /// What a request costs a connection: see [`FloodControl`].
+    /// The price of a request in `frame_filter`.
     request_price: i64,
     timeouts: Timeouts,
 }
 
 impl IntakeLimits {
     /// The limits of the client port: first as many connections as the kernel holds, then as many a
-    /// second as the operator allows. Accepting a thousand takes the thread a twentieth of a
-    /// second. The price of a request is less than what any response pays.
+    /// second as the operator allows. Any response pays for its request.
     pub fn of_clients(limits: &ClientLimits) -> Self {
         let timeouts = Timeouts {
             opening: Duration::from_millis(limits.opening_timeout_ms),
             unread: Duration::from_millis(limits.unread_timeout_ms),
         };
-        let (burst, per_s) = (BACKLOG.unsigned_abs(), limits.connections_per_s);
-        let pace = Rate::even(per_s.max(CLIENT_BURST_PER_S));
-        Self { rate: Rate { burst, per_s }, pace, request_price: 16, timeouts }
+        let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: limits.connections_per_s };
+        Self { rate, request_price: 16, timeouts }
     }
 
     /// The limits of the peer port. Members are few and use few streams, and the thread of this
     /// port also runs consensus.
     pub const PEERS: Self = Self {
         rate: Rate { burst: 64, per_s: 100 },
-        pace: Rate::even(1000),
         request_price: 256,
         timeouts: Timeouts::PEERS,
     };
-}
-
-/// How fast connections are accepted.
-#[derive(Clone, Copy, Debug)]
-struct Rate {
-    /// Connections that are accepted without a pause.
-    burst: u32,
-    /// Connections per second after that.
-    per_s: u32,
-}
-
-impl Rate {
-    /// With the smallest burst at which timers reach `per_s`: a pause takes up to 2 ms.
-    const fn even(per_s: u32) -> Self {
-        Self { burst: per_s / 500, per_s }
-    }
-
-    /// How long accepting pauses after a connection that is accepted `now`. Earlier connections
-    /// have used the rate up to `paid`.
-    fn pause(self, paid: &mut Instant, now: Instant) -> Duration {
-        let each = Duration::from_secs(1) / self.per_s;
-        *paid = (*paid).max(now) + each;
-        (*paid - now).saturating_sub(each * self.burst)
-    }
 }
 
 /// Makes what requests know of their connection. The certificate is there once the handshake is
@@ -139,28 +103,21 @@ type DescribeConnection<I> = fn(&TcpStream, &ConnectionSlot, Option<PresentedCer
 
 /// The stream of connections to one port. `I` is what requests know of their connection.
 pub struct Incoming<I> {
-    listener: TcpListener,
+    /// In the order of their next turn, each with whether it uses `tls`.
+    listeners: Vec<(TcpListener, bool)>,
     connections: Arc<Connections>,
     describe: DescribeConnection<I>,
     tls: Option<Arc<TlsAcceptor>>,
     /// Accepted, and without a slot yet.
-    unadmitted: Option<TcpStream>,
+    unadmitted: Option<(TcpStream, bool)>,
     pause: Option<Pin<Box<Sleep>>>,
     limits: IntakeLimits,
-    /// The connections so far have used the rate up to this time.
-    paid: Instant,
-    /// The same for the pace.
-    paced: Instant,
-    /// When a pause was last logged.
-    logged: Option<Instant>,
+    bucket: TokenBucket,
+    logged: LogLimit<()>,
 }
 
 impl<I> Incoming<I> {
     /// The connections that `listener` accepts on `runtime`.
-    ///
-    /// # Errors
-    ///
-    /// The system has no room to watch the listener.
     pub fn new(
         runtime: &Runtime,
         listener: StdListener,
@@ -168,28 +125,35 @@ impl<I> Incoming<I> {
         limits: IntakeLimits,
         describe: DescribeConnection<I>,
     ) -> Result<Self, SystemError> {
-        let _entered = runtime.enter();
-        let listener = TcpListener::from_std(listener)
-            .map_err(|source| SystemError { what: "register a listener", source })?;
-        Ok(Self {
-            listener,
+        let incoming = Self {
+            listeners: Vec::new(),
             connections: Arc::new(connections),
             describe,
             tls: None,
             unadmitted: None,
             pause: None,
             limits,
-            paid: Instant::now(),
-            paced: Instant::now(),
-            logged: None,
-        })
+            bucket: TokenBucket::new(limits.rate, Instant::now()),
+            logged: LogLimit::new(1, LOG_INTERVAL),
+        };
+        incoming.with_listener(runtime, listener, true)
+    }
+
+    /// Also accepts the connections of `listener`, which share the port's slots and limits.
+    pub(crate) fn with_listener(
+        mut self,
+        runtime: &Runtime,
+        listener: StdListener,
+        uses_tls: bool,
+    ) -> Result<Self, SystemError> {
+        let _entered = runtime.enter();
+        let listener = TcpListener::from_std(listener)
+            .map_err(|source| SystemError { what: "register a listener", source })?;
+        self.listeners.push((listener, uses_tls));
+        Ok(self)
     }
 
     /// Uses TLS if `tls` is given. `port` is the name of this port in the log.
-    ///
-    /// # Errors
-    ///
-    /// The system gives no thread for the handshakes.
     pub fn with_tls(self, port: &'static str, tls: Option<tls::Port>) -> Result<Self, SystemError> {
         let tls = tls.map(|tls| TlsAcceptor::new(port, tls)).transpose()?;
         Ok(Self { tls: tls.map(Arc::new), ..self })
@@ -202,7 +166,7 @@ impl<I> Incoming<I> {
 
     fn admitted(
         &self,
-        stream: TcpStream,
+        (stream, uses_tls): (TcpStream, bool),
         sender: Option<IpAddr>,
         slot: ConnectionSlot,
     ) -> Connection<I> {
@@ -210,59 +174,55 @@ impl<I> Incoming<I> {
         // A host that dials one of its own addresses sends from that address.
         let is_local = stream.local_addr().is_ok_and(|own| Some(own.ip().to_canonical()) == sender);
         let IntakeLimits { request_price, timeouts, .. } = self.limits;
-        let flood_control = FloodControl::new(request_price);
-        let (info, stream) = match &self.tls {
-            None => ((self.describe)(&stream, &slot, None), ByteStream::Plain(stream)),
-            Some(tls) => {
-                let certificate = PresentedCertificate::default();
-                let info = (self.describe)(&stream, &slot, Some(certificate.clone()));
-                (info, ByteStream::tls(stream, tls, certificate))
-            }
+        let tls = self.tls.as_ref().filter(|_| uses_tls);
+        let certificate = tls.map(|_| PresentedCertificate::default());
+        let info = (self.describe)(&stream, &slot, certificate.clone());
+        let stream: Box<dyn ByteStream> = match tls.zip(certificate) {
+            Some((tls, certificate)) => Box::new(LazyTlsStream::new(stream, tls, certificate)),
+            None => Box::new(stream),
         };
-        Connection::new(stream, sender, slot, info, flood_control, timeouts).with_local(is_local)
+        Connection::new(stream, sender, slot, info, request_price, timeouts).with_local(is_local)
     }
 
     /// Begins a pause if connections come too fast.
     fn limit_rate(&mut self) {
-        let (IntakeLimits { rate, pace, .. }, now) = (self.limits, Instant::now());
-        let held_back = rate.pause(&mut self.paid, now);
-        if !held_back.is_zero() {
-            self.connections.counts().held_back.inc();
-            if self.may_log() {
-                warn!(per_s = rate.per_s, "connections come too fast: new ones wait");
+        let wait = self.bucket.take(1, Instant::now());
+        if wait.is_zero() {
+            return;
+        }
+        self.connections.counts().held_back.inc();
+        if self.logged.admit((), Instant::now()).is_some() {
+            warn!(per_s = self.limits.rate.per_s, "connections come too fast: new ones wait");
+        }
+        self.pause = Some(Box::pin(tokio::time::sleep(wait)));
+    }
+
+    fn poll_listeners(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, bool)>> {
+        for _ in 0..self.listeners.len() {
+            self.listeners.rotate_left(1);
+            let (listener, uses_tls) = &self.listeners[0];
+            if let Poll::Ready((stream, _)) = listener.poll_accept(cx)? {
+                return Poll::Ready(Ok((stream, *uses_tls)));
             }
         }
-        let pause = held_back.max(pace.pause(&mut self.paced, now));
-        if !pause.is_zero() {
-            self.pause = Some(Box::pin(tokio::time::sleep(pause)));
-        }
+        Poll::Pending
     }
 
-    /// Whether a pause may be logged now, which counts as done then.
-    fn may_log(&mut self) -> bool {
-        let may_log = self.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL);
-        if may_log {
-            self.logged = Some(Instant::now());
-        }
-        may_log
-    }
-
-    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<TcpStream> {
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(TcpStream, bool)> {
         loop {
             if let Some(pause) = &mut self.pause {
                 ready!(pause.as_mut().poll(cx));
                 self.pause = None;
             }
-            match ready!(self.listener.poll_accept(cx)) {
-                Ok((stream, _)) => {
-                    charge_turn(cx, ACCEPT_BYTES);
+            match ready!(self.poll_listeners(cx)) {
+                Ok(accepted) => {
                     self.limit_rate();
-                    return Poll::Ready(stream);
+                    return Poll::Ready(accepted);
                 }
                 Err(error) if is_of_the_connection(&error) => {}
                 Err(error) => {
                     self.connections.counts().failed.inc();
-                    if self.may_log() {
+                    if self.logged.admit((), Instant::now()).is_some() {
                         warn!(%error, "connections cannot be accepted: retrying");
                     }
                     self.connections.shrink();
@@ -288,7 +248,7 @@ impl<I: Unpin> tokio_stream::Stream for Incoming<I> {
                 Some(stream) => stream,
                 None => ready!(self.poll_accept(cx)),
             };
-            let sender = remote_addr(&stream).map(|sender| sender.ip());
+            let sender = remote_addr(&stream.0).map(|sender| sender.ip());
             match self.connections.poll_slot(sender, cx) {
                 Poll::Ready(Some(slot)) => {
                     return Poll::Ready(Some(Ok(self.admitted(stream, sender, slot))));
@@ -305,35 +265,11 @@ impl<I: Unpin> tokio_stream::Stream for Incoming<I> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
     use std::net::TcpStream as Client;
 
     use rustix::io::Errno;
-    use tokio::runtime::Builder;
-    use tokio_stream::Stream as _;
 
     use super::*;
-    use crate::telemetry::metrics::PortMetrics;
-
-    #[test]
-    fn two_connections_are_accepted_in_a_turn() {
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
-        let addr = listener.local_addr().expect("its address");
-        let _clients = [(); 8].map(|()| Client::connect(addr).expect("the kernel holds it"));
-        let connections = Connections::new("clients", 8, PortMetrics::default());
-        let incoming =
-            Incoming::new(&runtime, listener, connections, IntakeLimits::PEERS, |_, _, _| ());
-        let mut incoming = incoming.expect("the system has room");
-        let accepted = runtime.block_on(poll_fn(|cx| {
-            let mut accepted = Vec::new();
-            while let Poll::Ready(Some(Ok(connection))) = Pin::new(&mut incoming).poll_next(cx) {
-                accepted.push(connection);
-            }
-            if accepted.is_empty() { Poll::Pending } else { Poll::Ready(accepted.len()) }
-        }));
-        assert_eq!(accepted, 2);
-    }
 
     #[tokio::test]
     async fn unspecified_address_accepts_both_families() {
@@ -355,20 +291,6 @@ mod tests {
             let taken = listen(SocketAddr::from(([0, 0, 0, 0], port))).expect_err("it is taken");
             assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
         }
-    }
-
-    #[test]
-    fn a_burst_is_accepted_at_once_and_the_rest_at_the_rate() {
-        let limits = Rate { burst: 10, per_s: 100 };
-        let start = Instant::now();
-        let mut paid = start;
-        for _ in 0..10 {
-            assert_eq!(limits.pause(&mut paid, start), Duration::ZERO);
-        }
-        assert_eq!(limits.pause(&mut paid, start), Duration::from_millis(10));
-        assert_eq!(limits.pause(&mut paid, start), Duration::from_millis(20));
-        let later = start + Duration::from_secs(1);
-        assert_eq!(limits.pause(&mut paid, later), Duration::ZERO);
     }
 
     #[test]

@@ -4,18 +4,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use http::Request;
-
-use crate::api::pipeline::request_memory::ConnectionMemory;
+use crate::net::budget::Share;
 use crate::net::tls::PresentedCertificate;
-use crate::server::ConnectionId;
 
 /// A connection to the client port. Clones share its counts.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     requests: Arc<AtomicUsize>,
     requests_max: u32,
-    memory: ConnectionMemory,
+    /// Its shares of the memory for single requests and for streams.
+    pub(crate) calls: Arc<Share>,
+    pub(crate) streams: Arc<Share>,
     certificate: Option<PresentedCertificate>,
     address: Option<SocketAddr>,
 }
@@ -27,12 +26,13 @@ impl Default for ClientConnection {
 }
 
 impl ClientConnection {
-    /// A connection that may have so many requests in progress.
+    /// A connection that may have `requests_max` requests in progress.
     pub fn new(requests_max: u32) -> Self {
         Self {
             requests: Arc::default(),
             requests_max,
-            memory: ConnectionMemory::default(),
+            calls: Arc::default(),
+            streams: Arc::default(),
             certificate: None,
             address: None,
         }
@@ -48,12 +48,6 @@ impl ClientConnection {
     #[must_use]
     pub fn with_certificate(self, certificate: Option<PresentedCertificate>) -> Self {
         Self { certificate, ..self }
-    }
-
-    /// Adds the connection to the extensions of `request`, where the services of tonic look for it.
-    /// That takes several allocations, so frequent calls do without.
-    pub(crate) fn attach_to<B>(&self, request: &mut Request<B>) {
-        request.extensions_mut().insert(self.clone());
     }
 
     /// The client's address, if it is known.
@@ -74,13 +68,8 @@ impl ClientConnection {
     }
 
     /// A number that no other open connection has.
-    pub(crate) fn id(&self) -> ConnectionId {
-        ConnectionId(Arc::as_ptr(&self.requests).addr())
-    }
-
-    /// The memory that its requests take.
-    pub(crate) fn memory(&self) -> &ConnectionMemory {
-        &self.memory
+    pub(crate) fn id(&self) -> usize {
+        Arc::as_ptr(&self.requests).addr()
     }
 
     /// How many requests are in progress.
@@ -90,7 +79,8 @@ impl ClientConnection {
 
     /// Whether a request was refused for lack of memory since the last call.
     pub fn take_refusal(&self) -> bool {
-        self.memory().take_refusal()
+        let take = |share: &Share| share.was_refused.swap(false, Ordering::Relaxed);
+        take(&self.calls) | take(&self.streams)
     }
 
     /// Whether its newest request may be a stream of watches. Such streams last long. Without this
@@ -133,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_knows_the_name_in_its_clients_certificate() {
+    fn certificate_name_is_the_common_name() {
         let plain = ClientConnection::default();
         assert_eq!(plain.certificate_name(), None);
         let silent = plain.clone().with_certificate(Some(PresentedCertificate::default()));

@@ -1,8 +1,7 @@
-//! One accepted connection, as the HTTP library reads and writes it.
+//! One accepted connection, as hyper reads and writes it.
 //!
-//! It adds what the library lacks: time limits for the first bytes of a connection and for a client
-//! that does not read, a way to close a connection from outside, and turns for connections that
-//! bring much work at once.
+//! It adds what hyper lacks: timeouts for the first bytes and for a client that does not read, a
+//! way to close the connection from outside, and the `frame_filter`.
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -11,28 +10,27 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::task::coop;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
 use super::connections::ConnectionSlot;
-use super::flood_control::{Charged, FloodControl, PREFACE};
-use super::frame_filter::FrameFilter;
-use super::rounds::{LITTLE_NS, Place, ROUND_NS};
-use super::tls_stream::ByteStream;
+use super::flood_control::FloodControl;
+use super::frame_filter::{FrameFilter, PREFACE};
+
+/// Plain TCP, or TLS.
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
 /// How long a port waits for the other side of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
-    /// A connection whose protocol is not known after this time is closed. With TLS, its handshake
-    /// takes a part of this time.
+    /// The maximum time until the protocol is known, including the TLS handshake.
     pub(super) opening: Duration,
-    /// A connection is closed when its client has read nothing for so long although there is
-    /// something to read. The library would wait for room to write that it closes.
+    /// The maximum time for which a client reads nothing although data waits for it.
     pub(crate) unread: Duration,
 }
 
@@ -42,41 +40,28 @@ impl Timeouts {
         Self { opening: Duration::from_secs(10), unread: Duration::from_secs(30) };
 }
 
-/// A connection moves about this much in a turn on its thread, some 0.1 ms. The others then have
-/// theirs, so a small request does not wait for a large one.
-const TURN_BYTES: usize = 64 << 10;
-
-/// The operations that the runtime allows a task in a turn.
-const TURN_OPERATIONS: usize = 128;
-
-/// What it takes to end a request whose client is gone, in nanoseconds.
-const END_OF_REQUEST_NS: u64 = 4000;
-
-/// The kernel probes a silent connection after the first time, repeats that after the second, and
-/// closes the connection after so many probes without a reply.
+// TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// A connection and its slot at its port. `I` is what requests know of their connection.
 pub struct Connection<I> {
-    stream: ByteStream,
+    stream: Box<dyn ByteStream>,
     /// Until the protocol is known.
     opening: Option<ProtocolDetection>,
     /// None for HTTP/1.
     filter: Option<FrameFilter>,
-    /// Output of the filter that the library has not read yet.
+    /// Output of the filter that hyper has not read yet.
     filtered: Bytes,
     flood_control: FloodControl,
-    /// Read from the socket, and left for later rounds.
+    /// Read from the socket, and not filtered because the credit ended.
     held: Bytes,
-    /// While the connection waits for a round.
-    place: Option<Place>,
     /// The time limit for a client that does not read.
     unread: Option<Pin<Box<Sleep>>>,
     unread_timeout: Duration,
-    /// It ends for what its client did, which is counted once.
-    is_given_up: bool,
+    /// Whether its failure was counted.
+    has_failed: bool,
     /// Whether a write may take several slices: see `is_write_vectored`.
     writes_vectored: bool,
     sender: Option<IpAddr>,
@@ -113,7 +98,7 @@ impl ProtocolDetection {
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
-    /// The library has a time limit for its headers.
+    /// hyper has a timeout for its headers.
     Http1,
     Http2,
 }
@@ -121,24 +106,23 @@ enum Protocol {
 impl<I> Connection<I> {
     /// An accepted connection from `sender`.
     pub(super) fn new(
-        stream: ByteStream,
+        stream: Box<dyn ByteStream>,
         sender: Option<IpAddr>,
         slot: ConnectionSlot,
         info: I,
-        flood_control: FloodControl,
+        request_price: i64,
         timeouts: Timeouts,
     ) -> Self {
         Self {
             stream,
             opening: Some(ProtocolDetection::new(timeouts.opening)),
-            filter: Some(FrameFilter::new()),
+            filter: Some(FrameFilter::new(request_price)),
             filtered: Bytes::new(),
-            flood_control,
+            flood_control: FloodControl::default(),
             held: Bytes::new(),
-            place: None,
             unread: None,
             unread_timeout: timeouts.unread,
-            is_given_up: false,
+            has_failed: false,
             writes_vectored: false,
             sender,
             is_local: false,
@@ -161,128 +145,41 @@ impl<I> Connection<I> {
         match protocol {
             Protocol::Http1 => {
                 self.writes_vectored = true;
-                self.flood_control.stop();
                 self.filter = None;
             }
             Protocol::Http2 => self.slot.set_http2(self.is_local),
         }
     }
 
-    /// Reads what the client sent, as soon as the flood control allows it.
-    fn poll_unfiltered(
-        &mut self,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let pay = |debt| self.slot.pay_or_pause(self.sender, debt);
-        let polled = match self.flood_control.poll_ready(cx, pay) {
-            Poll::Ready(Ok(())) if self.held.is_empty() => self.poll_socket(cx, buffer),
-            Poll::Ready(Ok(())) => self.poll_held(cx, buffer),
-            Poll::Ready(Err(error)) => Poll::Ready(Err(self.given_up(error))),
-            Poll::Pending => Poll::Pending,
-        };
-        self.or_end(polled, cx)
-    }
-
-    /// Reads from the socket, and holds back what the round has no time for.
-    fn poll_socket(
-        &mut self,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
-        let read = &buffer.filled()[before..];
-        if read.is_empty() {
-            if polled.is_ready() {
-                // The socket says again next time that the connection has ended.
-                ready!(self.poll_time_to_end(cx));
-            } else if coop::has_budget_remaining() {
-                self.flood_control.caught_up();
-            }
-            return polled;
-        }
-        charge_turn(cx, read.len());
-        self.slot.set_active();
-        self.detect_protocol(read);
-        let mut bytes = self.charge(read, LITTLE_NS)?.bytes;
-        if bytes < read.len() && self.slot.rounds().poll_time(&mut self.place, cx).is_ready() {
-            bytes += self.charge_round(&read[bytes..])?;
-        }
-        if bytes < read.len() {
-            self.held = Bytes::copy_from_slice(&read[bytes..]);
-            buffer.set_filled(before + bytes);
-        }
-        polled
-    }
-
-    /// Reads what was held back, once a round has time for it.
-    fn poll_held(
-        &mut self,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(self.slot.rounds().poll_time(&mut self.place, cx));
-        let mut held = mem::take(&mut self.held);
-        let bytes = self.charge_round(&held[..held.len().min(buffer.remaining())])?;
-        buffer.put_slice(&held[..bytes]);
-        held.advance(bytes);
-        self.held = held;
-        Poll::Ready(Ok(()))
-    }
-
-    /// Ready once there is time to end all requests of the connection at once.
-    fn poll_time_to_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let work_ns = END_OF_REQUEST_NS * u64::from(self.requests());
-        if work_ns > LITTLE_NS {
-            ready!(self.slot.rounds().poll_time(&mut self.place, cx));
-            self.slot.rounds().add(work_ns);
-            self.slot.rounds().offer_processor();
-        }
-        Poll::Ready(())
-    }
-
-    /// Charges the connection for as many of these bytes as the round has time for. Gives their
-    /// number.
-    fn charge_round(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let charged = self.charge(bytes, ROUND_NS)?;
-        self.slot.rounds().add(charged.work_ns);
-        if charged.grows {
-            self.slot.rounds().offer_processor();
-        }
-        Ok(charged.bytes)
-    }
-
-    /// Charges the connection for the first of these bytes, whose work is about `work_max_ns`.
-    fn charge(&mut self, bytes: &[u8], work_max_ns: u64) -> io::Result<Charged> {
-        let requests = self.requests();
-        if self.slot.client_connection().take_refusal() {
-            self.flood_control.refused();
-        }
-        let charged = self.flood_control.read(bytes, requests, work_max_ns);
-        charged.map_err(|error| self.given_up(error))
-    }
-
-    /// How many requests of the client are in progress.
-    fn requests(&self) -> u32 {
-        u32::try_from(self.slot.client_connection().requests()).unwrap_or(u32::MAX)
-    }
-
-    /// Reads through the filter.
     fn poll_filtered(
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.filtered.is_empty() {
+            let debt = self.filter.as_mut().and_then(FrameFilter::take_debt);
+            if let Some(wait) = debt.and_then(|debt| self.slot.pay(self.sender, debt)) {
+                self.flood_control.pause(wait).map_err(|error| self.fail(error))?;
+            }
+            ready!(self.flood_control.poll_resumed(cx));
+            if !self.held.is_empty() {
+                let held = mem::take(&mut self.held);
+                self.held = held.slice_ref(self.filter(&held)?);
+                continue;
+            }
             let before = buffer.filled().len();
-            ready!(self.poll_unfiltered(cx, buffer))?;
+            if Pin::new(&mut self.stream).poll_read(cx, buffer)?.is_pending() {
+                self.flood_control.on_empty_socket();
+                return Poll::Pending;
+            }
             let read = &buffer.filled()[before..];
-            let Some(filter) = &mut self.filter else { return Poll::Ready(Ok(())) };
-            if read.is_empty() || filter.skip(read.len()) {
+            self.slot.set_active();
+            self.detect_protocol(read);
+            if self.filter.as_mut().is_none_or(|filter| filter.skip(read.len())) || read.is_empty()
+            {
                 return Poll::Ready(Ok(()));
             }
-            self.filtered = filter.filter(read).map_err(|error| self.given_up(error))?.into();
+            self.held = Bytes::copy_from_slice(self.filter(read)?);
             buffer.set_filled(before);
         }
         if self.filtered.len() <= buffer.remaining() {
@@ -293,9 +190,17 @@ impl<I> Connection<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Counts that the connection ends with `error` for what its client did, and gives the error.
-    fn given_up(&mut self, error: io::Error) -> io::Error {
-        if !mem::replace(&mut self.is_given_up, true) {
+    /// Passes `bytes` through the filter. Returns those for which the credit did not last.
+    fn filter<'b>(&mut self, mut bytes: &'b [u8]) -> io::Result<&'b [u8]> {
+        let Some(filter) = &mut self.filter else { unreachable!("HTTP/1 is not filtered") };
+        let filtered = filter.filter(&mut bytes, self.slot.client_connection().requests());
+        self.filtered = filtered.map_err(|error| self.fail(error))?.into();
+        Ok(bytes)
+    }
+
+    /// Counts a connection that its client has made fail.
+    fn fail(&mut self, error: io::Error) -> io::Error {
+        if !mem::replace(&mut self.has_failed, true) {
             let counts = self.slot.counts();
             match error.kind() {
                 io::ErrorKind::TimedOut => counts.timed_out.inc(),
@@ -309,12 +214,13 @@ impl<I> Connection<I> {
     /// that happens.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.slot.check_and_wait(cx)?;
-        self.check_client(cx).map_err(|error| self.given_up(error))
+        self.check_client(cx).map_err(|error| self.fail(error))
     }
 
     /// An error once the client has exceeded a limit.
     fn check_client(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.flood_control.check_headers(cx, || self.slot.wait_for_headers())?;
+        let unfinished = self.filter.as_ref().and_then(FrameFilter::unfinished_stream);
+        self.flood_control.check_headers(cx, unfinished, || self.slot.wait_for_headers())?;
         if let Some(unread) = &mut self.unread
             && unread.as_mut().poll(cx).is_ready()
         {
@@ -324,7 +230,7 @@ impl<I> Connection<I> {
         if opening.limit.as_mut().poll(cx).is_pending() {
             return Ok(());
         }
-        Err(io::Error::new(io::ErrorKind::TimedOut, "it did not say what it speaks"))
+        Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the HTTP preface"))
     }
 
     /// Gives `polled`. If that still waits and the connection has to end, gives the error instead.
@@ -350,9 +256,11 @@ impl<I> Connection<I> {
     ) -> Poll<io::Result<usize>> {
         match &polled {
             Poll::Ready(Ok(bytes)) => {
-                charge_turn(cx, *bytes);
                 self.slot.set_active();
-                self.flood_control.wrote(*bytes);
+                self.flood_control.on_write();
+                if let Some(filter) = &mut self.filter {
+                    filter.on_write(*bytes);
+                }
                 self.unread = None;
                 self.writes_vectored = true;
             }
@@ -363,15 +271,6 @@ impl<I> Connection<I> {
             }
         }
         self.or_end(polled, cx)
-    }
-}
-
-/// Takes from the turn of this task what moving so many `bytes` is worth. The runtime itself counts
-/// operations, whatever their size.
-pub(super) fn charge_turn(cx: &mut Context<'_>, bytes: usize) {
-    for _ in 0..bytes / (TURN_BYTES / TURN_OPERATIONS) {
-        let Poll::Ready(operation) = coop::poll_proceed(cx) else { return };
-        operation.made_progress();
     }
 }
 
@@ -392,7 +291,8 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.slot.check()?;
-        self.poll_filtered(cx, buffer)
+        let polled = self.poll_filtered(cx, buffer);
+        self.or_end(polled, cx)
     }
 }
 
@@ -417,10 +317,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         self.written(polled, cx)
     }
 
-    /// False before the first write of HTTP/2. By that the library decides which payloads it copies
-    /// to its own buffer: those below 1 KiB instead of 256 bytes. A larger one takes a write for
-    /// itself, and another one for what follows. For HTTP/1 the library would copy all payloads,
-    /// and keep the buffer as long as the connection.
+    /// False before the first write of HTTP/2, so that h2 copies payloads below 1 KiB to its buffer
+    /// instead of those below 256 bytes: a larger one takes two extra writes. For HTTP/1, hyper
+    /// would copy all payloads, and keep the buffer as long as the connection.
     fn is_write_vectored(&self) -> bool {
         self.writes_vectored && self.stream.is_write_vectored()
     }
@@ -470,8 +369,7 @@ mod tests {
         else {
             panic!("the port is empty")
         };
-        let (stream, flood_control) = (ByteStream::Plain(stream), FloodControl::new(0));
-        (Connection::new(stream, None, slot, (), flood_control, TIMEOUTS), client)
+        (Connection::new(Box::new(stream), None, slot, (), 0, TIMEOUTS), client)
     }
 
     /// Asserts that `error` came when `timeout` had passed since `start`, and was counted once.
@@ -488,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_says_nothing_is_given_up() {
+    async fn silent_client_times_out() {
         let (mut connection, _client) = connected().await;
         let start = Instant::now();
         let error = connection.read_u8().await.expect_err("nothing comes");
@@ -496,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_ends_no_headers_is_given_up() {
+    async fn unfinished_headers_time_out() {
         /// A frame of headers without the flag that it is the last.
         const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
         let (mut connection, mut client) = connected().await;
@@ -508,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_nothing_is_given_up() {
+    async fn client_that_does_not_read_times_out() {
         let (mut connection, mut client) = connected().await;
         client.write_all(PREFACE).await.expect("written");
         connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
@@ -524,7 +422,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_finds_out_that_a_silent_client_is_gone() {
+    async fn burst_of_resets_is_read_whole_and_a_flood_is_paused() {
+        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
+        let (mut connection, mut client) = connected().await;
+        client.write_all(PREFACE).await.expect("written");
+        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
+        let (sent, mut received) = (RESET.repeat(500), RESET.repeat(500));
+        let mut bursts = 0;
+        while connection.slot.counts().paused.get() == 0 {
+            client.write_all(&sent).await.expect("written");
+            connection.read_exact(&mut received).await.expect("read");
+            assert_eq!(received, sent);
+            bursts += 1;
+            assert!(bursts < 10_000, "it is never paused");
+        }
+        assert!(bursts > 1, "the first burst was paused");
+    }
+
+    #[tokio::test]
+    async fn sockets_have_tcp_keepalive() {
         let (_, client) = connected().await;
         set_options(&client);
         assert_eq!(sockopt::socket_keepalive(&client), Ok(true));
@@ -532,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_library_copies_payloads_up_to_a_kilobyte() {
+    async fn writes_are_vectored_after_the_first_of_http2() {
         let (mut connection, _client) = connected().await;
         assert!(!connection.is_write_vectored(), "it asks this before the first write");
         connection.write_all(b"settings").await.expect("written");
@@ -540,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_library_copies_no_payloads_of_http1() {
+    async fn writes_of_http1_are_vectored() {
         let (mut connection, mut client) = connected().await;
         client.write_all(b"GET").await.expect("written");
         connection.read_exact(&mut [0; 3]).await.expect("read");

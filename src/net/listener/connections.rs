@@ -22,29 +22,35 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::api::ClientConnection;
 use crate::config::ClientLimits;
 use crate::net::tls::MemberStreams;
+use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::PortMetrics;
 
+use super::client_connection::ClientConnection;
 use super::descriptors::ConnectionLimits;
-use super::reserve::Reserve;
-use super::rounds::Rounds;
 
 /// How many connections are compared to find an idle one: enough to find one of the idlest.
 const COMPARED_MAX: usize = 512;
 
-/// That a port is full is logged this often, not for each connection; so is what is done to the
-/// connections of one sender.
+/// The minimum time between two log lines about a full port, or about one sender.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The spare slots of the client port. Their descriptors are of those that are not for clients.
 const SPARE_SLOTS: usize = 8;
 
-/// Most connections that wait for the rest of headers. What has arrived of them may take 1 MiB.
+/// Maximum number of connections with unfinished headers. Each may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
+
+/// The budget for frames that responses do not pay for, in the prices of `frame_filter`: 60,000
+/// pings or 4000 cancelled requests a second. The thread of the peer port also runs consensus, so
+/// its burst is small.
+const PEER_FRAMES: Rate = Rate { burst: 1 << 18, per_s: 1 << 20 };
+/// A client may cancel thousands of requests at once. If the resets were read slowly, it would get
+/// responses to cancelled requests, for which some libraries close the connection.
+const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 
 /// How long a port has fewer slots after the system had no descriptor left.
 const SHRUNK_FOR: Duration = Duration::from_mins(1);
@@ -65,10 +71,7 @@ pub struct Connections {
     counts: PortMetrics,
     began: Instant,
     table: Mutex<Table>,
-    reserve: Reserve,
-    rounds: Arc<Rounds>,
-    /// How many connections the flood control has paused.
-    paused: AtomicUsize,
+    frames: Mutex<TokenBucket>,
     /// How many wait for the rest of headers.
     unfinished_headers: AtomicUsize,
     /// What was logged of the connections of each sender.
@@ -125,9 +128,7 @@ impl Connections {
             counts,
             began: Instant::now(),
             table: Mutex::default(),
-            reserve: Reserve::new(Instant::now()),
-            rounds: Arc::default(),
-            paused: AtomicUsize::new(0),
+            frames: TokenBucket::new(PEER_FRAMES, Instant::now()).into(),
             unfinished_headers: AtomicUsize::new(0),
             logged: Mutex::new(LogLimit::new(1, LOG_INTERVAL)),
         }
@@ -138,6 +139,7 @@ impl Connections {
         let slots = ConnectionLimits::of_process().with_clients_max(limits.connections);
         Self {
             spare_max: SPARE_SLOTS,
+            frames: TokenBucket::new(CLIENT_FRAMES, Instant::now()).into(),
             per_address_max: limits.connections_per_address as usize,
             requests_max: limits.requests_per_connection,
             ..Self::new("clients", slots.clients, counts)
@@ -382,11 +384,6 @@ impl ConnectionSlot {
         &self.connections.counts
     }
 
-    /// How the port's connections take turns.
-    pub(super) fn rounds(&self) -> &Arc<Rounds> {
-        &self.connections.rounds
-    }
-
     /// Notes that bytes went one way or the other.
     pub(super) fn set_active(&self) {
         self.state.active_ms.store(self.connections.now_ms(), Ordering::Relaxed);
@@ -405,17 +402,14 @@ impl ConnectionSlot {
         }
     }
 
-    /// Pays the `debt` of this connection, which comes from `sender`, from the reserve of the port.
-    /// If that is not enough, counts the connection as paused.
-    pub(super) fn pay_or_pause(&self, sender: Option<IpAddr>, debt: i64) -> Option<Paused> {
-        let connections = &self.connections;
-        if connections.reserve.spend(debt, Instant::now()) {
-            return None;
-        }
-        connections.counts.paused.inc();
-        connections.paused.fetch_add(1, Ordering::Relaxed);
-        connections.log_of(sender, "a flood of frames is slowed down");
-        Some(Paused(Arc::clone(connections)))
+    /// Takes `debt` from the port's token bucket. Returns how long to pause, if it is empty.
+    pub(super) fn pay(&self, sender: Option<IpAddr>, debt: u32) -> Option<Duration> {
+        let wait = self.connections.frames.locked().take(debt, Instant::now());
+        (!wait.is_zero()).then(|| {
+            self.counts().paused.inc();
+            self.connections.log_of(sender, "a flood of frames is slowed down");
+            wait
+        })
     }
 
     /// Counts this connection among those that wait for the rest of headers. `None` if there are
@@ -435,7 +429,7 @@ impl ConnectionSlot {
         Ok(())
     }
 
-    /// The same, for a task that is about to wait. It is woken when the connection has to close.
+    /// Like [`check`](Self::check), and wakes the task once the connection has to close.
     pub(super) fn check_and_wait(&self, cx: &Context<'_>) -> io::Result<()> {
         {
             let mut task = self.state.task.locked();
@@ -451,23 +445,6 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.connections.give_back(self.at);
-    }
-}
-
-/// Counts a paused connection while it exists.
-#[derive(Debug)]
-pub(super) struct Paused(Arc<Connections>);
-
-impl Paused {
-    /// How many connections of the port are paused, this one included.
-    pub(super) fn count(&self) -> usize {
-        self.0.paused.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for Paused {
-    fn drop(&mut self) {
-        self.0.paused.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -505,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn the_silent_give_way_before_the_idle() {
+    fn silent_connections_are_evicted_before_idle_ones() {
         let port = port(2);
         let idle = free_slot(&port);
         idle.set_protocol_known();
@@ -521,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_served_stays() {
+    fn busy_connection_is_not_evicted() {
         let port = port(1);
         let served = free_slot(&port);
         let request = served.client_connection().begin_request();
@@ -558,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_gets_no_more_slots_than_it_may_have() {
+    fn slots_are_limited_per_address() {
         let all = Connections::new("clients", 9, PortMetrics::default());
         let port = Arc::new(Connections { per_address_max: 2, ..all });
         let slot = |address: &str| match slot_of(&port, address.parse().ok()) {
@@ -576,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_idle_gives_way() {
+    fn longest_idle_connection_is_evicted() {
         let port = port(3);
         let all = [free_slot(&port), free_slot(&port), free_slot(&port)];
         for (active_ms, slot) in [(3, &all[0]), (1, &all[1]), (2, &all[2])] {

@@ -1,17 +1,38 @@
-//! Rewrites the frames of HTTP/2 that Go's gRPC server takes and the HTTP library does not.
+//! Inspects the HTTP/2 frames of a client before h2, hyper's implementation, reads them.
+//!
+//! It rewrites frames that Go's gRPC server accepts and h2 does not. No payload changes, so flow
+//! control is not affected.
 //!
 //! - A header block loses an invalid `:authority` (`authority`).
-//! - The library closes a connection on which too many small DATA frames are unread, and clients
-//!   send one for each message. So frames of a stream that arrive together become one.
-//! - It also closes a connection at its 101st empty DATA frame. Those are dropped.
+//! - h2 closes a connection on which too many small DATA frames are unread, and clients send one
+//!   for each message. So frames of a stream that arrive together become one.
+//! - h2 also closes a connection at its 101st empty DATA frame. Those are dropped.
 //!
-//! No payload changes, so flow control is not affected.
+//! It also prices the frames that cost the sender nothing, such as pings and resets, in bytes of
+//! responses. An ordinary client's responses pay for its frames; `flood_control` handles the others.
 
 use std::io;
 use std::mem;
 
 use super::authority::AuthorityFilter;
-use super::flood_control::{CONTINUATION, DATA, END_HEADERS, FRAME_HEAD_BYTES, HEADERS, PREFACE};
+
+/// The first bytes of a connection with HTTP/2.
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEAD_BYTES: usize = 9;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const CONTINUATION: u8 = 9;
+
+/// The maximum credit of a connection: 500 pings or 60 cancelled requests.
+const CREDIT: i64 = 16 << 10;
+
+/// Longer trailers close the connection. Decoded, they take up to 72 times their size, and wait in
+/// h2 uncounted until the request is read up to them. No client of etcd sends any.
+const TRAILER_BYTES_MAX: usize = 64;
 
 /// Every endpoint takes frames of this size.
 const FRAME_BYTES_MAX: usize = 16 << 10;
@@ -20,6 +41,7 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
 const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
@@ -43,6 +65,26 @@ impl Head {
         let [s0, s1, s2, s3] = self.stream;
         [high, middle, low, self.kind, self.flags, s0, s1, s2, s3]
     }
+
+    fn stream_id(self) -> u32 {
+        u32::from_be_bytes(self.stream) & (u32::MAX >> 1)
+    }
+
+    /// The price on a connection with `requests` in progress. A response has at least 60 bytes.
+    fn price(self, request_price: i64, requests: usize) -> i64 {
+        match self.kind {
+            DATA if self.length > 0 || self.flags != 0 => 0,
+            HEADERS => request_price,
+            // Only headers of more than 32 KiB need three frames.
+            CONTINUATION if self.flags & END_HEADERS == 0 => CREDIT / 2,
+            RESET => (4 * request_price).max(256),
+            // h2 adjusts the window of each stream.
+            SETTINGS => 1024 + 16 * requests.cast_signed() as i64,
+            // The acknowledgement earns 17.
+            PING => 33,
+            _ => 16,
+        }
+    }
 }
 
 /// Filters what the client of one connection sends.
@@ -56,18 +98,40 @@ pub(super) struct FrameFilter {
     headers: Option<(Head, Head)>,
     block: Vec<u8>,
     authority: AuthorityFilter,
+    newest_stream: u32,
+    request_price: i64,
+    credit: i64,
 }
 
 impl FrameFilter {
     /// For a connection from its first byte on.
-    pub(crate) fn new() -> Self {
+    pub(super) fn new(request_price: i64) -> Self {
         Self {
             head: Vec::with_capacity(FRAME_HEAD_BYTES),
             payload_bytes: PREFACE.len(),
             headers: None,
             block: Vec::new(),
             authority: AuthorityFilter::default(),
+            newest_stream: 0,
+            request_price,
+            credit: CREDIT,
         }
+    }
+
+    /// Credits the connection with `bytes` that were written to it.
+    pub(super) fn on_write(&mut self, bytes: usize) {
+        self.credit = (self.credit + bytes.cast_signed() as i64).min(CREDIT);
+    }
+
+    /// Restores the credit if it is used up, and returns the amount.
+    pub(super) fn take_debt(&mut self) -> Option<u32> {
+        let debt = (self.credit < 0).then(|| CREDIT - mem::replace(&mut self.credit, CREDIT))?;
+        Some(debt.try_into().unwrap_or(u32::MAX))
+    }
+
+    /// The stream whose header block has begun and not ended.
+    pub(super) fn unfinished_stream(&self) -> Option<u32> {
+        self.headers.map(|(first, _)| first.stream_id())
     }
 
     /// Skips the next `bytes` if all are of one payload that does not change. That saves a copy.
@@ -79,14 +143,14 @@ impl FrameFilter {
         skips
     }
 
-    /// Takes the next `bytes`, and returns what the library reads for them. An error if the
-    /// connection has to close.
-    pub(super) fn filter(&mut self, mut bytes: &[u8]) -> io::Result<Vec<u8>> {
+    /// Consumes `bytes` as far as the credit lasts, and returns what h2 reads for them. An error if
+    /// the connection has to close.
+    pub(super) fn filter(&mut self, bytes: &mut &[u8], requests: usize) -> io::Result<Vec<u8>> {
         let mut out = Vec::with_capacity(bytes.len());
         // The last frame in `out` and its position, if more data may be added to it.
         let mut open = None;
         loop {
-            let payload = take(&mut bytes, self.payload_bytes);
+            let payload = take(bytes, self.payload_bytes);
             self.payload_bytes -= payload.len();
             if let Some((first, latest)) = self.headers {
                 self.block.extend_from_slice(payload);
@@ -96,12 +160,16 @@ impl FrameFilter {
             } else {
                 out.extend_from_slice(payload);
             }
-            self.head.extend_from_slice(take(&mut bytes, FRAME_HEAD_BYTES - self.head.len()));
+            if self.credit < 0 {
+                return Ok(out);
+            }
+            self.head.extend_from_slice(take(bytes, FRAME_HEAD_BYTES - self.head.len()));
             let Some(head) = self.head.first_chunk().copied().map(Head::decode) else {
                 return Ok(out);
             };
             self.head.clear();
             self.payload_bytes = head.length;
+            self.credit -= head.price(self.request_price, requests);
             open = self.begin_frame(head, open, &mut out)?;
         }
     }
@@ -116,7 +184,14 @@ impl FrameFilter {
         let first = match self.headers {
             Some((first, _)) if (head.kind, head.stream) == (CONTINUATION, first.stream) => first,
             Some(_) => return Err(invalid("another frame interrupts a header block")),
-            None if head.kind == HEADERS => head,
+            None if head.kind == HEADERS => {
+                let is_short = head.flags & END_HEADERS != 0 && head.length <= TRAILER_BYTES_MAX;
+                if head.stream_id() <= self.newest_stream && !is_short {
+                    return Err(invalid("a request has long trailers"));
+                }
+                self.newest_stream = self.newest_stream.max(head.stream_id());
+                head
+            }
             None => return Ok(pass_head(head, open, out)),
         };
         if self.block.len() + head.length > BLOCK_BYTES_MAX {
@@ -179,8 +254,7 @@ fn pass_head(head: Head, open: Option<(usize, Head)>, out: &mut Vec<u8>) -> Opti
     is_plain_data.then_some((at, head))
 }
 
-/// The payload of a HEADERS frame without its padding, and without the priority, which the library
-/// ignores.
+/// The payload of a HEADERS frame without its padding, and without the priority, which h2 ignores.
 fn fragment(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
     let padding = if flags & PADDED == 0 { 0 } else { usize::from(*payload.split_off_first()?) };
     let start = if flags & PRIORITY == 0 { 0 } else { PRIORITY_BYTES };
@@ -204,21 +278,19 @@ mod tests {
 
     use super::*;
 
-    const PING: u8 = 6;
-
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let head = Head { length: payload.len(), kind, flags, stream: stream.to_be_bytes() };
         [&head.encode(), payload].concat()
     }
 
-    /// What the library reads for `frames` that arrive in pieces of this size.
+    /// What h2 reads for `frames` that arrive in pieces of this size.
     fn filtered(frames: &[Vec<u8>], piece: usize) -> io::Result<Vec<u8>> {
-        let (mut filter, mut out) = (FrameFilter::new(), Vec::new());
+        let (mut filter, mut out) = (FrameFilter::new(0), Vec::new());
         for piece in [PREFACE, &frames.concat()].concat().chunks(piece) {
             out.extend(if filter.skip(piece.len()) {
                 piece.to_vec()
             } else {
-                filter.filter(piece)?
+                unlimited(&mut filter, piece)?
             });
         }
         Ok(out.split_off(PREFACE.len()))
@@ -277,5 +349,62 @@ mod tests {
             let frames = frames.iter().map(|(kind, flags, data)| frame(kind % 10, *flags, 1, data));
             let _ = filtered(&frames.collect::<Vec<_>>(), piece);
         }
+    }
+
+    /// Filters all of `bytes`, and pays every debt.
+    fn unlimited(filter: &mut FrameFilter, mut bytes: &[u8]) -> io::Result<Vec<u8>> {
+        let mut out = Vec::new();
+        while !bytes.is_empty() {
+            filter.take_debt();
+            out.extend(filter.filter(&mut bytes, 0)?);
+        }
+        Ok(out)
+    }
+
+    fn after_preface() -> FrameFilter {
+        let mut filter = FrameFilter::new(16);
+        assert!(filter.skip(PREFACE.len()));
+        filter
+    }
+
+    #[test]
+    fn calls_pay_for_their_pings_and_a_ping_flood_does_not() {
+        let mut filter = after_preface();
+        let ping = frame(PING, 0, 0, &[0; 8]);
+        // Go's gRPC sends a ping for each response, to measure the round trip.
+        let call = [frame(HEADERS, END_HEADERS, 1, &[0x83]), frame(DATA, 1, 1, b"x"), ping.clone()];
+        for _ in 0..10_000 {
+            filter.filter(&mut &call.concat()[..], 0).expect("a call");
+            assert_eq!(filter.take_debt(), None);
+            filter.on_write(60 + 17);
+        }
+        let in_debt = (0..2000).any(|_| {
+            filter.filter(&mut &ping[..], 0).expect("a ping");
+            filter.on_write(17);
+            filter.take_debt().is_some()
+        });
+        assert!(in_debt);
+    }
+
+    #[test]
+    fn filtering_stops_when_the_credit_ends() {
+        let settings = frame(SETTINGS, 0, 0, &[0; 6]);
+        let taken = |requests| {
+            let out = after_preface().filter(&mut &settings.repeat(1000)[..], requests);
+            out.expect("settings").len() / settings.len()
+        };
+        assert_eq!([taken(0), taken(100), taken(10_000)], [17, 7, 1]);
+    }
+
+    #[test]
+    fn long_trailers_close_the_connection() {
+        let headers = |flags, stream, bytes| frame(HEADERS, flags, stream, &vec![0x83; bytes]);
+        let with = |trailers| {
+            let frames = [headers(END_HEADERS, 1, 16_000), headers(END_HEADERS, 3, 300), trailers];
+            unlimited(&mut after_preface(), &frames.concat()).map(drop)
+        };
+        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX)).expect("short ones");
+        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX + 1)).expect_err("long ones");
+        with(headers(0, 3, 1)).expect_err("they may become long");
     }
 }

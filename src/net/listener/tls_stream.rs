@@ -1,8 +1,8 @@
-//! The byte stream of a connection: plain TCP, or TLS.
+//! TLS on an accepted connection.
 //!
-//! A TLS handshake begins when the HTTP library first reads or writes, so the limits for new
-//! connections apply to it. It takes up to a millisecond of a processor. All handshakes of a port
-//! run on one thread of their own, so clients that connect again and again delay no request.
+//! The handshake begins when hyper first reads or writes, so the limits for new connections apply
+//! to it. It takes up to a millisecond of CPU. All handshakes of a port run on one thread of their
+//! own, so clients that reconnect in a loop delay no request.
 
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -76,14 +76,6 @@ impl TlsAcceptor {
     }
 }
 
-/// The stream that a connection reads from and writes to.
-pub(super) enum ByteStream {
-    /// Plain TCP.
-    Plain(TcpStream),
-    /// TLS.
-    Tls(LazyTlsStream),
-}
-
 /// A TLS connection whose handshake begins when it is first used.
 pub(super) struct LazyTlsStream {
     state: State,
@@ -102,20 +94,18 @@ enum State {
     Failed,
 }
 
-impl ByteStream {
+impl LazyTlsStream {
     /// TLS on `stream`. The handshake puts the certificate of the other side into `certificate`.
-    pub(super) fn tls(
+    pub(super) fn new(
         stream: TcpStream,
         acceptor: &Arc<TlsAcceptor>,
         certificate: PresentedCertificate,
     ) -> Self {
         let sender = stream.peer_addr().ok().map(|sender| sender.ip().to_canonical());
         let (state, acceptor) = (State::Silent(Some(stream)), Arc::clone(acceptor));
-        Self::Tls(LazyTlsStream { state, certificate, sender, acceptor })
+        Self { state, certificate, sender, acceptor }
     }
-}
 
-impl LazyTlsStream {
     /// The open connection, once the handshake is over.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<&mut TlsStream<TcpStream>>> {
         while !matches!(self.state, State::Open(_)) {
@@ -193,29 +183,23 @@ fn answer_plain(stream: &TcpStream) {
     }
 }
 
-impl AsyncRead for ByteStream {
+impl AsyncRead for LazyTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Self::Tls(tls) => Pin::new(ready!(tls.poll_open(cx))?).poll_read(cx, buffer),
-        }
+        Pin::new(ready!(self.get_mut().poll_open(cx))?).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for ByteStream {
+impl AsyncWrite for LazyTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Self::Tls(tls) => Pin::new(ready!(tls.poll_open(cx))?).poll_write(cx, bytes),
-        }
+        Pin::new(ready!(self.get_mut().poll_open(cx))?).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -223,10 +207,7 @@ impl AsyncWrite for ByteStream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Self::Tls(tls) => Pin::new(ready!(tls.poll_open(cx))?).poll_write_vectored(cx, slices),
-        }
+        Pin::new(ready!(self.get_mut().poll_open(cx))?).poll_write_vectored(cx, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -234,20 +215,14 @@ impl AsyncWrite for ByteStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(tls) => Pin::new(ready!(tls.poll_open(cx))?).poll_flush(cx),
-        }
+        Pin::new(ready!(self.get_mut().poll_open(cx))?).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Tls(tls) => match &mut tls.state {
-                State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-                // Nothing was written that would have to arrive.
-                State::Silent(_) | State::Handshake(_) | State::Failed => Poll::Ready(Ok(())),
-            },
+        match &mut self.get_mut().state {
+            State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
+            // Nothing was written that would have to arrive.
+            State::Silent(_) | State::Handshake(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 }

@@ -1,26 +1,22 @@
 //! The memory of all watches of a member, and how connections share it.
 //!
-//! There are two pools: one for the watches themselves, which exist as long as their clients like,
-//! and whose keys may be as long as a request; and one for what waits for clients that do not read.
-//! Each pool has two parts. Any connection may use the common part. When that is used up, each
-//! connection may use an equal share of the other part, so there is always room for a new
-//! connection. A share does not shrink when more connections come.
+//! There are two [`FairBudget`]s: one for the watches themselves, whose keys may be as long as a
+//! request, and one for the events that wait for slow clients.
 //!
 //! A connection that has used up its share gets no further watches. Its existing watches still
 //! receive all events: they read them from history in small steps, instead of from memory.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
 use crate::kv::KeySet;
-use crate::sync::MutexExt;
+use crate::net::budget::{self, FairBudget};
+use crate::server::ConnectionId;
+use crate::server::per_connection::PerConnection;
 
-use super::super::ConnectionId;
-
-/// The most for the common part of the pool for what waits for clients. The other is half as large.
+/// The maximum common part of the budget for waiting events.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
 
 /// The memory of a watch without its keys. Half of it is the watch and its places in the maps of
@@ -31,7 +27,7 @@ const WATCH_BYTES: usize = 512;
 /// cancels the watch.
 const ENDED_BYTES: u32 = 64;
 
-/// What waits for one client is not counted up to this size. It is about what its stream takes.
+/// Waiting events are not counted up to this size, which is about that of their stream.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 
 /// The memory of all watches of a member. Clones are the same memory.
@@ -40,32 +36,19 @@ pub(super) struct WatchMemory(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    watches: Pool,
-    waiting: Pool,
+    watches: FairBudget,
+    waiting: FairBudget,
     /// The number of watches.
     count: AtomicUsize,
-    /// How many watches were refused.
-    refused: AtomicU64,
-    connections: Mutex<BTreeMap<ConnectionId, Weak<Share>>>,
+    connections: PerConnection<Share>,
 }
 
-#[derive(Debug)]
-struct Pool {
-    common_bytes: usize,
-    shared_bytes: usize,
-    /// What all connections have.
-    bytes: AtomicUsize,
-    /// The number of connections that have any.
-    connections: AtomicUsize,
-}
-
-/// What the watches of one connection have of each pool.
+/// One connection's part of each budget.
 #[derive(Debug)]
 pub(super) struct Share {
     memory: WatchMemory,
-    client: Option<ConnectionId>,
-    watches_bytes: AtomicUsize,
-    waiting_bytes: AtomicUsize,
+    watches: budget::Share,
+    waiting: budget::Share,
 }
 
 /// The reserved memory of one watch, or of the id of one that has ended. Released when dropped.
@@ -77,76 +60,23 @@ pub(super) struct Held {
     is_watch: bool,
 }
 
-impl Pool {
-    fn new(common_bytes: usize, shared_bytes: usize) -> Self {
-        let (bytes, connections) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        Self { common_bytes, shared_bytes, bytes, connections }
-    }
-
-    /// Whether the connection that has `own` may take `more` bytes.
-    fn has_room(&self, own: &AtomicUsize, more: usize) -> bool {
-        if self.bytes.load(Ordering::Relaxed) + more <= self.common_bytes {
-            return true;
-        }
-        let equal_share = self.shared_bytes / self.connections.load(Ordering::Relaxed).max(1);
-        own.load(Ordering::Relaxed) + more <= equal_share
-    }
-
-    /// Takes `bytes` for the connection that has `own`. False if there is no room for them.
-    fn take(&self, own: &AtomicUsize, bytes: usize) -> bool {
-        // Several threads that look at the same time may exceed the pool by what they take.
-        if !self.has_room(own, bytes) {
-            return false;
-        }
-        self.add(own, bytes);
-        true
-    }
-
-    /// Adds `bytes` to what the connection that has `own` has.
-    fn add(&self, own: &AtomicUsize, bytes: usize) {
-        // Exactly one call finds that the connection has nothing yet.
-        if own.fetch_add(bytes, Ordering::Relaxed) == 0 {
-            self.connections.fetch_add(1, Ordering::Relaxed);
-        }
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    fn release(&self, own: &AtomicUsize, bytes: usize) {
-        if own.fetch_sub(bytes, Ordering::Relaxed) == bytes {
-            self.connections.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
-}
-
 impl WatchMemory {
     /// The common part for watches has `watches_bytes`, and the part with equal shares a third of
-    /// that. What waits for clients gets a sixth.
+    /// that. Waiting events get a sixth.
     pub(super) fn new(watches_bytes: usize) -> Self {
         let waiting_bytes = (watches_bytes / 6).min(WAITING_COMMON_BYTES);
         Self(Arc::new(Shared {
-            watches: Pool::new(watches_bytes, watches_bytes / 3),
-            waiting: Pool::new(waiting_bytes, waiting_bytes / 2),
+            watches: FairBudget::new(watches_bytes, watches_bytes / 3),
+            waiting: FairBudget::new(waiting_bytes, waiting_bytes / 2),
             count: AtomicUsize::new(0),
-            refused: AtomicU64::new(0),
-            connections: Mutex::default(),
+            connections: PerConnection::new(),
         }))
     }
 
     /// The share of the connection `client`. Without a connection, it is a share of its own.
     pub(super) fn share(&self, client: Option<ConnectionId>) -> Arc<Share> {
-        let new = || {
-            let (watches_bytes, waiting_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
-            Arc::new(Share { memory: self.clone(), client, watches_bytes, waiting_bytes })
-        };
-        let Some(client) = client else { return new() };
-        let mut connections = self.connections();
-        if let Some(known) = connections.get(&client).and_then(Weak::upgrade) {
-            return known;
-        }
-        let share = new();
-        connections.insert(client, Arc::downgrade(&share));
-        share
+        let (watches, waiting) = Default::default();
+        self.0.connections.get_or(client, || Share { memory: self.clone(), watches, waiting })
     }
 
     /// The number of watches.
@@ -156,11 +86,7 @@ impl WatchMemory {
 
     /// How many watches were refused since the start.
     pub(super) fn refused(&self) -> u64 {
-        self.0.refused.load(Ordering::Relaxed)
-    }
-
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<ConnectionId, Weak<Share>>> {
-        self.0.connections.locked()
+        self.0.watches.refused().get()
     }
 }
 
@@ -169,10 +95,7 @@ impl Share {
     pub(super) fn hold(self: &Arc<Self>, keys: &KeySet) -> Option<Held> {
         let shared = &self.memory.0;
         let bytes = WATCH_BYTES + keys.size_bytes();
-        if !shared.watches.take(&self.watches_bytes, bytes) {
-            shared.refused.fetch_add(1, Ordering::Relaxed);
-            return None;
-        }
+        shared.watches.take(&self.watches, bytes).ok()?;
         shared.count.fetch_add(1, Ordering::Relaxed);
         let bytes = u32::try_from(bytes).expect("keys are shorter than any request");
         Some(Held { share: Arc::clone(self), bytes, is_watch: true })
@@ -181,25 +104,25 @@ impl Share {
     /// Reserves memory for the id of a watch that the member ends. The watch took more, so there is
     /// room.
     pub(super) fn hold_id(self: &Arc<Self>) -> Held {
-        self.memory.0.watches.add(&self.watches_bytes, ENDED_BYTES as usize);
+        self.memory.0.watches.take_unchecked(&self.watches, ENDED_BYTES as usize);
         Held { share: Arc::clone(self), bytes: ENDED_BYTES, is_watch: false }
     }
 
     /// How much more may wait for a client of this connection: `bytes`, or little if the connection
     /// has used up its share.
     pub(super) fn limit(&self, bytes: usize) -> usize {
-        let has_room = self.memory.0.waiting.has_room(&self.waiting_bytes, bytes);
+        let has_room = self.memory.0.waiting.has_room(&self.waiting, bytes);
         if has_room { bytes } else { bytes.min(SMALL_BYTES) }
     }
 
     /// Counts `bytes` that wait for a client. False if there is no room, so they are not counted.
     pub(super) fn take_waiting(&self, bytes: usize) -> bool {
-        self.memory.0.waiting.take(&self.waiting_bytes, bytes)
+        self.memory.0.waiting.take(&self.waiting, bytes).is_ok()
     }
 
     /// Ends the count of bytes for which [`take_waiting`](Self::take_waiting) returned true.
     pub(super) fn release_waiting(&self, bytes: usize) {
-        self.memory.0.waiting.release(&self.waiting_bytes, bytes);
+        self.memory.0.waiting.release(&self.waiting, bytes);
     }
 
     /// Counts `frame` until it is written to the client's socket and freed.
@@ -208,17 +131,6 @@ impl Share {
             return frame.into();
         }
         Bytes::from_owner(Counted { frame, share: Arc::clone(self) })
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        let Some(client) = self.client else { return };
-        let mut connections = self.memory.connections();
-        // There may be a new one for the same connection.
-        if connections.get(&client).is_some_and(|share| share.strong_count() == 0) {
-            connections.remove(&client);
-        }
     }
 }
 
@@ -242,8 +154,8 @@ impl Drop for Counted {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        let Share { memory, watches_bytes, .. } = &*self.share;
-        memory.0.watches.release(watches_bytes, self.bytes as usize);
+        let Share { memory, watches, .. } = &*self.share;
+        memory.0.watches.release(watches, self.bytes as usize);
         if self.is_watch {
             memory.0.count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -264,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_count_and_what_has_ended_makes_room() {
+    fn long_keys_count_and_ended_watches_free_memory() {
         let memory = memory();
         let (share, long) = (memory.share(None), keys(1 << 20));
         let mut all: Vec<Held> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();
@@ -275,7 +187,7 @@ mod tests {
         all.extend(share.hold(&long));
         assert_eq!(memory.watches(), 767, "an id takes little");
         drop((all, ended));
-        let left = memory.0.watches.bytes.load(Ordering::Relaxed);
+        let left = memory.0.watches.used_bytes();
         assert_eq!((memory.watches(), left), (0, 0));
     }
 
@@ -288,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_takes_all_it_can_leaves_room_for_others() {
+    fn greedy_connection_leaves_room_for_others() {
         let memory = memory();
         let greedy = memory.share(Some(ConnectionId(1)));
         let long = keys(1 << 20);
@@ -299,14 +211,14 @@ mod tests {
         assert!(greedy.hold(&keys(10)).is_none(), "it has its share");
         assert!(Arc::ptr_eq(&greedy, &memory.share(Some(ConnectionId(1)))));
         drop((all, others, greedy, other));
-        assert!(memory.connections().is_empty(), "closed connections are forgotten");
+        assert_eq!(memory.0.watches.used_bytes(), 0);
     }
 
     #[test]
     fn a_frame_counts_until_it_is_freed() {
         let memory = memory();
         let share = memory.share(None);
-        let waiting = || memory.0.waiting.bytes.load(Ordering::Relaxed);
+        let waiting = || memory.0.waiting.used_bytes();
         let small = share.counted(vec![7; SMALL_BYTES]);
         assert_eq!(waiting(), 0, "a small one costs no count");
         let large = share.counted(vec![7; SMALL_BYTES + 1]);

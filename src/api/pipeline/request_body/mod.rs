@@ -1,0 +1,368 @@
+//! The body of a request while it arrives: its memory is counted, and a single request that stalls
+//! times out.
+//!
+//! gRPC is passed on in whole messages. A single message is passed on only when its request has
+//! ended: the client decides how long that takes, and a decoded message may take many times the
+//! memory of its bytes.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::time::Sleep;
+use tonic::Status;
+use tonic::body::Body;
+use tower::BoxError;
+
+use crate::net::budget::Held;
+use crate::proto::frame::{self, HEAD_BYTES, Head};
+use crate::proto::json_nesting::Nesting;
+use crate::telemetry::metrics::ClientTraffic;
+use crate::telemetry::stages;
+
+use super::compression::{self, Encoding};
+
+/// The message of a request that gets no memory.
+pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMORY_BYTES)";
+
+/// The maximum time without a byte of a single request.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// A message of this size is covered by what every request reserves.
+const SMALL_BYTES: usize = 4 << 10;
+
+/// How many messages a client sends in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Single,
+    Stream,
+}
+
+/// Keeps the memory of a message until its request is answered.
+pub(super) type UntilAnswered = Arc<OnceLock<Held>>;
+
+/// Counts the memory of the messages of a request.
+#[derive(Debug)]
+pub(super) struct Memory {
+    held: Held,
+    message_bytes_max: usize,
+    until_answered: Option<UntilAnswered>,
+}
+
+impl Memory {
+    /// `held` must be empty. A message larger than `message_bytes_max` is refused, so it takes no
+    /// more than that. If `until_answered` is given, that keeps the memory after the end of the
+    /// body.
+    pub(super) fn new(
+        held: Held,
+        message_bytes_max: usize,
+        until_answered: Option<UntilAnswered>,
+    ) -> Self {
+        Self { held, message_bytes_max, until_answered }
+    }
+
+    fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+        let resized = self.held.resize(bytes.min(self.message_bytes_max));
+        resized.map_err(|_| Status::resource_exhausted(NO_MEMORY))
+    }
+}
+
+/// How the data of a request is passed on to its service.
+#[derive(Debug)]
+pub(super) enum BodyDelivery {
+    /// HTTP, as it arrives. The service collects it; the number of bytes so far.
+    Collected(usize),
+    /// A stream of JSON objects, as it arrives.
+    StreamedJson(JsonObjects),
+    /// gRPC, in whole messages.
+    Assembled(Assembly),
+}
+
+impl BodyDelivery {
+    pub(super) fn http(kind: RequestKind) -> Self {
+        match kind {
+            RequestKind::Single => Self::Collected(0),
+            RequestKind::Stream => Self::StreamedJson(JsonObjects::default()),
+        }
+    }
+
+    pub(super) fn grpc(kind: RequestKind, encoding: Encoding, message_bytes_max: usize) -> Self {
+        Self::Assembled(Assembly::new(kind, encoding, message_bytes_max))
+    }
+
+    /// The memory that the request takes, here or in its service. A gRPC message counts with its
+    /// full length as soon as its head is there.
+    fn kept_bytes(&self) -> usize {
+        match self {
+            Self::Collected(bytes) => *bytes,
+            Self::StreamedJson(objects) => objects.most_bytes,
+            Self::Assembled(assembly) => assembly.kept_bytes(),
+        }
+    }
+}
+
+/// The messages of a request that are arriving.
+#[derive(Debug)]
+pub(super) struct Assembly {
+    kind: RequestKind,
+    encoding: Encoding,
+    message_bytes_max: usize,
+    /// What has arrived and was not passed on, if it is one piece. Most requests are, and are not
+    /// copied.
+    piece: Bytes,
+    /// What has arrived, if it is several pieces. They are copied, since even a small piece keeps the buffer of
+    /// the connection in which it arrived.
+    pieces: BytesMut,
+    /// The length of the largest message that was passed on.
+    largest_bytes: usize,
+}
+
+impl Assembly {
+    /// No message may be longer than `message_bytes_max`.
+    fn new(kind: RequestKind, encoding: Encoding, message_bytes_max: usize) -> Self {
+        let (piece, pieces) = (Bytes::new(), BytesMut::new());
+        Self { kind, encoding, message_bytes_max, piece, pieces, largest_bytes: 0 }
+    }
+
+    /// Takes the next data.
+    fn put(&mut self, data: Bytes) {
+        let arrived_bytes = self.arrived().len();
+        if arrived_bytes == 0 {
+            self.piece = data;
+            return;
+        }
+        let whole_bytes = self.length().map(|length| HEAD_BYTES + length);
+        let is_whole = whole_bytes.is_some_and(|whole| whole <= arrived_bytes);
+        if is_whole && self.kind == RequestKind::Single {
+            // The request has one message, and what comes after it has no meaning.
+            return;
+        }
+        let piece = std::mem::take(&mut self.piece);
+        // The buffer gets the size of the message at once: while it grows, it would be copied again
+        // and again, and end up to twice as large.
+        let room_bytes = whole_bytes.unwrap_or(0).min(HEAD_BYTES + self.message_bytes_max);
+        self.pieces.reserve(room_bytes.saturating_sub(self.pieces.len()));
+        self.pieces.extend_from_slice(&piece);
+        self.pieces.extend_from_slice(&data);
+    }
+
+    /// The next message for the service: with its head, and not compressed. That of a request with
+    /// one message comes when the request `has_ended`. If a request ends within a message, this
+    /// gives the part that has arrived, and the service refuses it.
+    fn next(&mut self, has_ended: bool) -> Result<Option<Bytes>, Status> {
+        let (arrived_bytes, length) = (self.arrived().len(), self.length());
+        frame::check_length(length.unwrap_or(0), self.message_bytes_max)?;
+        let whole_bytes =
+            length.map(|length| HEAD_BYTES + length).filter(|whole| *whole <= arrived_bytes);
+        let is_due = has_ended || (self.kind == RequestKind::Stream && whole_bytes.is_some());
+        if arrived_bytes == 0 || !is_due {
+            return Ok(None);
+        }
+        let mut message = self.take(whole_bytes.unwrap_or(arrived_bytes));
+        let is_compressed = self.encoding == Encoding::Gzip && message.first() == Some(&1);
+        if is_compressed && whole_bytes.is_some() {
+            message = compression::decompress(message, self.message_bytes_max)?;
+        }
+        self.largest_bytes = self.largest_bytes.max(message.len());
+        Ok(Some(message))
+    }
+
+    /// The memory of the message that is arriving, or of the largest so far if that is more: tonic
+    /// keeps a buffer of that size for as long as a stream lasts.
+    fn kept_bytes(&self) -> usize {
+        let arriving_bytes = self.length().unwrap_or(self.arrived().len());
+        self.largest_bytes.max(arriving_bytes)
+    }
+
+    /// Whether everything that has arrived was passed on.
+    fn is_empty(&self) -> bool {
+        self.arrived().is_empty()
+    }
+
+    fn arrived(&self) -> &[u8] {
+        if self.pieces.is_empty() { &self.piece } else { &self.pieces }
+    }
+
+    /// The length of the message that is arriving, if its head is there.
+    fn length(&self) -> Option<usize> {
+        Head::read(self.arrived()).map(|head| head.length)
+    }
+
+    /// Takes the first `bytes` of what has arrived. What is behind a single message is dropped.
+    fn take(&mut self, bytes: usize) -> Bytes {
+        let mut taken = if self.pieces.is_empty() {
+            std::mem::take(&mut self.piece)
+        } else {
+            std::mem::take(&mut self.pieces).freeze()
+        };
+        let rest = taken.split_off(bytes);
+        if self.kind == RequestKind::Stream {
+            self.piece = rest;
+        }
+        taken
+    }
+}
+
+/// Measures what the gateway keeps of a stream of JSON objects. It takes one after the other from a
+/// buffer, which grows until the first one there is complete.
+#[derive(Debug, Default)]
+pub(super) struct JsonObjects {
+    /// The part of the present object that has arrived.
+    bytes: usize,
+    nesting: Nesting,
+    /// The peak size of the buffer. It may keep that size.
+    most_bytes: usize,
+}
+
+impl JsonObjects {
+    /// Takes the next data.
+    fn take(&mut self, data: &[u8]) {
+        self.most_bytes = self.most_bytes.max(self.bytes + data.len());
+        for byte in data {
+            self.bytes += 1;
+            self.nesting.follow(*byte);
+            if self.nesting.is_outside() {
+                self.bytes = 0;
+            }
+        }
+    }
+}
+
+/// The body of a request. `B` is hyper's.
+#[derive(Debug)]
+pub(super) struct Arriving<B = Body> {
+    body: B,
+    has_ended: bool,
+    delivery: BodyDelivery,
+    memory: Option<Memory>,
+    silence_max: Option<Duration>,
+    /// The time limit for the present silence.
+    limit: Option<Pin<Box<Sleep>>>,
+    traffic: Option<Arc<ClientTraffic>>,
+}
+
+impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
+    pub(super) fn new(
+        body: B,
+        kind: RequestKind,
+        delivery: BodyDelivery,
+        memory: Option<Memory>,
+    ) -> Self {
+        let silence_max = match kind {
+            RequestKind::Single => Some(SILENCE_MAX),
+            RequestKind::Stream => None,
+        };
+        Self { body, has_ended: false, delivery, memory, silence_max, limit: None, traffic: None }
+    }
+
+    /// Counts the bytes that arrive in `traffic`, if that is given.
+    pub(super) fn counted_in(self, traffic: Option<Arc<ClientTraffic>>) -> Self {
+        Self { traffic, ..self }
+    }
+
+    /// Waits for the next data; `None` at the end. While it waits, all memory counts.
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
+            self.limit = None;
+            let frame = frame.transpose().map_err(|error| Status::from_error(error.into()))?;
+            let Some(frame) = frame else { return Poll::Ready(Ok(None)) };
+            // Any other frame has trailers. In requests they have no meaning.
+            if let Ok(data) = frame.into_data() {
+                stages::received(data.len());
+                if let Some(traffic) = &self.traffic {
+                    traffic.received_bytes.inc_by(data.len() as u64);
+                }
+                return Poll::Ready(Ok(Some(data)));
+            }
+        }
+        self.hold_memory()?;
+        let Some(silence_max) = self.silence_max else { return Poll::Pending };
+        let limit = self.limit.get_or_insert_with(|| Box::pin(tokio::time::sleep(silence_max)));
+        ready!(limit.as_mut().poll(cx));
+        Poll::Ready(Err(Status::deadline_exceeded("the request did not arrive in time")))
+    }
+
+    /// The next message, if messages are passed on whole and there is one.
+    fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
+        let BodyDelivery::Assembled(assembly) = &mut self.delivery else { return Ok(None) };
+        let Some(message) = assembly.next(self.has_ended)? else { return Ok(None) };
+        if message.len() > SMALL_BYTES {
+            self.hold_memory()?;
+        }
+        Ok(Some(message))
+    }
+
+    /// Leaves the memory to the request, if it is to be kept until that is answered.
+    fn leave_memory(&mut self) {
+        let kept = self.memory.take_if(|memory| memory.until_answered.is_some());
+        if let Some(Memory { held, until_answered: Some(until_answered), .. }) = kept {
+            // Nothing else sets it.
+            let _ = until_answered.set(held);
+        }
+    }
+
+    fn hold_memory(&mut self) -> Result<(), Status> {
+        match &mut self.memory {
+            Some(memory) => memory.hold(self.delivery.kept_bytes()),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> HttpBody for Arriving<B> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            let message = self.next_message()?;
+            if self.has_ended {
+                self.leave_memory();
+            }
+            if let Some(message) = message {
+                return Poll::Ready(Some(Ok(Frame::data(message))));
+            }
+            if self.has_ended {
+                return Poll::Ready(None);
+            }
+            let Some(data) = ready!(self.poll_data(cx))? else {
+                self.has_ended = true;
+                continue;
+            };
+            match &mut self.delivery {
+                BodyDelivery::Assembled(assembly) => {
+                    assembly.put(data);
+                    continue;
+                }
+                BodyDelivery::Collected(bytes) => *bytes += data.len(),
+                BodyDelivery::StreamedJson(objects) => objects.take(&data),
+            }
+            self.hold_memory()?;
+            return Poll::Ready(Some(Ok(Frame::data(data))));
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.delivery {
+            BodyDelivery::Assembled(assembly) if !assembly.is_empty() => false,
+            _ => self.has_ended || self.body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self.delivery {
+            // A message may be larger than it arrives.
+            BodyDelivery::Assembled(_) => SizeHint::default(),
+            BodyDelivery::Collected(_) | BodyDelivery::StreamedJson(_) => self.body.size_hint(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,297 @@
+//! Bodies of requests: their timeout, their memory, and the assembly of their messages.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::iter;
+use std::task::Waker;
+
+use super::*;
+use crate::api::pipeline::compression::testing::{compressed, plain};
+use crate::net::budget::FairBudget;
+
+const MESSAGE_BYTES_MAX: usize = 2 << 20;
+
+/// Sends its pieces, each after a pause.
+struct Slow {
+    pieces: usize,
+    pause: Pin<Box<Sleep>>,
+}
+
+impl Slow {
+    fn body(pieces: usize, pause: Duration) -> Body {
+        Body::new(Self { pieces, pause: Box::pin(tokio::time::sleep(pause)) })
+    }
+}
+
+impl HttpBody for Slow {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        ready!(self.pause.as_mut().poll(cx));
+        if self.pieces == 0 {
+            return Poll::Ready(None);
+        }
+        self.pieces -= 1;
+        let next = tokio::time::Instant::now() + Duration::from_millis(5);
+        self.pause.as_mut().reset(next);
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b"x")))))
+    }
+}
+
+/// Has sent these pieces, and does not end.
+struct Endless(VecDeque<Bytes>);
+
+impl HttpBody for Endless {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match self.0.pop_front() {
+            Some(piece) => Poll::Ready(Some(Ok(Frame::data(piece)))),
+            None => Poll::Pending,
+        }
+    }
+}
+
+/// The memory of the requests of one connection.
+struct Counted(Arc<FairBudget>);
+
+impl Counted {
+    fn new() -> Self {
+        Self(Arc::new(FairBudget::new(1 << 30, 0)))
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.used_bytes()
+    }
+
+    /// A gRPC request of this kind.
+    fn request(
+        &self,
+        body: Body,
+        kind: RequestKind,
+        encoding: Encoding,
+        until_answered: Option<UntilAnswered>,
+    ) -> Arriving {
+        let held = Held::empty(&self.0, &Arc::default());
+        let memory = Memory::new(held, MESSAGE_BYTES_MAX, until_answered);
+        let delivery = BodyDelivery::grpc(kind, encoding, MESSAGE_BYTES_MAX);
+        Arriving::new(body, kind, delivery, Some(memory))
+    }
+
+    /// A stream of requests in JSON.
+    fn json_stream(&self, body: Body) -> Arriving {
+        let kind = RequestKind::Stream;
+        let held = Held::empty(&self.0, &Arc::default());
+        let memory = Memory::new(held, MESSAGE_BYTES_MAX, None);
+        let delivery = BodyDelivery::http(kind);
+        Arriving::new(body, kind, delivery, Some(memory))
+    }
+}
+
+fn endless(pieces: impl IntoIterator<Item = Bytes>) -> Body {
+    Body::new(Endless(pieces.into_iter().collect()))
+}
+
+fn poll(body: &mut Arriving) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    Pin::new(body).poll_frame(&mut Context::from_waker(Waker::noop()))
+}
+
+fn data(polled: Poll<Option<Result<Frame<Bytes>, Status>>>) -> Bytes {
+    match polled {
+        Poll::Ready(Some(Ok(frame))) => frame.into_data().expect("data"),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn next(body: &mut Arriving) -> Option<Result<Frame<Bytes>, Status>> {
+    poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+}
+
+#[tokio::test]
+async fn slow_requests_arrive() {
+    let slow = Slow::body(3, Duration::from_millis(5));
+    let mut body = Arriving::new(slow, RequestKind::Single, BodyDelivery::Collected(0), None);
+    for _ in 0..3 {
+        assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
+    }
+    assert!(next(&mut body).await.is_none());
+}
+
+#[tokio::test]
+async fn stalled_request_times_out() {
+    let stuck = Slow::body(1, Duration::from_hours(1));
+    let mut body = Arriving::new(stuck, RequestKind::Single, BodyDelivery::Collected(0), None);
+    body.silence_max = Some(Duration::from_millis(5));
+    let refused = next(&mut body).await.expect("an answer").expect_err("nothing came");
+    assert_eq!(refused.code(), tonic::Code::DeadlineExceeded);
+}
+
+#[tokio::test]
+async fn a_single_message_is_passed_on_when_the_request_has_ended() {
+    let counted = Counted::new();
+    let message = plain(&[7; 10_000]);
+    for encoding in [Encoding::Identity, Encoding::Gzip] {
+        let body = endless([message.clone()]);
+        let mut open = counted.request(body, RequestKind::Single, encoding, None);
+        assert!(poll(&mut open).is_pending(), "the request goes on");
+        assert!(counted.bytes() >= 10_000, "the message counts meanwhile");
+        drop(open);
+        assert_eq!(counted.bytes(), 0);
+        let body = Body::new(axum::body::Body::from(message.clone()));
+        let mut ended = counted.request(body, RequestKind::Single, encoding, None);
+        assert_eq!(data(poll(&mut ended)), message);
+        assert!(matches!(poll(&mut ended), Poll::Ready(None)));
+    }
+}
+
+#[tokio::test]
+async fn a_decompressed_message_counts_until_its_request_is_answered() {
+    let counted = Counted::new();
+    let value = vec![0; MESSAGE_BYTES_MAX / 2];
+    let body = Body::new(axum::body::Body::from(compressed(&value)));
+    let until_answered = UntilAnswered::default();
+    let kept = Some(Arc::clone(&until_answered));
+    let mut request = counted.request(body, RequestKind::Single, Encoding::Gzip, kept);
+    assert_eq!(data(poll(&mut request)), plain(&value));
+    drop(request);
+    assert!(counted.bytes() > value.len(), "the handler has it");
+    drop(until_answered);
+    assert_eq!(counted.bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_stream_counts_with_its_largest_message() {
+    let counted = Counted::new();
+    let value = vec![0; MESSAGE_BYTES_MAX / 2];
+    for (encoding, large) in
+        [(Encoding::Identity, plain(&value)), (Encoding::Gzip, compressed(&value))]
+    {
+        let body = endless([large, plain(b"small")]);
+        let mut stream = counted.request(body, RequestKind::Stream, encoding, None);
+        assert_eq!(data(poll(&mut stream)), plain(&value));
+        assert_eq!(data(poll(&mut stream)), plain(b"small"));
+        assert!(poll(&mut stream).is_pending());
+        assert!(counted.bytes() >= value.len(), "the service keeps a buffer");
+        drop(stream);
+        assert_eq!(counted.bytes(), 0);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_of_json_counts_with_its_largest_object() {
+    let counted = Counted::new();
+    let object = Bytes::from_static(br#"{"a": ["}\"{"]}"#);
+    let begun = Bytes::from_static(br#"{"a": ""#);
+    let more = Bytes::from(vec![b'}'; 1000]);
+    let unfinished = iter::once(begun.clone()).chain(iter::repeat_n(more, 10));
+    let body = endless(iter::repeat_n(object.clone(), 1000).chain(unfinished));
+    let mut stream = counted.json_stream(body);
+    for _ in 0..1000 {
+        assert_eq!(data(poll(&mut stream)), object);
+    }
+    assert_eq!(counted.bytes(), object.len());
+    for _ in 0..11 {
+        assert!(!data(poll(&mut stream)).is_empty());
+    }
+    assert!(poll(&mut stream).is_pending(), "the object is unfinished");
+    assert_eq!(counted.bytes(), begun.len() + 10_000);
+}
+
+mod assembly {
+    use super::*;
+
+    const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+    /// What a service gets of `bytes` that arrive in pieces of this size.
+    fn assembled(
+        kind: RequestKind,
+        encoding: Encoding,
+        bytes: &[u8],
+        piece: usize,
+    ) -> Result<Vec<Bytes>, Status> {
+        let mut assembly = Assembly::new(kind, encoding, MESSAGE_BYTES_MAX);
+        let mut messages = Vec::new();
+        for piece in bytes.chunks(piece) {
+            assembly.put(Bytes::copy_from_slice(piece));
+            while let Some(message) = assembly.next(false)? {
+                messages.push(message);
+            }
+            assert!(messages.is_empty() || kind == RequestKind::Stream, "it has not ended");
+        }
+        while let Some(message) = assembly.next(true)? {
+            messages.push(message);
+        }
+        assert!(assembly.is_empty());
+        Ok(messages)
+    }
+
+    #[test]
+    fn messages_are_put_together_wherever_the_bytes_are_cut() {
+        let messages = [plain(b"one"), plain(b""), plain(b"three")];
+        let packed = [compressed(b"one"), plain(b""), compressed(b"three")];
+        for (encoding, bytes) in
+            [(Encoding::Identity, messages.concat()), (Encoding::Gzip, packed.concat())]
+        {
+            for piece in 1..=bytes.len() {
+                let stream = assembled(RequestKind::Stream, encoding, &bytes, piece);
+                assert_eq!(stream.expect("three"), messages, "in pieces of {piece}");
+                let single = assembled(RequestKind::Single, encoding, &bytes, piece);
+                assert_eq!(single.expect("the first"), messages[..1], "in pieces of {piece}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_message_in_pieces_takes_no_more_memory_than_its_size() {
+        let whole = plain(&vec![7; 100_000]);
+        for first in [1, 1000] {
+            let mut assembly =
+                Assembly::new(RequestKind::Single, Encoding::Identity, MESSAGE_BYTES_MAX);
+            assembly.put(whole.slice(..first));
+            for piece in whole[first..].chunks(16 << 10) {
+                assembly.put(Bytes::copy_from_slice(piece));
+            }
+            assert_eq!(assembly.pieces, whole);
+            assert!(assembly.pieces.capacity() < whole.len() * 5 / 4, "after a piece of {first}");
+        }
+    }
+
+    #[test]
+    fn the_part_of_a_message_is_left_to_the_service() {
+        let whole = compressed(b"cut short");
+        for bytes in 1..whole.len() {
+            let part = assembled(RequestKind::Single, Encoding::Gzip, &whole[..bytes], 7);
+            assert_eq!(part.expect("a part"), [whole.slice(..bytes)]);
+        }
+        let nothing = assembled(RequestKind::Single, Encoding::Identity, &[], 1);
+        assert!(nothing.expect("nothing").is_empty());
+    }
+
+    #[test]
+    fn a_message_that_is_too_large_is_refused_by_its_head() {
+        let length = u32::try_from(MESSAGE_BYTES_MAX + 1).expect("short").to_be_bytes();
+        let head = [&[0], &length[..]].concat();
+        let refused = assembled(RequestKind::Single, Encoding::Identity, &head, 5);
+        assert_eq!(refused.expect_err("too large").code(), tonic::Code::ResourceExhausted);
+    }
+
+    #[test]
+    fn the_memory_of_a_stream_is_that_of_its_largest_message() {
+        let mut assembly = Assembly::new(RequestKind::Stream, Encoding::Gzip, MESSAGE_BYTES_MAX);
+        let large = compressed(&vec![0; MESSAGE_BYTES_MAX / 2]);
+        assert!(large.len() < 2000, "it arrives in few bytes");
+        for message in [large, compressed(b"small")] {
+            assembly.put(message);
+            assembly.next(false).expect("it fits").expect("it is whole");
+            assert!(assembly.kept_bytes() > MESSAGE_BYTES_MAX / 2);
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! The bodies of responses. A large message is encoded piece by piece while the client reads it, so
+//! it takes little memory beyond what the store has anyway.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, Bytes};
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt};
+use http::{HeaderMap, HeaderValue};
+use http_body::{Frame, SizeHint};
+use prost::Message;
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::api::etcd::encode::{self, Part, Parts};
+use crate::api::etcd::error::to_status;
+use crate::proto::frame;
+use crate::server::{self, Error, Reservation, ResponseMemory, STALL_TIMEOUT};
+use crate::sync::MutexExt;
+
+/// How much is encoded at a time, and the size of the slices in which large values are sent. To
+/// encode it takes some tens of microseconds.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Values of this size or larger are not copied from the store.
+const SHARED_VALUE_BYTES: usize = 16 << 10;
+
+/// A message, and the memory that is reserved for it.
+pub(crate) type Reserved = (Parts, Option<Reservation>);
+
+/// The body with one message that is too small for a reservation.
+pub(crate) fn small(message: &impl Message) -> Body {
+    Body::new(SmallBody { message: Some(frame::encode(message)), has_ended: false })
+}
+
+/// The body with one message, which keeps its `reservation` until the client has read it.
+pub(crate) fn large(
+    memory: &ResponseMemory,
+    reservation: Reservation,
+    parts: Parts,
+) -> Result<Body, Status> {
+    let mut state = State::default();
+    state.begin(parts, Some(reservation))?;
+    Ok(Body::new(LargeBody::new(memory, state, None)))
+}
+
+/// [`small`] or [`large`], for a message that is complete.
+pub(crate) fn any(
+    memory: &ResponseMemory,
+    reservation: Option<Reservation>,
+    message: &impl Message,
+) -> Result<Body, Status> {
+    match reservation {
+        None => Ok(small(message)),
+        Some(reservation) => large(memory, reservation, Parts::message(message)),
+    }
+}
+
+/// The body with `messages`, up to the first error. Each is polled only after the client has read
+/// the one before.
+pub(crate) fn streamed(
+    memory: &ResponseMemory,
+    messages: impl Stream<Item = Result<Reserved, Status>> + Send + 'static,
+) -> Body {
+    Body::new(LargeBody::new(memory, State::default(), Some(messages.boxed())))
+}
+
+/// The last frame of a response.
+pub(crate) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
+}
+
+struct SmallBody {
+    message: Option<Bytes>,
+    has_ended: bool,
+}
+
+impl http_body::Body for SmallBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(message) = self.message.take() {
+            return Poll::Ready(Some(Ok(Frame::data(message))));
+        }
+        if std::mem::replace(&mut self.has_ended, true) {
+            return Poll::Ready(None);
+        }
+        let mut trailers = HeaderMap::with_capacity(1);
+        trailers.insert("grpc-status", HeaderValue::from_static("0"));
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.message.as_ref().map_or(0, Bytes::len) as u64)
+    }
+}
+
+/// A large response that is being sent.
+struct Outgoing {
+    memory: ResponseMemory,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Parts that are not encoded yet.
+    parts: VecDeque<Part>,
+    /// How many keys of the first part are encoded.
+    place: usize,
+    /// Bytes that are encoded but not sent yet.
+    ready: VecDeque<Bytes>,
+    /// How much of the message the client has not taken yet, encoded or not.
+    left_bytes: u64,
+    /// The memory that `parts` keep from being freed.
+    reservation: Option<Reservation>,
+    /// When the client last took something. `None` while there is nothing for it to take: it has
+    /// the whole message, or waits for this member to collect the next one.
+    taken: Option<Instant>,
+    is_cancelled: bool,
+}
+
+impl Outgoing {
+    /// The next chunk for the client, and whether the response is cancelled. Nothing is kept after
+    /// the last chunk of a message.
+    fn take_chunk(&self) -> (Option<Bytes>, bool) {
+        let mut state = self.state.locked();
+        let chunk = state.next();
+        state.taken = (state.left_bytes > 0).then(Instant::now);
+        if state.taken.is_none() {
+            self.free(&mut state);
+        }
+        (chunk, state.is_cancelled)
+    }
+
+    /// Frees the parts on another thread, since it takes long to free millions of keys.
+    fn free(&self, state: &mut State) {
+        let left = (std::mem::take(&mut state.parts), state.reservation.take());
+        if left.0.len() > 1 {
+            self.memory.run_in_background(Box::new(move || drop(left)));
+        }
+    }
+}
+
+impl server::Outgoing for Outgoing {
+    fn cancel_if_stalled(&self) -> bool {
+        let mut state = self.state.locked();
+        let is_stalled = state.taken.is_some_and(|taken| taken.elapsed() >= STALL_TIMEOUT);
+        if !is_stalled || state.is_cancelled {
+            return state.is_cancelled;
+        }
+        state.is_cancelled = true;
+        state.ready.clear();
+        self.free(&mut state);
+        true
+    }
+}
+
+impl State {
+    /// Begins the next message.
+    fn begin(&mut self, parts: Parts, reservation: Option<Reservation>) -> Result<(), Status> {
+        let Ok(len) = u32::try_from(parts.len) else {
+            return Err(to_status(Error::ResponseTooLarge));
+        };
+        self.left_bytes = frame::HEAD_BYTES as u64 + parts.len;
+        self.ready.push_back(Bytes::copy_from_slice(&frame::head(len)));
+        self.parts = parts.parts;
+        self.place = 0;
+        self.reservation = reservation;
+        self.taken = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Encodes the next chunk. False if nothing is left.
+    fn encode(&mut self) -> bool {
+        let mut out = Vec::new();
+        let mut held_bytes = 0;
+        let mut value = None;
+        while out.len() < CHUNK_BYTES && value.is_none() {
+            let Some(part) = self.parts.front() else { break };
+            match part {
+                Part::Encoded(bytes) => out.put_slice(bytes),
+                Part::Key(number, kv) => {
+                    encode::encode_key_value(*number, &kv.by_reference(), &mut out);
+                    held_bytes += kv.by_reference().held_bytes();
+                    value = Some(kv.value.clone());
+                }
+                Part::Keys(number, piece) => {
+                    if let Some(kv) = piece.get(self.place) {
+                        encode::encode_key_value(*number, &kv, &mut out);
+                        held_bytes += kv.held_bytes();
+                        if kv.value.len() < SHARED_VALUE_BYTES {
+                            out.put_slice(kv.value);
+                        } else {
+                            value = piece.value(self.place);
+                        }
+                        self.place += 1;
+                        continue;
+                    }
+                    self.place = 0;
+                }
+            }
+            self.parts.pop_front();
+        }
+        if out.is_empty() && value.is_none() {
+            return false;
+        }
+        // The last part of what was encoded carries the reservation for all of it.
+        let mut reservation =
+            self.reservation.as_mut().map(|reservation| reservation.split(held_bytes));
+        let value = value.filter(|value| !value.is_empty());
+        let head = charged(out.into(), reservation.take_if(|_| value.is_none()));
+        self.ready.push_back(head);
+        if let Some(value) = value {
+            // The slices share the reservation. It is released when the last of them is freed.
+            let mut rest = charged(value, reservation);
+            while rest.len() > CHUNK_BYTES {
+                self.ready.push_back(rest.split_to(CHUNK_BYTES));
+            }
+            self.ready.push_back(rest);
+        }
+        true
+    }
+
+    fn next(&mut self) -> Option<Bytes> {
+        if self.ready.is_empty() && !self.encode() {
+            return None;
+        }
+        let chunk = self.ready.pop_front()?;
+        self.left_bytes = self.left_bytes.saturating_sub(chunk.len() as u64);
+        Some(chunk)
+    }
+}
+
+/// Bytes with the reservation for them, which is released when they are written and freed.
+struct Charged {
+    bytes: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+fn charged(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
+    match reservation {
+        Some(reservation) => Bytes::from_owner(Charged { bytes, _reservation: reservation }),
+        None => bytes,
+    }
+}
+
+struct LargeBody {
+    outgoing: Arc<Outgoing>,
+    /// The messages after the one in `outgoing`.
+    messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
+    /// Yields between two chunks. Otherwise hyper would read on while the client's window is open.
+    pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    has_ended: bool,
+}
+
+impl LargeBody {
+    fn new(
+        memory: &ResponseMemory,
+        state: State,
+        messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
+    ) -> Self {
+        let outgoing = Arc::new(Outgoing { memory: memory.clone(), state: state.into() });
+        let weak: Weak<Outgoing> = Arc::downgrade(&outgoing);
+        memory.track(weak);
+        Self { outgoing, messages, pause: None, has_ended: false }
+    }
+
+    /// The next chunk, or the status with which the response ends.
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+        loop {
+            match self.outgoing.take_chunk() {
+                (Some(chunk), _) => return Poll::Ready(Ok(chunk)),
+                (None, true) => return Poll::Ready(Err(to_status(Error::NotTaken))),
+                (None, false) => {}
+            }
+            let next = match &mut self.messages {
+                Some(messages) => ready!(messages.poll_next_unpin(cx)),
+                None => None,
+            };
+            let (parts, reservation) = next.unwrap_or_else(|| Err(Status::ok("")))?;
+            self.outgoing.state.locked().begin(parts, reservation)?;
+        }
+    }
+}
+
+impl http_body::Body for LargeBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        Poll::Ready(Some(match ready!(self.poll_chunk(cx)) {
+            Ok(chunk) => {
+                self.pause = Some(Box::pin(tokio::task::yield_now()));
+                Ok(Frame::data(chunk))
+            }
+            Err(status) => {
+                (self.has_ended, self.messages) = (true, None);
+                trailers(&status)
+            }
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended
+    }
+}
+
+impl Drop for LargeBody {
+    fn drop(&mut self) {
+        self.outgoing.free(&mut self.outgoing.state.locked());
+    }
+}
+
+#[cfg(test)]
+mod tests;

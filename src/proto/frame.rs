@@ -1,0 +1,122 @@
+//! gRPC's framing: each message has a head of one byte for compression, and four for its length.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use tonic::Status;
+
+pub(crate) const HEAD_BYTES: usize = 5;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Head {
+    pub(crate) is_compressed: bool,
+    pub(crate) length: usize,
+}
+
+impl Head {
+    /// The head at the start of `bytes`, if it is complete.
+    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
+        let [flags, length @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
+        Some(Self { is_compressed: flags != 0, length: u32::from_be_bytes(length) as usize })
+    }
+}
+
+/// The head of an uncompressed message.
+pub(crate) fn head(length: u32) -> [u8; HEAD_BYTES] {
+    let [l0, l1, l2, l3] = length.to_be_bytes();
+    [0, l0, l1, l2, l3]
+}
+
+/// Encodes `message` with its head, in a buffer of the exact size.
+pub(crate) fn encode(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
+    let mut bytes = BytesMut::with_capacity(HEAD_BYTES + length);
+    bytes.put_slice(&head(length.try_into().expect("large messages are encoded in parts")));
+    message.encode_raw(&mut bytes);
+    bytes.freeze()
+}
+
+/// The first message in `bytes`, without its head.
+pub(crate) fn payload(mut bytes: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
+    let head = Head::read(&bytes).ok_or_else(|| Status::internal("Missing request message."))?;
+    if head.is_compressed {
+        return Err(Status::internal("the message is compressed, and no grpc-encoding says how"));
+    }
+    check_length(head.length, bytes_max)?;
+    if bytes.len() < HEAD_BYTES + head.length {
+        return Err(Status::internal("the request ended within its message"));
+    }
+    bytes.truncate(HEAD_BYTES + head.length);
+    bytes::Buf::advance(&mut bytes, HEAD_BYTES);
+    Ok(bytes)
+}
+
+/// Refuses an oversized message as Go's gRPC does. tonic's `OUT_OF_RANGE` would mean a compacted or
+/// future revision to a client of etcd.
+pub(crate) fn check_length(length: usize, bytes_max: usize) -> Result<(), Status> {
+    if length <= bytes_max {
+        return Ok(());
+    }
+    let why = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
+    Err(Status::resource_exhausted(why))
+}
+
+/// Counts the messages in a stream of bytes that arrives in pieces of any size.
+#[derive(Debug, Default)]
+pub(crate) struct MessageCounter {
+    head: Vec<u8>,
+    /// The bytes of the present message that have not arrived.
+    left: usize,
+}
+
+impl MessageCounter {
+    /// Returns how many heads `data` completes.
+    pub(crate) fn take(&mut self, mut data: &[u8]) -> u64 {
+        let mut count = 0;
+        loop {
+            let skipped = self.left.min(data.len());
+            self.left -= skipped;
+            data = &data[skipped..];
+            let (head, rest) = data.split_at(data.len().min(HEAD_BYTES - self.head.len()));
+            self.head.extend_from_slice(head);
+            let Some(head) = Head::read(&self.head) else { return count };
+            self.head.clear();
+            (self.left, data, count) = (head.length, rest, count + 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn payload_has_the_length_of_its_head() {
+        let payload = |bytes| payload(Bytes::from_static(bytes), 3).expect("whole");
+        assert_eq!(payload(b"\0\0\0\0\x03abc"), "abc");
+        assert_eq!(payload(b"\0\0\0\0\x02abc"), "ab");
+        assert_eq!(payload(b"\0\0\0\0\0"), "");
+    }
+
+    #[test]
+    fn malformed_message_is_refused() {
+        for (bytes, why) in [
+            (&b""[..], "Missing request message."),
+            (b"\0\0\0", "Missing request message."),
+            (b"\0\0\0\0\x03ab", "the request ended within its message"),
+            (b"\x01\0\0\0\x03abc", "the message is compressed, and no grpc-encoding says how"),
+            (b"\0\0\0\0\x04abcd", "grpc: received message larger than max (4 vs. 3)"),
+        ] {
+            assert_eq!(payload(Bytes::from_static(bytes), 3).expect_err(why).message(), why);
+        }
+    }
+
+    #[test]
+    fn messages_are_counted_wherever_the_bytes_are_cut() {
+        let bytes = [0, 3, 0, 300].map(|length| encode(&vec![7_u8; length])).concat();
+        for piece in 1..=bytes.len() {
+            let mut counter = MessageCounter::default();
+            let count: u64 = bytes.chunks(piece).map(|piece| counter.take(piece)).sum();
+            assert_eq!((count, counter.left), (4, 0), "in pieces of {piece}");
+        }
+    }
+}
