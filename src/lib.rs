@@ -1,60 +1,80 @@
-//! `raft-node`: one member of a Raft cluster that replicates an etcd-compatible key-value store.
+//! A key-value store with etcd's v3 API, replicated by Raft, that can run inside your tests.
 //!
-//! The modules are listed in reading order. [`raft`] is the consensus algorithm and [`kv`] the
-//! state machine; both are pure, and independent of each other. [`storage`] writes the log and the
-//! snapshots to disk. [`node`] runs these three as one member. [`server`] has the operations of the
-//! store without a protocol; [`api`] serves them over gRPC, [`gateway`] as JSON, and [`admin`]
-//! serves probes, metrics and the status page. [`transport`] carries messages between members.
-//! [`app`] creates the tasks, threads and channels.
+//! [`embed::Cluster`] starts real members on free ports, with their data in a temporary directory.
+//! Any client of etcd can use its endpoints; this one is generated from etcd's definitions:
 //!
-//! # Path of a put
+//! ```
+//! use raft_node::embed::Cluster;
+//! use raft_node::proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 //!
-//! `api::kv` converts the request, and [`server::Server::put`] validates it and makes it a
-//! [`kv::Command`]. [`node::Handle::propose`] queues it for the [`node::driver`], and [`raft`]
-//! appends it. Messages to the peers leave while the persister syncs the log. Once a quorum holds
-//! the entry, it is committed, the applier applies it, and [`node::reply_batcher`] replies to the
-//! caller. A follower forwards the proposal to the leader, and replies when it has applied the
-//! entry itself.
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let cluster = Cluster::start(1)?;
+//! let channel = tonic::transport::Endpoint::new(cluster.endpoints().remove(0))?.connect().await?;
+//! let mut kv = KvClient::new(channel);
 //!
-//! # Path of an append
+//! kv.put(PutRequest { key: "greeting".into(), value: "hello".into(), ..Default::default() })
+//!     .await?;
+//! let found = kv.range(RangeRequest { key: "greeting".into(), ..Default::default() }).await?;
+//! assert_eq!(found.get_ref().kvs[0].value, "hello");
+//! # Ok(())
+//! # }
+//! ```
 //!
-//! `transport::server` receives a frame, `transport::decode` validates it, and the driver passes it
-//! to [`raft`], which compares terms, matches the previous entry and truncates a conflicting tail.
-//! The reply leaves once the persister has made the entries durable.
-
-pub mod raft;
-
-pub mod kv;
-
-pub mod storage;
-
-pub mod node;
-
-pub mod transport;
-
-pub mod server;
-
-pub mod api;
-
-pub mod gateway;
-
-pub mod admin;
-
-pub mod backup;
-
-pub mod net;
-
-pub mod telemetry;
+//! - [`embed`] starts, stops, kills and restarts members.
+//! - [`proto`] has etcd's messages and gRPC clients.
+//! - [`config`] reads and checks the `RAFT_*` variables.
+//!
+//! The other modules are the implementation. `docs/ARCHITECTURE.md` is the guide to them.
 
 pub mod config;
+pub mod embed;
+pub mod proto;
+
+// In reading order.
+#[doc(hidden)]
+pub mod raft;
+
+#[doc(hidden)]
+pub mod kv;
+
+#[doc(hidden)]
+pub mod storage;
+
+#[doc(hidden)]
+pub mod node;
+
+#[doc(hidden)]
+pub mod transport;
+
+#[doc(hidden)]
+pub mod server;
+
+#[doc(hidden)]
+pub mod api;
+
+#[doc(hidden)]
+pub mod gateway;
+
+#[doc(hidden)]
+pub mod admin;
+
+#[doc(hidden)]
+pub mod backup;
+
+#[doc(hidden)]
+pub mod net;
+
+#[doc(hidden)]
+pub mod telemetry;
 
 #[doc(hidden)]
 pub mod compat;
 
-pub mod proto;
-
+#[doc(hidden)]
 pub mod testpoints;
 
+#[doc(hidden)]
 pub mod app;
 
 mod moved;

@@ -26,6 +26,7 @@ use crate::transport::{
 };
 
 use super::advice::Advice;
+use super::host::Host;
 use super::round_trips::RoundTrips;
 use super::survey::Rejection;
 use super::{exit, peer_calls};
@@ -41,6 +42,7 @@ pub(super) struct DriverInbox {
     directories: SharedDirectories,
     rejections: mpsc::Sender<Rejection>,
     advice: Arc<Advice>,
+    host: Host,
     round_trips: Arc<RoundTrips>,
 }
 
@@ -52,9 +54,10 @@ impl DriverInbox {
         rejections: mpsc::Sender<Rejection>,
         advice: Advice,
         round_trips: RoundTrips,
+        host: Host,
     ) -> Self {
         let (advice, round_trips) = (Arc::new(advice), Arc::new(round_trips));
-        Self { events, members, directories, rejections, advice, round_trips }
+        Self { events, members, directories, rejections, advice, round_trips, host }
     }
 
     /// The files of `store`, which report to the same driver.
@@ -120,7 +123,10 @@ impl Inbox for DriverInbox {
         match directories.verify(claim) {
             Ok(check) => check,
             Err(error) if error.is_full() => ClaimCheck::Unrecorded,
-            Err(error) => exit::fatal(exit::of_storage(&error), &self.advice.on_storage(&error)),
+            Err(error) => {
+                self.host.fail(exit::of_storage(&error), self.advice.on_storage(&error));
+                ClaimCheck::Unrecorded
+            }
         }
     }
 

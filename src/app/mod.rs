@@ -76,6 +76,7 @@ mod cli;
 mod error;
 pub mod exit;
 mod fence;
+mod host;
 mod listeners;
 pub mod log;
 mod peer_calls;
@@ -86,6 +87,7 @@ mod serve;
 mod settings;
 mod start;
 mod stop;
+pub(crate) mod supervisor;
 mod survey;
 mod tasks;
 mod unused;
@@ -109,6 +111,7 @@ use crate::storage::{Fence, FenceReason, RealDisk};
 
 use advice::Advice;
 use bootstrap::{Bootstrap, Lost};
+use host::Host;
 use security::Security;
 use settings::VERSIONS;
 
@@ -216,7 +219,7 @@ fn run_with_directory(
             return End::Stopped;
         }
     };
-    let node = match Node::start_from(config, &bootstrap, security) {
+    let node = match Node::start_from(config, &bootstrap, security, &Host::Process) {
         Ok(node) => node,
         Err(error) if lost(&error) => return found_lost(&error),
         Err(error) => fatal(config, &error),

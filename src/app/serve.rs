@@ -41,6 +41,7 @@ use super::advice::Advice;
 use super::bootstrap::import;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
+use super::host::Host;
 use super::listeners::ClientListeners;
 use super::peer_calls::CallsByTransport;
 use super::round_trips::RoundTrips;
@@ -66,6 +67,14 @@ pub(super) struct Network {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     /// The clusters that this member has left with its data.
     pub(super) left: Vec<u64>,
+    pub(super) host: Host,
+}
+
+/// What connects the threads of the client port with the rest of the node, besides its handle.
+pub(super) struct ClientLinks {
+    pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
+    pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
+    pub(super) host: Host,
 }
 
 /// The thread of the driver, the transport and the peer port.
@@ -90,7 +99,7 @@ impl Consensus {
         let incoming = Incoming::new(&runtime, listener, connections, limits, peer_connection)?
             .with_tls("peers", security.peers.clone())?;
         let transport_config = transport_config(config, &driver.identity, &network, security);
-        let advice = Advice::new(config);
+        let (advice, host) = (Advice::new(config), network.host.clone());
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
         let (handle, secret) = (handle.clone(), security.secret.clone());
         let (dialer, imports) = (security.dialer(), import::service(config));
@@ -115,6 +124,7 @@ impl Consensus {
                     rejections,
                     advice,
                     round_trips,
+                    host,
                 );
                 let (transport, raft) = transport::start(
                     transport_config,
@@ -200,8 +210,7 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        peer_calls: Arc<OnceLock<PeerCalls>>,
-        replies: mpsc::UnboundedReceiver<ReplyBatch>,
+        ClientLinks { peer_calls, replies, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime())?;
@@ -233,7 +242,7 @@ impl Clients {
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let (tokens, passwords) = (
-            authentication::tokens(config, security.dialer())?,
+            authentication::tokens(&runtime, config, security.dialer())?,
             authentication::passwords(config)?,
         );
         let mut operations = operations.with_authentication(tokens, passwords);
@@ -246,7 +255,7 @@ impl Clients {
         runtime.spawn(operations.health().clone().run());
         runtime.spawn(operations.clone().keep_alarms());
         runtime.spawn(operations.clone().delete_abandoned_keys());
-        runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms));
+        runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms, host));
         if let Some(retention) = retention(config) {
             runtime.spawn(operations.clone().compact_automatically(retention));
         }
@@ -394,15 +403,16 @@ fn log_listen_addresses(config: &Config) {
 }
 
 /// Compares this member's data with those of the others. If they differ from the majority's, the
-/// process ends, because nothing that this member serves could be trusted.
-async fn compare_data(operations: server::Server, interval_ms: u64) {
+/// member ends, because nothing that it serves could be trusted.
+async fn compare_data(operations: server::Server, interval_ms: u64, host: Host) {
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
     operations.compare_data(interval).await;
-    exit::fatal(
+    host.fail(
         exit::DISK,
         "this member's data differs from the majority's (alarm CORRUPT), so it serves nothing. \
          Keep its data directory for analysis, remove the member, and let a new one with an empty \
-         directory join under a new id (RAFT_JOIN, RAFT_REPLACES)",
+         directory join under a new id (RAFT_JOIN, RAFT_REPLACES)"
+            .to_owned(),
     );
 }
 

@@ -20,9 +20,10 @@ use super::advice::Advice;
 use super::bootstrap::recover::{Opened, recover};
 use super::bootstrap::{self, Bootstrap};
 use super::error::StartError;
+use super::host::Host;
 use super::listeners::Listeners;
 use super::security::Security;
-use super::serve::{Clients, Consensus, Network};
+use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
@@ -31,9 +32,9 @@ use super::survey::SurveyParts;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 
-/// Most messages of peers that wait for the driver.
+/// Maximum messages of peers that wait for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
-/// Most reports of the node's own threads that wait for the driver.
+/// Maximum reports of the node's own threads that wait for the driver.
 pub(super) const COMPLETIONS_MAX: usize = 1024;
 
 /// A running node.
@@ -54,21 +55,26 @@ impl Node {
     ///
     /// [`StartError`]. Nothing is running after that.
     pub fn start(config: &Config) -> Result<Self, StartError> {
+        Self::start_in(config, &Host::Process)
+    }
+
+    pub(super) fn start_in(config: &Config, host: &Host) -> Result<Self, StartError> {
         let security = Security::load(config)?;
         let runtime = runtime(Builder::new_current_thread())?;
         let config = &runtime.block_on(bootstrap::identify(config, &security))?;
         let bootstrap = runtime.block_on(Bootstrap::find(config, &security))?;
-        Self::start_from(config, &bootstrap, &security)
+        Self::start_from(config, &bootstrap, &security, host)
     }
 
     pub(super) fn start_from(
         config: &Config,
         bootstrap: &Bootstrap,
         security: &Security,
+        host: &Host,
     ) -> Result<Self, StartError> {
         let Listeners { clients, peers } = Listeners::bind(config)?;
         let disk = open_disk(&config.data_dir)?;
-        let Opened { recovered, directories } = recover(config, bootstrap, &disk, security)?;
+        let Opened { recovered, directories } = recover(config, bootstrap, &disk, security, host)?;
         let (ref bootstrap, left) = bootstrap.in_force(&disk)?;
         let (membership, own) = (recovered.restored.membership().clone(), directories.own());
         unused::warn_of(config, &membership);
@@ -82,7 +88,7 @@ impl Node {
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
         let (status, status_seen) = watch::channel(Arc::new(first_status(config, bootstrap)));
-        let (survey, verdict) = SurveyParts::new(config, bootstrap, &left, &disk, own)?;
+        let (survey, verdict) = SurveyParts::new(config, bootstrap, &left, &disk, own, host)?;
         let handle = Handle::new(
             requests,
             status_seen,
@@ -111,6 +117,7 @@ impl Node {
             completions,
             metrics: Arc::clone(&metrics),
             advice: Advice::new(config),
+            host: host.clone(),
             disk,
             disk_space: disk_space.clone(),
             revisions,
@@ -134,9 +141,18 @@ impl Node {
         };
         let calls = Arc::new(OnceLock::new());
         let (snapshots, peer_calls) = (recovered.snapshots, Arc::clone(&calls));
-        let network = Network { messages, snapshots, directories, survey, peer_calls, left };
+        let network = Network {
+            messages,
+            snapshots,
+            directories,
+            survey,
+            peer_calls,
+            left,
+            host: host.clone(),
+        };
         let consensus = Consensus::start(config, peers, &handle, network, driver, security)?;
-        let clients = Clients::start(config, clients, &handle, &metrics, calls, callers, security)?;
+        let links = ClientLinks { peer_calls: calls, replies: callers, host: host.clone() };
+        let clients = Clients::start(config, clients, &handle, &metrics, links, security)?;
         Ok(Self { handle, verdict, metrics, clients, consensus, workers })
     }
 

@@ -61,6 +61,22 @@ impl Node {
         clients.end();
     }
 
+    /// Like [`stop`](Self::stop), but waits for all threads, since no process ends them.
+    pub(super) fn stop_threads(self, grace: Duration) {
+        hand_over(self.handle(), Instant::now() + grace / 2);
+        let (clients, consensus, workers) = self.drain(Instant::now() + grace / 2);
+        clients.end();
+        consensus.end();
+        workers.end();
+    }
+
+    /// Closes all connections, without a response to the requests in progress. Blocks the thread.
+    pub(super) fn kill(self) {
+        self.clients.end();
+        self.consensus.end();
+        self.workers.end();
+    }
+
     /// Accepts no more connections of clients, and waits until `deadline` for the requests in
     /// progress. Returns what has not ended: some connections may be left.
     fn drain(self, deadline: Instant) -> (Clients, Consensus, Workers) {

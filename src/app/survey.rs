@@ -33,6 +33,7 @@ use crate::transport;
 use super::bootstrap::Bootstrap;
 use super::bridge::SharedDirectories;
 use super::error::list;
+use super::host::Host;
 
 /// Maximum calls, and maximum rejections, that wait for the task.
 pub(super) const QUEUE_MAX: usize = 64;
@@ -62,6 +63,7 @@ impl SurveyParts {
         left: &[u64],
         disk: &RealDisk,
         directory: DirectoryId,
+        host: &Host,
     ) -> Result<(Self, watch::Receiver<Option<Verdict>>), storage::Error> {
         let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
         if !storage::has_data(&disk) {
@@ -79,11 +81,11 @@ impl SurveyParts {
             origin_ms: storage::ORIGIN.read(&disk)?,
             initial: bootstrap.first.voters.clone(),
             configured: config.other_members().iter().map(HostPort::to_string).collect(),
-            formation: match config.bootstrap {
+            formation: host.formation(match config.bootstrap {
                 BootstrapPolicy::Majority => Formation::Majority,
                 BootstrapPolicy::All => Formation::All,
                 BootstrapPolicy::Never => Formation::Never,
-            },
+            }),
         };
         Ok((Self { settings, disk, verdict }, decided))
     }
@@ -335,7 +337,9 @@ impl Survey {
 
 fn log_wait(formation: Formation, missing: &[NodeId]) {
     match formation {
-        Formation::Majority => info!("this member is empty, and waits for its peers to answer"),
+        Formation::Majority | Formation::Immediate => {
+            info!("this member is empty, and waits for its peers to answer")
+        }
         Formation::All => warn!(
             missing = list(missing),
             "this member is empty, and forms no cluster before all initial members have answered \

@@ -22,8 +22,9 @@ use crate::telemetry::metrics::Metrics;
 use super::advice::Advice;
 use super::error::StartError;
 use super::exit;
+use super::host::Host;
 
-/// Most removed files that wait to be freed: 2 GiB of log. Each takes a descriptor.
+/// Maximum removed files that wait to be freed: 2 GiB of log. Each takes a descriptor.
 pub(super) const REMOVED_MAX: usize = 32;
 
 /// Opens the data directory, and starts the thread that frees its removed files. That ends with the
@@ -45,6 +46,7 @@ pub(super) struct WorkersParts {
     pub(super) completions: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) advice: Advice,
+    pub(super) host: Host,
     pub(super) disk: RealDisk,
     pub(super) disk_space: DiskSpace,
     pub(super) revisions: watch::Sender<i64>,
@@ -69,7 +71,7 @@ impl Workers {
         let (to_applier, applier_jobs) = thread_channel::channel();
         let WorkersParts { wal, snapshots, applied, config, machine, .. } = parts;
         let WorkersParts { completions, metrics, advice, disk, disk_space, revisions, .. } = parts;
-        let replies = parts.replies;
+        let WorkersParts { replies, host, .. } = parts;
 
         let wal_channels = persister::Channels {
             jobs: persister_jobs,
@@ -99,15 +101,22 @@ impl Workers {
             replies,
         };
         let back = persister.clone();
-        let applier_advice = advice.clone();
+        let (applier_advice, applier_host) = (advice.clone(), host.clone());
         let threads = vec![
             start_thread("spare", move || {
                 persister::make_spares(&spare_jobs, &back, &disk, &disk_space);
             })?,
-            start_thread("wal", move || run_persister(&log, &wal_channels, &advice))?,
+            start_thread("wal", move || {
+                if let Err(error) = persister::run(&log, &wal_channels) {
+                    host.fail(exit::of_storage(&error), advice.on_storage(&error));
+                }
+            })?,
             start_thread("snapshot", move || snapshotter.run(&snapshotter_jobs))?,
             start_thread("apply", move || {
-                run_applier(&applier, &applier_channels, &applier_advice);
+                if let Err(error) = applier::run(&applier, &applier_channels) {
+                    let why = applier_advice.on_recovery(&error);
+                    applier_host.fail(StartError::from(error).exit_code(), why);
+                }
             })?,
         ];
         Ok((Self { persister, threads }, wal_handle, applier_handle))
@@ -120,26 +129,6 @@ impl Workers {
         for thread in self.threads {
             // A panic has ended the process already, except in tests, which notice it themselves.
             drop(thread.join());
-        }
-    }
-}
-
-fn run_persister(
-    log: &Mutex<Persister<RealDisk>>,
-    channels: &persister::Channels<RealDisk>,
-    advice: &Advice,
-) {
-    if let Err(error) = persister::run(log, channels) {
-        exit::fatal(exit::of_storage(&error), &advice.on_storage(&error));
-    }
-}
-
-fn run_applier(applier: &Mutex<Applier<RealDisk>>, channels: &applier::Channels, advice: &Advice) {
-    match applier::run(applier, channels) {
-        Ok(()) => {}
-        Err(error) => {
-            let why = advice.on_recovery(&error);
-            exit::fatal(StartError::from(error).exit_code(), &why);
         }
     }
 }

@@ -4,26 +4,23 @@
 //! ports as the compose file. It prints each change of role or leader, as the named member sees it.
 //! Ctrl-C or SIGTERM stops all three. The example of the same name runs this code too.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "what it prints is what it is for")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "printing is its purpose")]
 
 use std::error::Error;
 use std::io::{Write as _, stdout};
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use raft_node::app::StartError;
 use raft_node::app::exit::CONFIGURATION;
-use raft_node::app::{Node, StartError};
-use raft_node::config::Config;
+use raft_node::embed::{self, Cluster, Member};
 use raft_node::node::Status;
 use raft_node::raft::{NodeId, Role};
 use tokio::signal::unix::{SignalKind, signal};
 
 const PEER_PORTS: [u16; 3] = [5001, 5002, 5003];
 const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
-const GRACE: Duration = Duration::from_secs(2);
 
 const HELP: &str = "\
 usage: local_cluster [--help | --version]
@@ -59,10 +56,9 @@ fn run() -> Result<(), Box<dyn Error>> {
     let listen = |kind| runtime.block_on(async { signal(kind) });
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
-    let data = TemporaryDirectory::make()?;
-    let nodes: Vec<Node> =
-        (0..3).map(|place| start(place, data.path())).collect::<Result<_, _>>()?;
-    println!("Three members of one cluster, with their data in {}", data.path().display());
+    let mut cluster = start()?;
+    let data = cluster.member(0).data_dir().parent().map(std::path::Path::display);
+    println!("Three members of one cluster, with their data in {}", data.ok_or("no directory")?);
     println!();
     let endpoints = CLIENT_PORTS.map(|port| format!("127.0.0.1:{port}")).join(",");
     println!("    etcdctl --endpoints={endpoints} put greeting hello");
@@ -74,8 +70,8 @@ fn run() -> Result<(), Box<dyn Error>> {
 
     let start = Instant::now();
     runtime.block_on(async {
-        for node in &nodes {
-            tokio::spawn(report(node.handle().watch_status(), start));
+        for statuses in cluster.members().iter().filter_map(Member::watch_status) {
+            tokio::spawn(report(statuses, start));
         }
         tokio::select! {
             _ = interrupt.recv() => {}
@@ -84,64 +80,29 @@ fn run() -> Result<(), Box<dyn Error>> {
     });
 
     println!("\nstopping");
-    // All at once: each has only the others to hand leadership to.
-    let stops: Vec<_> =
-        nodes.into_iter().map(|node| thread::spawn(move || node.stop(GRACE))).collect();
-    for stop in stops {
-        stop.join().map_err(|_| "a member could not be stopped")?;
-    }
+    cluster.members().iter_mut().try_for_each(Member::kill)?;
+    drop(cluster);
     println!("stopped; the data is gone");
     Ok(())
 }
 
-/// Goes with all that is in it.
-struct TemporaryDirectory(PathBuf);
-
-impl TemporaryDirectory {
-    fn make() -> Result<Self, Box<dyn Error>> {
-        let name = format!("raft-local-cluster-{}", std::process::id());
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        Ok(Self(path))
+fn start() -> Result<Cluster, Box<dyn Error>> {
+    let peers = PEER_PORTS.iter().zip(1..).map(|(port, id)| format!("{id}=127.0.0.1:{port}"));
+    let mut builder = Cluster::builder(3).env("RAFT_PEERS", peers.collect::<Vec<_>>().join(","));
+    for (index, (peer, client)) in PEER_PORTS.iter().zip(CLIENT_PORTS).enumerate() {
+        builder = builder
+            .member_env(index, "RAFT_PEER_LISTEN", format!("127.0.0.1:{peer}"))
+            .member_env(index, "RAFT_CLIENT_LISTEN", format!("127.0.0.1:{client}"));
     }
-
-    fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TemporaryDirectory {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            eprintln!("local_cluster: {} stays behind: {error}", self.0.display());
-        }
-    }
-}
-
-/// The member at `place`, counted from zero.
-fn start(place: usize, data: &Path) -> Result<Node, Box<dyn Error>> {
-    let id = place + 1;
-    let peers: Vec<String> = PEER_PORTS
-        .iter()
-        .enumerate()
-        .map(|(place, port)| format!("{}=127.0.0.1:{port}", place + 1))
-        .collect();
-    let config = Config::from_pairs([
-        ("RAFT_NODE_ID", id.to_string()),
-        ("RAFT_PEERS", peers.join(",")),
-        ("RAFT_PEER_LISTEN", format!("127.0.0.1:{}", PEER_PORTS[place])),
-        ("RAFT_CLIENT_LISTEN", format!("127.0.0.1:{}", CLIENT_PORTS[place])),
-        ("RAFT_DATA_DIR", data.join(format!("node{id}")).display().to_string()),
-    ])?;
-    Node::start(&config).map_err(|error| match error {
-        StartError::Listen { .. } => {
+    builder.start().map_err(|error| match error {
+        embed::Error::Start(StartError::Listen { .. }) => {
             format!("{error} (is another cluster running here, or the compose file's?)").into()
         }
         other => other.into(),
     })
 }
 
-/// What of a member's status is worth a line.
+/// The part of a member's status that is printed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct View {
     role: Role,
@@ -155,7 +116,7 @@ impl View {
         Self { role: status.role, term: status.term.0, leader: status.leader, ready: status.ready }
     }
 
-    fn tell(self) -> String {
+    fn describe(self) -> String {
         let what = match (self.role, self.leader) {
             (Role::Leader, _) => "LEADS".to_owned(),
             (Role::Follower | Role::PreCandidate | Role::Candidate, Some(leader)) => {
@@ -172,14 +133,14 @@ impl View {
 
 /// Prints a line for every change, until the member stops.
 async fn report(mut statuses: tokio::sync::watch::Receiver<Arc<Status>>, start: Instant) {
-    let mut told = None;
+    let mut printed = None;
     loop {
         let status = Arc::clone(&statuses.borrow_and_update());
         let view = View::of(&status);
-        if told != Some(view) {
+        if printed != Some(view) {
             let elapsed = start.elapsed().as_secs_f64();
-            println!("{elapsed:>8.3} s  {:<6} {}", status.name, view.tell());
-            told = Some(view);
+            println!("{elapsed:>8.3} s  {:<6} {}", status.name, view.describe());
+            printed = Some(view);
         }
         if statuses.changed().await.is_err() {
             return;

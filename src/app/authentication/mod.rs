@@ -12,12 +12,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use tokio::runtime::Runtime;
 use tracing::warn;
 
 use crate::api;
 use crate::config::{AuditLog, Config, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind};
 use crate::net::dial::Dialer;
-use crate::platform::threads::{SystemError, start_thread};
+use crate::platform::threads::{SystemError, off_loop, start_thread};
 use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
 use crate::sync::MutexExt;
 
@@ -75,7 +76,11 @@ fn is_pipe(path: &Path) -> bool {
 }
 
 /// The tokens of a member that serves. It reaches the others with `dialer`.
-pub(super) fn tokens(config: &Config, dialer: Dialer) -> Result<Tokens, StartError> {
+pub(super) fn tokens(
+    runtime: &Runtime,
+    config: &Config,
+    dialer: Dialer,
+) -> Result<Tokens, StartError> {
     let clocks = Clocks::new(dialer);
     let tokens = configured_tokens(config)?
         .dated_by(move |others| Box::pin(Arc::clone(&clocks).latest(others)));
@@ -85,37 +90,34 @@ pub(super) fn tokens(config: &Config, dialer: Dialer) -> Result<Tokens, StartErr
     if let Some(renewals) = tokens.resume(&saved) {
         let ttl = Duration::from_millis(config.authentication.token_ttl_ms);
         let pause = (ttl / SAVES_PER_TTL).min(Duration::from_secs(20));
-        start_thread("tokens", move || keep_renewals(&file, saved, pause, renewals))?;
+        runtime.spawn(keep_renewals(file, saved, pause, renewals));
     }
     Ok(tokens)
 }
 
 /// Writes the `renewals` to `file` whenever they differ from the `saved` ones, until they end.
-fn keep_renewals(
-    file: &Path,
+async fn keep_renewals(
+    file: PathBuf,
     mut saved: Vec<u8>,
     pause: Duration,
     renewals: impl Fn() -> Option<Vec<u8>>,
 ) {
-    let (next, mut has_failed) = (file.with_extension("new"), false);
-    let write = |bytes: &[u8]| {
-        let mut options = fs::OpenOptions::new();
-        options
-            .create(true)
-            .write(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&next)?
-            .write_all(bytes)?;
-        fs::rename(&next, file)
+    let mut has_failed = false;
+    let write = |file: PathBuf, bytes: Vec<u8>| {
+        off_loop(move || {
+            let (next, mut options) = (file.with_extension("new"), fs::OpenOptions::new());
+            options.create(true).write(true).truncate(true).mode(0o600);
+            options.open(&next)?.write_all(&bytes)?;
+            fs::rename(next, file)
+        })
     };
     loop {
-        thread::sleep(pause);
+        tokio::time::sleep(pause).await;
         let Some(now) = renewals() else { return };
         if now == saved {
             continue;
         }
-        match write(&now) {
+        match write(file.clone(), now.clone()).await {
             Ok(()) => (saved, has_failed) = (now, false),
             Err(_) if has_failed => {}
             Err(error) => {

@@ -6,11 +6,12 @@ use std::time::Instant;
 use tracing::info;
 
 use crate::app::error::StartError;
+use crate::app::host::Host;
 use crate::app::security::Security;
 use crate::config::Config;
 use crate::node::recovery::{self, Recovered};
 use crate::raft::{DirectoryId, NodeId};
-use crate::storage::{Identity, Options, PeerDirectories, RealDisk};
+use crate::storage::{Identity, PeerDirectories, RealDisk};
 
 use super::{Bootstrap, new_cluster};
 
@@ -27,11 +28,12 @@ pub(crate) fn recover(
     bootstrap: &Bootstrap,
     disk: &RealDisk,
     security: &Security,
+    host: &Host,
 ) -> Result<Opened, StartError> {
     let began = Instant::now();
     let node_id = NodeId::from(config.node_id);
     let identity = Identity { cluster_id: bootstrap.cluster_id, node_id };
-    let options = Options::for_disk(disk.total_bytes()?);
+    let options = host.log_sizes(disk.total_bytes()?);
     let cache_bytes = config.log_cache_bytes;
     let read = || recovery::recover(disk, options, identity, &bootstrap.first, cache_bytes);
     let mut recovered = read()?;

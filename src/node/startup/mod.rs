@@ -46,6 +46,9 @@ pub enum Formation {
     Majority,
     /// When all of them have answered that they are empty.
     All,
+    /// Like `All`, without listening for other members first: no other cluster can know the
+    /// addresses of an embedded one.
+    Immediate,
     /// Never.
     Never,
 }
@@ -225,11 +228,13 @@ impl Startup {
         } else {
             let mut may_form = match self.settings.formation {
                 Formation::Majority => true,
-                Formation::All => self.missing().next().is_none(),
+                Formation::All | Formation::Immediate => self.missing().next().is_none(),
                 Formation::Never => false,
             };
             may_form |= mutant(Mutant::FormationIgnored);
-            let has_listened = now_ms >= LISTEN_MS || mutant(Mutant::CallersUnheard);
+            let has_listened = now_ms >= LISTEN_MS
+                || self.settings.formation == Formation::Immediate
+                || mutant(Mutant::CallersUnheard);
             allowed(may_form && has_asked && has_listened, Participation::Full)
         }
     }

@@ -1,0 +1,45 @@
+//! What differs between a member that owns its process, and one that is embedded in another
+//! program.
+
+use tokio::sync::mpsc;
+
+use crate::node::startup::Formation;
+use crate::storage::Options;
+
+use super::exit;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Host {
+    Process,
+    /// Failures go to the member's supervisor, which ends it.
+    Embedded(mpsc::Sender<String>),
+}
+
+impl Host {
+    /// Ends the member. If this returns, the caller must acknowledge nothing more.
+    pub(super) fn fail(&self, exit_code: u8, why: String) {
+        match self {
+            Self::Process => exit::fatal(exit_code, &why),
+            // Only the first failure counts.
+            Self::Embedded(failures) => drop(failures.try_send(why)),
+        }
+    }
+
+    pub(super) fn log_sizes(&self, disk_bytes: u64) -> Options {
+        match self {
+            Self::Process => Options::for_disk(disk_bytes),
+            Self::Embedded(_) => Options {
+                segment_bytes: 512 << 10,
+                urgent_segment_bytes: 128 << 10,
+                ..Options::default()
+            },
+        }
+    }
+
+    pub(super) fn formation(&self, configured: Formation) -> Formation {
+        match (self, configured) {
+            (Self::Embedded(_), Formation::All) => Formation::Immediate,
+            _ => configured,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! One member of an embedded cluster.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::app::supervisor::{Shutdown, Supervisor};
+use crate::config::Config;
+use crate::node::Status;
+
+use super::Error;
+
+/// A member of a [`Cluster`](super::Cluster). It keeps its ports and its data across restarts.
+#[derive(Debug)]
+pub struct Member {
+    config: Config,
+    running: Option<Supervisor>,
+}
+
+impl Member {
+    pub(super) fn start(config: Config) -> Result<Self, Error> {
+        Ok(Self { running: Some(Supervisor::start(config.clone())?), config })
+    }
+
+    /// The URL for gRPC, the JSON gateway and the console, such as `http://127.0.0.1:41234`.
+    pub fn endpoint(&self) -> String {
+        let scheme = if self.config.client_tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}", self.config.client_advertise)
+    }
+
+    /// The directory of its log and its snapshots.
+    pub fn data_dir(&self) -> &Path {
+        &self.config.data_dir
+    }
+
+    /// False once it was stopped or killed, or has failed.
+    pub fn is_running(&self) -> bool {
+        self.running.as_ref().is_some_and(Supervisor::is_running)
+    }
+
+    /// Hands leadership over, answers the requests in progress, and ends, as on `SIGTERM`.
+    pub fn stop(&mut self) -> Result<(), Error> {
+        self.end(Shutdown::Graceful)
+    }
+
+    /// Ends at once, as in a crash: requests in progress get no response, and the others elect.
+    pub fn kill(&mut self) -> Result<(), Error> {
+        self.end(Shutdown::Abrupt)
+    }
+
+    /// Starts it again from its data directory, after a stop if it runs. It may not serve yet:
+    /// [`Cluster::leader`](super::Cluster::leader) waits for that.
+    pub fn restart(&mut self) -> Result<(), Error> {
+        self.stop()?;
+        self.running = Some(Supervisor::start(self.config.clone())?);
+        Ok(())
+    }
+
+    /// Returns [`Error::Failed`], once, if it has ended by itself. `stop`, `kill` and `restart` do
+    /// so too.
+    pub fn check(&mut self) -> Result<(), Error> {
+        if self.is_running() { Ok(()) } else { self.kill() }
+    }
+
+    #[doc(hidden)]
+    pub fn watch_status(&self) -> Option<watch::Receiver<Arc<Status>>> {
+        self.running.as_ref().map(|running| running.status.clone())
+    }
+
+    pub(super) fn status(&self) -> Option<Arc<Status>> {
+        self.running.as_ref().map(|running| Arc::clone(&running.status.borrow()))
+    }
+
+    fn end(&mut self, shutdown: Shutdown) -> Result<(), Error> {
+        let ended = self.running.take().map_or(Ok(()), |running| running.end(shutdown));
+        ended.map_err(|why| Error::Failed { name: self.config.node_name.clone(), why })
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        drop(self.kill());
+    }
+}

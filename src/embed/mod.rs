@@ -1,0 +1,212 @@
+//! A cluster inside your process, for the tests of programs that use etcd.
+//!
+//! Its members are real: they listen on TCP ports, write a log, and elect a leader. All functions
+//! block, and need no async runtime.
+//!
+//! ```
+//! use raft_node::embed::Cluster;
+//!
+//! let mut cluster = Cluster::start(3)?;
+//! let old = cluster.leader()?;
+//! cluster.member(old).kill()?;
+//! assert_ne!(cluster.leader()?, old);
+//! cluster.member(old).restart()?;
+//! # Ok::<(), raft_node::embed::Error>(())
+//! ```
+//!
+//! `examples/etcd-client/failover.rs` does the same under a client of the crate `etcd-client`.
+//!
+//! Members log through `tracing`. They install no subscriber, signal handler or panic hook, and
+//! never end the process.
+
+mod member;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use tempfile::TempDir;
+use tokio::net::TcpSocket;
+
+use crate::app::StartError;
+use crate::config::{Config, Faults};
+use crate::raft::Role;
+
+pub use member::Member;
+
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Short timeouts elect the first leader soon, and tests need no search for damage on the disk.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("RAFT_BOOTSTRAP", "all"),
+    ("RAFT_HEARTBEAT_INTERVAL_MS", "20"),
+    ("RAFT_ELECTION_TIMEOUT_MIN_MS", "60"),
+    ("RAFT_ELECTION_TIMEOUT_MAX_MS", "120"),
+    ("RAFT_SCRUB_INTERVAL_MS", "0"),
+];
+
+/// Why a cluster or a member does not run.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A variable of [`Builder::env`] is unknown or invalid.
+    #[error("{0}")]
+    Config(Faults),
+    /// A cluster of no members was requested.
+    #[error("a cluster needs at least one member")]
+    NoMembers,
+    /// The system gives no temporary directory, or no port.
+    #[error("no temporary directory or no port for the cluster: {0}")]
+    Io(#[from] io::Error),
+    /// A member could not open its ports or its data directory.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// A member has ended by itself, for example after an error of its disk.
+    #[error("{name} has failed: {why}")]
+    Failed {
+        /// The member's name, such as `node1`.
+        name: String,
+        /// The cause and the remedy.
+        why: String,
+    },
+    /// The running members have no leader.
+    #[error("no leader within {LEADER_TIMEOUT:?}: does a majority of the members run?")]
+    NoLeader,
+}
+
+/// The settings of a [`Cluster`].
+///
+/// ```
+/// let cluster = raft_node::embed::Cluster::builder(1).env("RAFT_QUOTA_BYTES", "64MiB").start()?;
+/// assert!(cluster.endpoints()[0].starts_with("http://127.0.0.1:"));
+/// # Ok::<(), raft_node::embed::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Builder {
+    members: usize,
+    variables: Vec<(Option<usize>, String, String)>,
+}
+
+impl Builder {
+    /// Sets a variable of `docs/configuration.md` for all members. The environment of the process
+    /// is not read.
+    pub fn env(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.variables.push((None, name.into(), value.into()));
+        self
+    }
+
+    /// Sets a variable for the member at `index`, such as a fixed `RAFT_CLIENT_LISTEN`.
+    pub fn member_env(
+        mut self,
+        index: usize,
+        name: impl Into<String>,
+        value: impl Into<String>,
+    ) -> Self {
+        self.variables.push((Some(index), name.into(), value.into()));
+        self
+    }
+
+    /// Starts the members, and returns when all of them serve.
+    pub fn start(self) -> Result<Cluster, Error> {
+        if self.members == 0 {
+            return Err(Error::NoMembers);
+        }
+        let data = tempfile::Builder::new().prefix("raft-node-").tempdir()?;
+        let ports = (0..2 * self.members).map(|_| reserve_port());
+        let (addresses, ports): (Vec<_>, Vec<_>) = ports.collect::<Result<_, _>>()?;
+        let (clients, peers) = addresses.split_at(self.members);
+        let all = peers.iter().zip(1..).map(|(address, id)| format!("{id}={address}"));
+        let all = all.collect::<Vec<_>>().join(",");
+        let mut cluster = Cluster { members: Vec::new(), _ports: ports, data };
+        for index in 0..self.members {
+            let directory = cluster.data.path().join(format!("node{}", index + 1));
+            let own = [
+                ("RAFT_NODE_ID", (index + 1).to_string()),
+                ("RAFT_PEERS", all.clone()),
+                ("RAFT_PEER_LISTEN", peers[index].to_string()),
+                ("RAFT_CLIENT_LISTEN", clients[index].to_string()),
+                ("RAFT_DATA_DIR", directory.display().to_string()),
+            ];
+            cluster.members.push(Member::start(self.config(index, &own)?)?);
+        }
+        cluster.leader()?;
+        Ok(cluster)
+    }
+
+    fn config(&self, index: usize, own: &[(&str, String)]) -> Result<Config, Error> {
+        let mut variables = std::collections::BTreeMap::from(DEFAULTS);
+        variables.extend(own.iter().map(|(name, value)| (*name, value.as_str())));
+        let given = self.variables.iter().filter(|(of, ..)| of.is_none_or(|of| of == index));
+        variables.extend(given.map(|(_, name, value)| (name.as_str(), value.as_str())));
+        Config::from_pairs(variables).map_err(Error::Config)
+    }
+}
+
+/// A free port, and on Linux a socket that keeps it for a member that is stopped. That socket does
+/// not listen, so the member can bind the port too, and connections are refused without it.
+fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    Ok((socket.local_addr()?, cfg!(target_os = "linux").then_some(socket)))
+}
+
+/// Members on free ports of `127.0.0.1`, with their data in a temporary directory. Dropping it ends
+/// their threads and deletes the directory.
+#[derive(Debug)]
+pub struct Cluster {
+    // The members end before their ports and their directory are given up.
+    members: Vec<Member>,
+    _ports: Vec<Option<TcpSocket>>,
+    data: TempDir,
+}
+
+impl Cluster {
+    /// Starts a cluster with this number of members, and returns when all of them serve.
+    pub fn start(members: usize) -> Result<Self, Error> {
+        Self::builder(members).start()
+    }
+
+    /// The settings for a cluster with this number of members.
+    pub fn builder(members: usize) -> Builder {
+        Builder { members, variables: Vec::new() }
+    }
+
+    /// The client URLs of all members, running or not.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.members.iter().map(Member::endpoint).collect()
+    }
+
+    /// The member at `index`, counted from zero. Panics if there is none.
+    pub fn member(&mut self, index: usize) -> &mut Member {
+        &mut self.members[index]
+    }
+
+    /// All members.
+    pub fn members(&mut self) -> &mut [Member] {
+        &mut self.members
+    }
+
+    /// Waits until all running members serve under one leader, and returns its index. Also reports
+    /// a member that has failed.
+    pub fn leader(&mut self) -> Result<usize, Error> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while Instant::now() < deadline {
+            self.members.iter_mut().try_for_each(Member::check)?;
+            if let Some(leader) = self.agreed_leader() {
+                return Ok(leader);
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Err(Error::NoLeader)
+    }
+
+    fn agreed_leader(&self) -> Option<usize> {
+        let statuses: Vec<_> = self.members.iter().map(Member::status).collect();
+        let mut running =
+            statuses.iter().enumerate().filter_map(|(at, one)| Some((at, one.as_ref()?)));
+        let (index, leader) = running.clone().find(|(_, status)| status.role == Role::Leader)?;
+        running.all(|(_, one)| one.ready && one.leader == Some(leader.node_id)).then_some(index)
+    }
+}
