@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status};
 
 use crate::api;
+use crate::node::status::load::CountedSample;
 use crate::node::{
     CallSample, Event, LeaseRequest, LeaseTime, LoadHistory, LoadSample, MemberReport,
     ReplyChannels, RequestError, TimelineEvent,
@@ -79,7 +80,7 @@ impl PeerReports for CallsByTransport {
             let calls = calls.ok_or("this member is starting")?;
             let reply = calls.report(member, load.latest_ms()).await;
             let mut reply = reply.map_err(|status| status.message().to_owned())?;
-            load.add(std::mem::take(&mut reply.samples).into_iter().map(load_sample));
+            load.add_counted(std::mem::take(&mut reply.samples).into_iter().map(load_sample));
             Ok(shown(reply))
         })
     }
@@ -122,12 +123,12 @@ fn shown(reply: wire::ReportReply) -> MemberReport {
     }
 }
 
-fn load_sample(sample: wire::LoadSample) -> LoadSample {
+fn load_sample(sample: wire::LoadSample) -> CountedSample {
     let calls = |sample: Option<wire::CallSample>| {
         let wire::CallSample { calls, p50_us, p99_us } = sample.unwrap_or_default();
         CallSample { calls, p50_us, p99_us }
     };
-    LoadSample {
+    let load = LoadSample {
         at_ms: sample.at_ms,
         reads: calls(sample.reads),
         writes: calls(sample.writes),
@@ -135,7 +136,8 @@ fn load_sample(sample: wire::LoadSample) -> LoadSample {
         connections: sample.connections,
         watches: sample.watches,
         leases: sample.leases,
-    }
+    };
+    CountedSample { load, failed_calls: sample.failed_calls }
 }
 
 /// Converts the error of a call to another member.

@@ -3,9 +3,8 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::node::{
-    CallSample, EntryTime, Handle, Interval, LoadSample, MemberReport, TimelineEvent,
-};
+use crate::node::status::load::CountedSample;
+use crate::node::{CallSample, EntryTime, Handle, Interval, MemberReport, TimelineEvent};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
 
@@ -33,7 +32,7 @@ impl Diagnostics for DiagnosticsService {
     ) -> Result<Response<wire::ReportReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         leader::check(&self.handle, &extensions, request.route)?;
-        let samples = self.handle.load().after(request.samples_after_ms);
+        let samples = self.handle.load().counted_after(request.samples_after_ms);
         Ok(Response::new(reply(self.handle.report(), samples)))
     }
 
@@ -49,7 +48,7 @@ impl Diagnostics for DiagnosticsService {
     }
 }
 
-fn reply(report: MemberReport, samples: Vec<LoadSample>) -> wire::ReportReply {
+fn reply(report: MemberReport, samples: Vec<CountedSample>) -> wire::ReportReply {
     let event =
         |TimelineEvent { at_ms, term, text }| wire::ReportEvent { at_ms, term: term.0, text };
     let match_indexes = report.match_indexes.iter();
@@ -86,7 +85,7 @@ fn entry_time(time: EntryTime) -> wire::EntryTime {
     }
 }
 
-fn load_sample(sample: LoadSample) -> wire::LoadSample {
+fn load_sample(CountedSample { load: sample, failed_calls }: CountedSample) -> wire::LoadSample {
     let calls =
         |CallSample { calls, p50_us, p99_us }| Some(wire::CallSample { calls, p50_us, p99_us });
     wire::LoadSample {
@@ -97,5 +96,6 @@ fn load_sample(sample: LoadSample) -> wire::LoadSample {
         connections: sample.connections,
         watches: sample.watches,
         leases: sample.leases,
+        failed_calls,
     }
 }

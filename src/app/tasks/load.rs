@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::Store;
-use crate::node::status::load::SAMPLE_INTERVAL_MS;
+use crate::node::status::load::{CountedSample, SAMPLE_INTERVAL_MS};
 use crate::node::{CallSample, LoadSample, clock};
 use crate::server::Server;
 use crate::telemetry::metrics::{Durations, Metrics, RpcName};
@@ -17,12 +17,13 @@ pub(crate) async fn sample(operations: Server, metrics: Arc<Metrics>) {
         let left_ms = SAMPLE_INTERVAL_MS - clock::unix_ms() % SAMPLE_INTERVAL_MS;
         tokio::time::sleep(Duration::from_millis(left_ms)).await;
         if let Some(calls) = sampler.sample(&metrics, clock::unix_ms()) {
-            handle.load().add([LoadSample {
+            let load = LoadSample {
                 connections: u64::try_from(metrics.clients.open.get()).unwrap_or(0),
                 watches: operations.watches().counts().watches as u64,
                 leases: handle.with_store(Store::lease_count) as u64,
-                ..calls
-            }]);
+                ..calls.load
+            };
+            handle.load().add_counted([CountedSample { load, ..calls }]);
         }
     }
 }
@@ -33,6 +34,7 @@ struct Sampler {
     reads: Durations,
     writes: Durations,
     syncs: Durations,
+    failed_calls: u64,
 }
 
 impl Sampler {
@@ -42,12 +44,13 @@ impl Sampler {
             reads: metrics.rpcs.durations(is_read),
             writes: metrics.rpcs.durations(is_write),
             syncs: metrics.wal_fsyncs.read(),
+            failed_calls: metrics.rpcs.failures(|name| is_read(name) || is_write(name)),
         }
     }
 
     /// The load since the last sample. `None` if no interval has ended since then, which happens
     /// when the clock is slower than the timer.
-    fn sample(&mut self, metrics: &Metrics, now_ms: u64) -> Option<LoadSample> {
+    fn sample(&mut self, metrics: &Metrics, now_ms: u64) -> Option<CountedSample> {
         let now = Self::new(metrics, now_ms);
         if now.at_ms == self.at_ms {
             return None;
@@ -55,8 +58,10 @@ impl Sampler {
         let reads = summary(&now.reads.since(&self.reads));
         let writes = summary(&now.writes.since(&self.writes));
         let syncs = summary(&now.syncs.since(&self.syncs));
+        let failed_calls = now.failed_calls - self.failed_calls;
         *self = now;
-        Some(LoadSample { at_ms: self.at_ms, reads, writes, syncs, ..LoadSample::default() })
+        let load = LoadSample { at_ms: self.at_ms, reads, writes, syncs, ..LoadSample::default() };
+        Some(CountedSample { load, failed_calls })
     }
 }
 
@@ -80,6 +85,8 @@ fn summary(durations: &Durations) -> CallSample {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
     use crate::api;
     use crate::telemetry::metrics::Constants;
@@ -87,24 +94,32 @@ mod tests {
     #[test]
     fn a_sample_has_the_calls_and_syncs_since_the_last_one() {
         let metrics = Metrics::of(Constants::default(), api::rpc_names());
-        let end = |method| {
+        let end = |method, code| {
             let place = api::rpc_names().position(|name| name.method == method);
-            metrics.rpcs.begin(place.expect("a method")).end(0);
+            metrics.rpcs.begin(place.expect("a method")).end(code as usize);
         };
-        end("Range");
+        end("Range", Code::Unavailable);
         metrics.observe_wal_fsync(Duration::from_secs(1));
         let mut sampler = Sampler::new(&metrics, 12_345);
-        for method in ["Range", "Put", "Txn", "DeleteRange", "LeaseGrant", "Compact"] {
-            end(method);
+        for method in ["Range", "LeaseGrant", "Compact"] {
+            end(method, Code::Unavailable);
         }
+        end("Put", Code::Ok);
+        end("Txn", Code::PermissionDenied);
+        end("DeleteRange", Code::DeadlineExceeded);
         metrics.observe_wal_fsync(Duration::from_micros(300));
         assert_eq!(sampler.sample(&metrics, 14_999), None);
         let sample = sampler.sample(&metrics, 15_001).expect("an interval has ended");
+        assert_eq!(sample.failed_calls, 2);
+        let sample = sample.load;
         assert_eq!((sample.at_ms, sample.reads.calls, sample.writes.calls), (15_000, 1, 3));
         assert!(sample.reads.p50_us > 0 && sample.reads.p50_us <= sample.reads.p99_us);
         assert_eq!(sample.syncs.calls, 1);
         assert!((250..=350).contains(&sample.syncs.p99_us), "{sample:?}");
         let idle = LoadSample { at_ms: 20_000, ..LoadSample::default() };
-        assert_eq!(sampler.sample(&metrics, 20_000), Some(idle));
+        assert_eq!(
+            sampler.sample(&metrics, 20_000),
+            Some(CountedSample { load: idle, failed_calls: 0 })
+        );
     }
 }

@@ -73,6 +73,18 @@ const CODES: [&str; 17] = [
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
+/// The codes of calls that a member in good health would have served. A client that runs out of
+/// time cancels its call.
+const FAILURES: [&str; 7] = [
+    "Canceled",
+    "Unknown",
+    "DeadlineExceeded",
+    "ResourceExhausted",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+];
+
 /// The counts of one method.
 struct Counts {
     name: RpcName,
@@ -126,6 +138,16 @@ impl Rpcs {
             durations.add(&counts.took.read());
         }
         durations
+    }
+
+    /// How many calls have ended with one of [`FAILURES`], of all methods that `is_wanted` accepts.
+    pub(crate) fn failures(&self, is_wanted: impl Fn(&RpcName) -> bool) -> u64 {
+        let wanted = self.0.iter().filter(|counts| is_wanted(&counts.name));
+        wanted
+            .flat_map(|counts| CODES.iter().zip(&counts.handled))
+            .filter(|(code, _)| FAILURES.contains(code))
+            .map(|(_, count)| count.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// So many messages came from clients of the method at this place.

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::common::{Cluster, Options, despite_stalls};
+use crate::common::{Cluster, Options, despite_stalls, eventually};
 
 use super::browser::Browser;
 
@@ -103,6 +103,12 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
     browser.shows("#verdict", "no quorum: 1 of 3 voters reachable").await;
     browser.counts(".member.bad", 2).await;
     browser.shows(LANES, "follower, then no leader").await;
+    let errors = "return parseFloat(document.querySelector('.plot .errors b').textContent) > 0";
+    eventually("failed reads in the plot", async || {
+        cluster.client(viewed).get("kept").await.expect_err("no quorum");
+        if browser.run(errors).await == true { Ok(()) } else { Err("no errors".to_owned()) }
+    })
+    .await;
     assert_eq!(browser.run(all_at_revision_2).await, true, "dead members keep their last values");
 
     browser.press("Keys").await;
