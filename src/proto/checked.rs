@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// Field 15, `fixed32`. No message uses it otherwise.
 const TAG: u8 = 15 << 3 | 5;
@@ -42,9 +42,7 @@ pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
     let (tag, sum) = (seal.get_u8(), seal.get_u32_le());
     let mut has_tag = tag == TAG;
     let mut is_intact = sum == crc32c::crc32c(&bytes);
-    if mutant(Mutant::ChecksumUnchecked) {
-        (has_tag, is_intact) = (true, true);
-    }
+    mutate!(ChecksumUnchecked => (has_tag, is_intact) = (true, true));
     if !has_tag {
         return Err("a message without its checksum".to_owned());
     }

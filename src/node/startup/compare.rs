@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use crate::raft::{DirectoryId, NodeId};
 use crate::storage::FenceReason;
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use super::report::Report;
 
@@ -34,8 +34,9 @@ pub(super) fn relation(own: &Report, theirs: &Report) -> Relation {
     }
     // Members that joined the newer history may know no address of the older one.
     if let Some(origin_ms) = theirs.superseded_by {
-        let mut follows = own.knows(theirs) && theirs.knows(own) && own.origin_ms > origin_ms;
-        follows &= !mutant(Mutant::SideNotTold) && theirs.has_history();
+        let have_met = own.knows(theirs) && theirs.knows(own);
+        let follows = have_met && own.origin_ms > origin_ms && theirs.has_history();
+        mutate!(SideNotTold => let follows = false);
         return match (follows, contests(own, theirs)) {
             (true, _) => superseded(origin_ms),
             (false, true) => Relation::TheyYield,
@@ -49,10 +50,8 @@ pub(super) fn relation(own: &Report, theirs: &Report) -> Relation {
         return Relation::TheyYield;
     }
     let by_age = || {
-        let mut order = own.origin_ms.cmp(&theirs.origin_ms);
-        if mutant(Mutant::OlderYields) {
-            order = order.reverse();
-        }
+        let order = own.origin_ms.cmp(&theirs.origin_ms);
+        mutate!(OlderYields => let order = order.reverse());
         match order {
             Ordering::Greater => superseded(theirs.origin_ms),
             Ordering::Less => Relation::TheyYield,
@@ -85,7 +84,8 @@ fn are_related(own: &Report, theirs: &Report) -> bool {
 /// Whether the history of `witness` has `member` with another directory, which the present one
 /// has not replaced by a rebuild.
 fn contests(witness: &Report, member: &Report) -> bool {
-    if mutant(Mutant::ContestIgnored) || (member.has_history() && !witness.has_history()) {
+    mutate!(ContestIgnored => return false);
+    if member.has_history() && !witness.has_history() {
         return false;
     }
     if let Some(known) = witness.directories.get(&member.id) {
@@ -93,7 +93,8 @@ fn contests(witness: &Report, member: &Report) -> bool {
     }
     // The witness joined later, and knows only from the log that the member has been running.
     let is_new = !member.has_history() && member.directory.lost() == 0;
-    is_new && witness.started.contains(&member.id) && !mutant(Mutant::StartedForgotten)
+    mutate!(StartedForgotten => return false);
+    is_new && witness.started.contains(&member.id)
 }
 
 /// Whether two members that have not met know a third one by different directories.
@@ -110,9 +111,8 @@ fn differ_on_a_third(own: &Report, theirs: &Report) -> bool {
 /// Whether the two have committed entries that no single log contains.
 pub(super) fn logs_differ(own: &Report, theirs: &Report) -> bool {
     let probes = own.probe.zip(theirs.probe);
-    let mut differ =
-        probes.is_some_and(|(own, other)| own.id.index == other.id.index && own != other);
-    differ &= !mutant(Mutant::ProbeIgnored);
+    let differ = probes.is_some_and(|(own, other)| own.id.index == other.id.index && own != other);
+    mutate!(ProbeIgnored => let differ = false);
     differ || own.committed.contradicts(theirs.committed)
 }
 
@@ -121,5 +121,6 @@ pub(super) fn logs_differ(own: &Report, theirs: &Report) -> bool {
 pub(super) fn is_rolled_back(member: &Report, witness: &Report) -> bool {
     let Some(held) = witness.acknowledged.get(&member.id) else { return false };
     let lacks = member.last.index < held.index || member.last.term < held.term;
-    lacks && witness.knows(member) && !mutant(Mutant::RollbackUnnoticed)
+    mutate!(RollbackUnnoticed => return false);
+    lacks && witness.knows(member)
 }

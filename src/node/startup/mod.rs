@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{DirectoryId, NodeId};
 use crate::storage::{Fence, FenceReason};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 use compare::Relation;
 use rejections::Rejections;
@@ -190,9 +190,8 @@ impl Startup {
         let logged = log.committed_config.addresses.get(id);
         let mut addresses: BTreeSet<String> = log.peers.values().chain(logged).cloned().collect();
         addresses.insert(address.clone());
-        if !mutant(Mutant::ConfiguredUnasked) {
-            addresses.extend(configured.iter().cloned());
-        }
+        mutate!(ConfiguredUnasked => return addresses);
+        addresses.extend(configured.iter().cloned());
         addresses
     }
 
@@ -214,8 +213,8 @@ impl Startup {
     /// How far the member may take part, `now_ms` after its start.
     pub fn participation(&self, log: &LogView, now_ms: u64) -> Participation {
         let allowed = |is_due: bool, then| if is_due { then } else { Participation::Waiting };
-        let mut has_asked = self.pending.is_empty();
-        has_asked |= mutant(Mutant::FirstRoundSkipped);
+        let has_asked = self.pending.is_empty();
+        mutate!(FirstRoundSkipped => let has_asked = true);
         let has_waited = has_asked || now_ms >= FIRST_ROUND_MS_MAX;
         if self.verdict.is_some() {
             Participation::Stopped
@@ -226,15 +225,15 @@ impl Startup {
         } else if self.cluster_exists {
             allowed(has_waited, Participation::Following)
         } else {
-            let mut may_form = match self.settings.formation {
+            let may_form = match self.settings.formation {
                 Formation::Majority => true,
                 Formation::All | Formation::Immediate => self.missing().next().is_none(),
                 Formation::Never => false,
             };
-            may_form |= mutant(Mutant::FormationIgnored);
-            let has_listened = now_ms >= LISTEN_MS
-                || self.settings.formation == Formation::Immediate
-                || mutant(Mutant::CallersUnheard);
+            mutate!(FormationIgnored => let may_form = true);
+            let has_listened =
+                now_ms >= LISTEN_MS || self.settings.formation == Formation::Immediate;
+            mutate!(CallersUnheard => let has_listened = true);
             allowed(may_form && has_asked && has_listened, Participation::Full)
         }
     }
@@ -361,7 +360,8 @@ impl Startup {
     /// Of two processes with one directory, the one at the member's address is the member.
     fn on_own_id(&mut self, own: &Report, from: Source, theirs: &Report) -> Option<Warning> {
         let is_copy = (theirs.cluster_id, theirs.directory) == (own.cluster_id, own.directory);
-        if !is_copy || theirs.process == own.process || mutant(Mutant::CloneUnnoticed) {
+        mutate!(CloneUnnoticed => return None);
+        if !is_copy || theirs.process == own.process {
             return None;
         }
         if from == Source::Called {
@@ -393,7 +393,8 @@ impl Startup {
             // The second answer since is to a question that was asked while this process ran. One
             // alone may be the last word of this member's previous process.
             Some((peer, first)) if (*peer, first.process) == (theirs.process, rival.process) => {
-                if rival.count.saturating_sub(first.count) >= 2 && !mutant(Mutant::RivalIgnored) {
+                mutate!(RivalIgnored => return);
+                if rival.count.saturating_sub(first.count) >= 2 {
                     self.fence(FenceReason::Cloned, theirs);
                 }
             }
@@ -414,7 +415,8 @@ impl Startup {
         }
         self.is_behind |= compare::is_rolled_back(own, theirs);
         let is_member = theirs.answers.get(&own.id).is_some_and(|one| one.process == own.process);
-        if self.is_behind && (is_member || mutant(Mutant::CloneRebuilt)) {
+        mutate!(CloneRebuilt => let is_member = true);
+        if self.is_behind && is_member {
             self.fence(FenceReason::RolledBack, theirs);
         }
         if own.knows(theirs) && theirs.knows(own) {

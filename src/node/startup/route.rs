@@ -1,7 +1,7 @@
 //! The first decision of a start, from the data directory alone.
 
 use crate::storage::{self, Disk, Fence};
-use crate::testpoints::{Mutant, mutant};
+use crate::testpoints::mutate;
 
 /// What a data directory says before it is opened.
 #[derive(Clone, Debug)]
@@ -19,7 +19,8 @@ pub struct Directory {
 impl Directory {
     /// Reads it, without a lock and without a change.
     pub fn read<D: Disk>(disk: &D) -> Result<Self, storage::Error> {
-        let fence = Fence::read(disk)?.filter(|_| !mutant(Mutant::FenceForgotten));
+        let fence = Fence::read(disk)?;
+        mutate!(FenceForgotten => let fence = None);
         if fence.is_some() {
             // Damage must not lead around the fence, to a rebuild.
             return Ok(Self { fence, is_formed: true, is_rejoined: false, has_history: true });
