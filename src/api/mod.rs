@@ -123,6 +123,7 @@ const CLIENT_SERVICES: &[&str] = &[
 const PEER_SERVICES: &[&str] = &[
     "raft.v1.Raft",
     "raft.v1.Survey",
+    "raft.v1.Import",
     LeaderServer::<peer::leader::LeaderService>::NAME,
     LeadershipServer::<peer::leadership::LeadershipService>::NAME,
     DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,

@@ -149,35 +149,37 @@ pub(super) fn refusal(status: StatusCode, why: impl Into<axum::body::Body>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::pipeline::router::Route;
+    use crate::api::pipeline::service::route;
 
     fn classified(
         version: Version,
         method: Method,
         path: &str,
         headers: &[(&str, &str)],
-    ) -> Result<Protocol, u16> {
+    ) -> Result<Route, u16> {
         let mut request = Request::builder().version(version).method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("a request");
         let names = Names::new("node1.example.com", &["etcd.example.com".to_owned()]);
-        classify(&request, &names).map_err(|response| response.status().as_u16())
+        route(&names, &request, None).map_err(|response| response.status().as_u16())
     }
 
-    fn call(version: Version, content_type: &str) -> Result<Protocol, u16> {
+    fn call(version: Version, content_type: &str) -> Result<Route, u16> {
         let headers = [("content-type", content_type)];
         classified(version, Method::POST, "/etcdserverpb.KV/Range", &headers)
     }
 
-    fn page(path: &str, headers: &[(&str, &str)]) -> Result<Protocol, u16> {
+    fn page(path: &str, headers: &[(&str, &str)]) -> Result<Route, u16> {
         classified(Version::HTTP_11, Method::GET, path, headers)
     }
 
     #[test]
     fn grpc_is_http2_with_its_content_type() {
         for kind in ["application/grpc", "application/grpc+proto", "application/grpc; a=b"] {
-            assert_eq!(call(Version::HTTP_2, kind), Ok(Protocol::Grpc), "{kind}");
+            assert_eq!(call(Version::HTTP_2, kind), Ok(Route::Method(0)), "{kind}");
             assert_eq!(call(Version::HTTP_11, kind), Err(415), "{kind}");
         }
         for kind in ["text/plain", "application/grpc-web", "application/json", ""] {
@@ -199,22 +201,18 @@ mod tests {
             assert_eq!(page("/health", &[host, ("origin", origin)]), Err(403), "{origin}");
         }
         for origin in ["http://localhost:2379", "https://etcd.example.com"] {
-            assert_eq!(
-                page("/health", &[host, ("origin", origin)]),
-                Ok(Protocol::Http),
-                "{origin}"
-            );
+            assert_eq!(page("/health", &[host, ("origin", origin)]), Ok(Route::Http), "{origin}");
         }
         let rebound = [("host", "evil.example.com"), ("origin", "http://evil.example.com")];
         assert_eq!(page("/health", &rebound), Err(403));
     }
 
     #[test]
-    fn other_sites_may_link_here_and_no_more() {
+    fn other_sites_may_only_navigate_here() {
         let (host, from) = (("host", "localhost"), ("sec-fetch-site", "cross-site"));
         assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "no-cors")]), Err(403));
-        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "navigate")]), Ok(Protocol::Http));
-        assert_eq!(page("/", &[host, ("sec-fetch-site", "same-origin")]), Ok(Protocol::Http));
+        assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "navigate")]), Ok(Route::Http));
+        assert_eq!(page("/", &[host, ("sec-fetch-site", "same-origin")]), Ok(Route::Http));
     }
 
     #[test]
@@ -230,7 +228,7 @@ mod tests {
             "ETCD.example.com:2379",
             "node1.example.com:2379",
         ] {
-            assert_eq!(page("/status", &[("host", host), firefox]), Ok(Protocol::Http), "{host}");
+            assert_eq!(page("/status", &[("host", host), firefox]), Ok(Route::Http), "{host}");
         }
         for name in ["etcd.default:2379", "127.0.0.1.evil.example.com", "not a name"] {
             let host = ("host", name);
@@ -240,37 +238,22 @@ mod tests {
                 }
                 let node_js = [host, ("accept-language", "*"), ("sec-fetch-mode", "cors")];
                 for program in [&[host][..], &[host, ("user-agent", "curl/8.5.0")], &node_js] {
-                    assert_eq!(page(path, program), Ok(Protocol::Http), "{path} {program:?}");
+                    assert_eq!(page(path, program), Ok(Route::Http), "{path} {program:?}");
                 }
             }
         }
-        assert_eq!(page("/status", &[]), Ok(Protocol::Http), "HTTP/1.0 without a host");
+        assert_eq!(page("/status", &[]), Ok(Route::Http), "HTTP/1.0 without a host");
         assert_eq!(page("/status", &[firefox]), Err(421), "an invalid authority is removed");
     }
 
     #[test]
-    fn any_name_is_allowed_where_the_operator_says_so() {
+    fn wildcard_allows_any_name() {
         let names = Names::new("node1", &["*".to_owned()]);
         let request = Request::get("/status")
             .header("host", "evil.example.com")
             .header("origin", "null")
             .body(())
             .expect("a request");
-        assert_eq!(classify(&request, &names).ok(), Some(Protocol::Http));
-    }
-
-    #[test]
-    fn too_much_metadata_is_refused_as_such() {
-        let value = "x".repeat(HEADER_BYTES_MAX);
-        let request = Request::post("/etcdserverpb.KV/Range")
-            .version(Version::HTTP_2)
-            .header("content-type", "application/grpc")
-            .header("token", value)
-            .body(())
-            .expect("a request");
-        assert_eq!(classify(&request, &Names::default()).ok(), Some(Protocol::Grpc));
-        let response = check_metadata(request.headers()).expect_err("too much");
-        let status = Status::from_header_map(response.headers()).expect("a status");
-        assert_eq!(status.code(), tonic::Code::ResourceExhausted);
+        assert_eq!(route(&names, &request, None).ok(), Some(Route::Http));
     }
 }

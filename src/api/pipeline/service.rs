@@ -133,7 +133,7 @@ impl ClientService {
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
     {
-        let route = self.route(&request, connection)?;
+        let route = route(&self.names, &request, connection)?;
         let (arrival, kind) = kinds(route, request.uri().path());
         let header_bytes = header_bytes(request.headers());
         let bytes_max = match route {
@@ -146,7 +146,8 @@ impl ClientService {
             BodyDelivery::http(arrival)
         } else {
             let encoding = Encoding::take(request.headers_mut()).map_err(refusal)?;
-            self.check_metadata(header_bytes, kind).map_err(refusal)?;
+            let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
+            check_metadata(header_bytes, budget).map_err(refusal)?;
             // A compressed message may cost the client next to nothing.
             keeps_message |= encoding == Encoding::Gzip;
             BodyDelivery::grpc(arrival, encoding, bytes_max)
@@ -176,44 +177,42 @@ impl ClientService {
         Ok(ClientServiceFuture::Served { answer, admitted })
     }
 
-    /// The route of `request`, if its sender may use it.
-    fn route<B>(
-        &self,
-        request: &Request<B>,
-        connection: Option<&ClientConnection>,
-    ) -> Result<Route, Box<Response<Body>>> {
-        let (path, headers) = (request.uri().path(), request.headers());
-        if connection.is_some_and(ClientConnection::is_probe)
-            && path != "/grpc.health.v1.Health/Check"
-        {
-            let why = "this connection serves health checks only";
-            return Err(refusal(Status::permission_denied(why)));
-        }
-        let has_grpc_type = has_grpc_type(headers);
-        let is_grpc = has_grpc_type && request.version() == Version::HTTP_2;
-        // A browser sends gRPC's content type only together with an origin.
-        if !is_grpc || headers.contains_key(header::ORIGIN) {
-            origin::check(request, has_grpc_type, &self.names)?;
-        }
-        Ok(if is_grpc { Route::of_grpc(path) } else { Route::Http })
-    }
-
-    fn check_metadata(&self, bytes: usize, kind: RequestKind) -> Result<(), Status> {
-        if bytes <= METADATA_BYTES_MAX {
-            return Ok(());
-        }
-        let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
-        budget.refused().inc();
-        let why = format!("the metadata has {bytes} bytes, and at most {METADATA_BYTES_MAX} fit");
-        Err(Status::resource_exhausted(why))
-    }
-
     fn reservation(&self, connection: &ClientConnection, kind: RequestKind) -> Held {
         match kind {
             RequestKind::Single => Held::empty(&self.calls, &connection.calls),
             RequestKind::Stream => Held::empty(&self.streams, &connection.streams),
         }
     }
+}
+
+/// The route of `request`, if its sender may use it.
+pub(super) fn route<B>(
+    names: &Names,
+    request: &Request<B>,
+    connection: Option<&ClientConnection>,
+) -> Result<Route, Box<Response<Body>>> {
+    let (path, headers) = (request.uri().path(), request.headers());
+    if connection.is_some_and(ClientConnection::is_probe) && path != "/grpc.health.v1.Health/Check"
+    {
+        let why = "this connection serves health checks only";
+        return Err(refusal(Status::permission_denied(why)));
+    }
+    let has_grpc_type = has_grpc_type(headers);
+    let is_grpc = has_grpc_type && request.version() == Version::HTTP_2;
+    // A browser sends gRPC's content type only together with an origin.
+    if !is_grpc || headers.contains_key(header::ORIGIN) {
+        origin::check(request, has_grpc_type, names)?;
+    }
+    Ok(if is_grpc { Route::of_grpc(path) } else { Route::Http })
+}
+
+fn check_metadata(bytes: usize, budget: &FairBudget) -> Result<(), Status> {
+    if bytes <= METADATA_BYTES_MAX {
+        return Ok(());
+    }
+    budget.refused().inc();
+    let why = format!("the metadata has {bytes} bytes, and at most {METADATA_BYTES_MAX} fit");
+    Err(Status::resource_exhausted(why))
 }
 
 fn no_memory(route: Route) -> Box<Response<Body>> {
@@ -337,6 +336,14 @@ mod tests {
 
     fn kinds(path: &str) -> (RequestKind, RequestKind) {
         super::kinds(if path.contains('.') { Route::of_grpc(path) } else { Route::Http }, path)
+    }
+
+    #[test]
+    fn oversized_metadata_is_refused_and_counted() {
+        let budget = FairBudget::default();
+        check_metadata(METADATA_BYTES_MAX, &budget).expect("it fits");
+        let status = check_metadata(METADATA_BYTES_MAX + 1, &budget).expect_err("too much");
+        assert_eq!((status.code(), budget.refused().get()), (tonic::Code::ResourceExhausted, 1));
     }
 
     #[test]
