@@ -15,7 +15,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::NodeId;
@@ -121,10 +121,10 @@ impl Heard {
     /// `unheard`: the time since the last contact, if the member is not reached.
     fn fail(&mut self, why: String, unheard: Option<Duration>) {
         let now = Instant::now();
-        let since = unheard.and_then(|unheard| now.checked_sub(unheard)).unwrap_or(now);
         let earlier = self.failed.take();
+        let heard_at = unheard.and_then(|unheard| now.checked_sub(unheard));
         self.failed = Some(Failure {
-            since: earlier.as_ref().map_or(since, |earlier| earlier.since.min(since)),
+            since: heard_at.or(earlier.as_ref().map(|earlier| earlier.since)).unwrap_or(now),
             why,
             is_outage: unheard.is_some() || earlier.is_some_and(|earlier| earlier.is_outage),
         });
@@ -175,7 +175,16 @@ impl Overview {
         loop {
             if self.0.views.receiver_count() == 0 {
                 while calls.next().await.is_some() {}
-                let _ = timeout(UNWATCHED_INTERVAL, self.0.wanted.notified()).await;
+                // The others record their parts of an election a moment later.
+                let election = async {
+                    self.0.handle.timeline().added().await;
+                    sleep(INTERVAL).await;
+                };
+                tokio::select! {
+                    () = self.0.wanted.notified() => {}
+                    () = election => {}
+                    () = sleep(UNWATCHED_INTERVAL) => {}
+                }
             }
             let next_round = Instant::now() + INTERVAL;
             calls.extend(self.to_call().into_iter().map(|member| self.call(member.id)));
@@ -324,7 +333,7 @@ mod tests {
         let others = Others { own: own.clone(), second_lives: Arc::clone(&second_lives) };
         let overview = Overview::new(own, Arc::new(others));
         tokio::spawn(overview.clone().run());
-        tokio::time::sleep(UNWATCHED_INTERVAL + INTERVAL).await;
+        sleep(UNWATCHED_INTERVAL + INTERVAL).await;
         second_lives.store(false, Ordering::Relaxed);
         let mut views = overview.subscribe();
         let is_silent = |second: &MemberView| second.silent.is_some();
@@ -332,6 +341,19 @@ mod tests {
         let second = view.expect("it runs").members[1].clone();
         assert!(second.report.is_some());
         assert_eq!(second.load.latest_ms(), 5000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_are_fetched_after_an_election() {
+        let own = handle();
+        let others = Others { own: own.clone(), second_lives: Arc::default() };
+        let overview = Overview::new(own.clone(), Arc::new(others));
+        tokio::spawn(overview.clone().run());
+        sleep(2 * INTERVAL).await;
+        assert!(overview.view().members[2].report.is_none());
+        own.timeline().add(Term(2), "follows member 3".to_owned());
+        sleep(2 * INTERVAL).await;
+        assert!(overview.view().members[2].report.is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -67,8 +67,11 @@ function verdict(cluster) {
   return [leads, "good"];
 }
 
-/** @param {Cluster} cluster */
-function warning(cluster) {
+/**
+ * @param {Cluster} cluster
+ * @param {View} view
+ */
+function warning(cluster, view) {
   const { isLost, fallback } = feed;
   const own = ownName(cluster);
   if (isLost) {
@@ -76,7 +79,7 @@ function warning(cluster) {
       fallback && ["Copy what you have not saved, and ",
         h("a", { href: urlOf(fallback) + location.hash }, `continue at ${nameOf(fallback)}`), "."]);
   }
-  return !leaderOf(cluster) && h("p.notice.bad", {},
+  return view.name !== "cluster" && !leaderOf(cluster) && h("p.notice.bad", {},
     `Nothing can be written without a leader. The data of ${own} may be out of date.`);
 }
 
@@ -99,7 +102,7 @@ mount(() => {
       h("span.state", { id: "verdict", class: tone, role: "status" }, words),
       userMenu()),
     h("main", {},
-      cluster && warning(cluster),
+      cluster && warning(cluster, view),
       h("div", { key: view.name }, cluster ? view.draw(cluster, params) : pending(""))),
   ]);
 });

@@ -1,4 +1,4 @@
-//! The status of this member, from which health, the status page and headers are made.
+//! The status of this member, from which health, the console and headers are made.
 
 pub mod entry_times;
 pub mod load;
@@ -80,7 +80,7 @@ pub struct TimelineEvent {
     pub text: String,
 }
 
-/// What a member shows of itself to the others, for the status page.
+/// What a member shows of itself to the others, for the console.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "as in `Status`")]
 pub struct MemberReport {

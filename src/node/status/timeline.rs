@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::Notify;
+
 use crate::node::clock;
 use crate::raft::Term;
 use crate::sync::MutexExt;
@@ -15,21 +17,33 @@ const EVENTS_MAX: usize = 64;
 
 /// The events, oldest first. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Timeline(Arc<Mutex<VecDeque<TimelineEvent>>>);
+pub struct Timeline(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    events: Mutex<VecDeque<TimelineEvent>>,
+    added: Notify,
+}
 
 impl Timeline {
     /// Adds an event that happens now.
     pub fn add(&self, term: Term, text: String) {
-        let mut events = self.0.locked();
+        let mut events = self.0.events.locked();
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
         events.push_back(TimelineEvent { at_ms: clock::unix_ms(), term, text });
+        self.0.added.notify_one();
+    }
+
+    /// Waits until an event was added since the last wait ended. For one task only.
+    pub(crate) async fn added(&self) {
+        self.0.added.notified().await;
     }
 
     /// All that are kept.
     pub fn events(&self) -> Vec<TimelineEvent> {
-        self.0.locked().iter().cloned().collect()
+        self.0.events.locked().iter().cloned().collect()
     }
 }
 

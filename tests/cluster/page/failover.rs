@@ -124,3 +124,31 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
     browser.shows("#verdict", "1 of 3 unreachable").await;
     assert_eq!(browser.run("return document.getElementById('value').value").await, "new value");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let first = cluster.settled().await;
+    let [viewed, frozen] = cluster.others(first.id)[..] else { panic!("three members") };
+    let addr = cluster.member(viewed).client_addr.clone();
+    browser.open(&addr, "cluster").await;
+    browser.shows("#verdict", &leads(first.id, first.term)).await;
+    cluster.member(frozen).freeze();
+    cluster.client(first.id).surely_put("key", "value").await;
+    browser.shows(".member.bad", "entr").await;
+    cluster.member(frozen).thaw();
+    browser.shows(LANES, "follower, then unreachable, then").await;
+    browser.counts(".member.bad", 0).await;
+
+    browser.open(&addr, "keys?key=key").await;
+    browser.press("Edit").await;
+    browser.fill("#value", "unsaved").await;
+    cluster.kill(viewed);
+    browser.shows(".notice a", "continue at node").await;
+    assert_eq!(browser.run("return location.host").await, addr);
+    browser.press("Cancel").await;
+    browser.until("return location.host !== arguments[0]", &[&addr]).await;
+    browser.shows("pre.value", "value").await;
+}

@@ -129,10 +129,11 @@ function periodsOf(member, own, elections, now) {
     } else if (kind === "follows") changes.push({ at, role: "follower" });
     else if (kind === "lost" || kind === "starts") changes.push({ at, role: "leaderless" });
   }
+  // What the member did not record, or has lost, follows from the records of the others.
   for (const { leader, former, at, gap, cause, steps } of elections) {
-    if (steps.some((step) => step.member === member.id)) continue;
-    if (leader === member.id) changes.push({ at, role: "leader" });
-    else if (former === member.id && gap) {
+    const kinds = steps.filter((step) => step.member === member.id).map(({ kind }) => kind);
+    if (leader === member.id && kinds.length === 0) changes.push({ at, role: "leader" });
+    if (former === member.id && gap && !kinds.includes("lost")) {
       changes.push({ at: gap.from, role: cause === "handover" ? "follower" : "unreachable" });
     }
   }

@@ -48,6 +48,7 @@ function flags(marks, span, bottom, width) {
     if (hasRoom) free = centre - half - 2;
     const ends = [mark.from, mark.to].map((at) => percent(place(span, at)));
     return h("g.mark", {},
+      h("rect.gap", { ...extent(span, mark), y: 20, height: bottom - 20 }),
       ends.map((x) => h("line", { x1: x, x2: x, y1: 20, y2: bottom })),
       hasRoom && h("svg", { x: percent(100 * centre / width) },
         h("rect.flag", { x: -half, width: 2 * half, height: 21, rx: 10.5 }),
@@ -72,12 +73,10 @@ export function lanes(members, marks, span, boxWidth, origin) {
     h("ul", { "aria-hidden": "true" }, members.map(({ name }) => h("li", { title: name }, name))),
     h("svg", { height: bottom + 22, role: "img", "aria-label": description.join(". ") },
       timeAxis(span, { top: TOP - 4, bottom, width }, origin),
-      h("g", {}, gaps.map((gap) =>
-        h("rect.gap", { ...extent(span, gap), y: 20, height: bottom - 20 }))),
+      h("g", {}, flags(gaps, span, bottom, width)),
       h("g", {}, shown.map((periods, at) => h("g", {},
         h("rect.track", { y: TOP + at * LANE, width: "100%", height: BAR, rx: 4 }),
-        periods.map((period) => bar(period, TOP + at * LANE, span, width))))),
-      h("g", {}, flags(gaps, span, bottom, width))));
+        periods.map((period) => bar(period, TOP + at * LANE, span, width)))))));
 }
 
 export const legend = () => h("ul.legend", {},

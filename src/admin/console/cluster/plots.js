@@ -9,7 +9,17 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 /** @import { Interval } from "./axis.js" */
 /** @typedef {{at: number, samples: Sample[]}} Point */
 /** @typedef {{name: string, tone: string, of: (samples: Sample[]) => number | null}} Series */
-/** @typedef {{title: string, least: number, show: (n: number) => string, series: Series[]}} Plot */
+/**
+ * The grid lines of an axis from the bottom up, and where a value lies on it, from 0 to 1.
+ * @typedef {{ticks: number[], share: (value: number) => number}} Scale
+ */
+/**
+ * @typedef {object} Plot
+ * @property {string} title
+ * @property {(values: number[]) => Scale} scale
+ * @property {(value: number) => string} show
+ * @property {Series[]} series
+ */
 
 const HEIGHT = 104;
 
@@ -37,14 +47,16 @@ function latency(title, kind) {
     { name: "median", tone: "first", of: median },
     { name: "p99", tone: "second", of: p99 },
   ];
-  return { title, least: 1, show: millis, series };
+  const show = (/** @type {number} */ ms) =>
+    (ms < 1000 ? millis(ms) : `${Number((ms / 1000).toFixed(1))} s`);
+  return { title, scale: logarithmic, show, series };
 }
 
 /** @type {Plot[]} */
 const PLOTS = [
   {
     title: "Requests per second",
-    least: 2,
+    scale: linear,
     show: (value) => (value < 10 ? String(Number(value.toFixed(1))) : grouped(value)),
     series: [
       { name: "reads", tone: "first", of: rate((sample) => sample.reads.calls) },
@@ -79,12 +91,28 @@ function pointsOf({ members }, span) {
 }
 
 /**
- * The next round number whose half is round too.
- * @param {number} value
+ * From 0 to a round number whose half is round too.
+ * @param {number[]} values
+ * @returns {Scale}
  */
-function ceiling(value) {
-  const power = 10 ** Math.floor(Math.log10(value));
-  return power * ([1, 2, 3, 4, 6, 8].find((digit) => digit * power >= value) ?? 10);
+function linear(values) {
+  const most = Math.max(2, ...values);
+  const power = 10 ** Math.floor(Math.log10(most));
+  const top = power * ([1, 2, 3, 4, 6, 8].find((digit) => digit * power >= most) ?? 10);
+  return { ticks: [0, top / 2, top], share: (value) => value / top };
+}
+
+/**
+ * Whole powers of ten, so that a median shows beside the p99 of an outage.
+ * @param {number[]} values
+ * @returns {Scale}
+ */
+function logarithmic(values) {
+  const log = (/** @type {number} */ value) => Math.log10(Math.max(value, 0.01));
+  const low = Math.floor(Math.min(0, ...values.map(log)));
+  const decades = Math.ceil(Math.max(1, ...values.map(log))) - low;
+  const ticks = Array.from({ length: decades + 1 }, (_, at) => 10 ** (low + at));
+  return { ticks, share: (value) => (log(value) - low) / decades };
 }
 
 /**
@@ -94,10 +122,10 @@ function ceiling(value) {
  * @param {Interval} span
  * @param {number} width
  */
-function figure({ title, least, show, series }, points, gaps, span, width) {
+function figure({ title, scale, show, series }, points, gaps, span, width) {
   const values = series.map(({ of }) => points.map(({ samples }) => of(samples)));
-  const top = ceiling(Math.max(least, ...values.flat().map((value) => value ?? 0)));
-  const y = (/** @type {number} */ value) => HEIGHT * (1 - value / top);
+  const { ticks, share } = scale(values.flat().filter((value) => value !== null));
+  const y = (/** @type {number} */ value) => HEIGHT * (1 - share(value));
   const distances = points.map(({ at }) => Math.abs(place(span, at) - 100 * (pointer ?? 1)));
   const chosen = distances.lastIndexOf(Math.min(...distances));
   const x = chosen >= 0 && pointer !== null && percent(place(span, points[chosen].at));
@@ -124,14 +152,14 @@ function figure({ title, least, show, series }, points, gaps, span, width) {
     })),
     h("svg", {
       height: HEIGHT + 20, role: "img", tabindex: 0,
-      "aria-label": `${title}, from 0 to ${show(top)}. The arrow keys choose a time.`,
+      "aria-label": `${title}. The arrow keys choose a time.`,
       onpointermove: point, onpointerdown: point, onpointerleave: leave, onblur: leave,
       onkeydown: step,
     },
     timeAxis(span, { top: 0, bottom: HEIGHT, width }),
-    [0, top / 2, top].map((value) => h("g", {},
+    ticks.map((value) => h("g", {},
       h("line.grid", { x2: "100%", y1: y(value), y2: y(value) }),
-      h("text.tick.value", { x: -6, y: y(value) + 4 }, value === 0 ? "0" : show(value)))),
+      h("text.tick.value", { x: -6, y: y(value) + 4 }, show(value)))),
     h("g", {}, gaps.filter((gap) => overlaps(span, gap)).map((gap) => {
       const end = percent(place(span, gap.to));
       return h("g.mark", {}, h("rect.gap", { ...extent(span, gap), height: HEIGHT }),

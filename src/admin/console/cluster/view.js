@@ -35,9 +35,8 @@ function stateOf({ report, silent_ms: silentMs, learner }, leads) {
   if (!report) return ["connecting", "warn"];
   if (!report.alive) return ["stalled", "bad"];
   if (report.shutting_down) return ["stopping", "warn"];
-  const role = learner ? "learner" : report.role;
-  if (!report.ready) return [`${role}, not ready`, "warn"];
-  return [role, leads ? "good" : "calm"];
+  if (!report.ready) return [learner ? "learner, not ready" : "not ready", "warn"];
+  return [learner ? "learner" : report.role, leads ? "good" : "calm"];
 }
 
 /**
