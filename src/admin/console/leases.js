@@ -36,8 +36,10 @@ import { pending, problem } from "./lib/widgets.js";
 
 const PAGE_LEASES = 100;
 const POLL_MS = 2000;
-/** Each lease takes a call. While the store is idle, only this many are read again in a poll. */
-const POLL_LEASES = 6;
+/** Each lease takes a call. While the store is idle, a poll reads this many again, */
+const POLL_LEASES = 4;
+/** and those that were last read this share of their time ago. */
+const STALE_SHARE = 0.5;
 /** A user who may not list leases sees those of this many keys in each permitted range. */
 const SCANNED_KEYS = 5000;
 const [KEYS_SHOWN, PLACES_SHOWN] = [3, 6];
@@ -127,7 +129,8 @@ async function load(may, params, old) {
   const staleness = (/** @type {Lease} */ lease) =>
     (performance.now() - lease.readAt) / Math.max(lease.grantedMs, 1);
   const kept = known.sort((one, other) => staleness(other) - staleness(one))
-    .filter((lease, rank) => rank >= POLL_LEASES && lease.revision === at);
+    .filter((lease, rank) => rank >= POLL_LEASES && staleness(lease) < STALE_SHARE)
+    .filter((lease) => lease.revision === at);
   const leases = new Map(kept.map((lease) => [lease.id, lease]));
   const due = shown.filter((id) => !leases.has(id));
   for (const lease of await Promise.all(due.map((id) => loadLease(id, may, at)))) {

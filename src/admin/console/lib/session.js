@@ -63,7 +63,7 @@ const loginForm = () => h("form.card.login", { key: "login", onsubmit: act(logIn
   h("h1", {}, "Log in"),
   h("p.faint", {}, login.hasExpired
     ? "The login has expired. Log in again to go on where you were."
-    : "This cluster has users. The console shows and changes what yours may."),
+    : "Authentication is on. The console has the permissions of your user."),
   h("label", {}, "User",
     h("input", { name: "name", value: login.name, autocomplete: "username", required: true })),
   h("label", {}, "Password", h("input", {
