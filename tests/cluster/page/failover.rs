@@ -138,6 +138,9 @@ async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
     cluster.member(frozen).freeze();
     cluster.client(first.id).surely_put("key", "value").await;
     browser.shows(".member.bad", "entr").await;
+    // A shorter silence may only be a late report.
+    let is_outage = r"return /unreachable for ([2-9]|\d\d)/.test(document.body.innerText)";
+    browser.until(is_outage, &[]).await;
     cluster.member(frozen).thaw();
     browser.shows(LANES, "follower, then unreachable, then").await;
     browser.counts(".member.bad", 0).await;
