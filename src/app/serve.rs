@@ -7,8 +7,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt;
-use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -215,13 +213,12 @@ impl Clients {
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime())?;
         let ClientListeners { first, more, metrics: for_metrics } = listeners;
-        let first = Endpoint { address: first, tls: security.clients.is_some() };
-        let mut incoming = Vec::new();
-        for Endpoint { address, tls } in [first].into_iter().chain(more) {
-            let slots = Connections::of_clients(&config.client_limits, metrics.clients.clone());
-            let limits = IntakeLimits::of_clients(&config.client_limits);
-            let plain = Incoming::new(&runtime, address, slots, limits, client_connection)?;
-            incoming.push(plain.with_tls("clients", security.clients.clone().filter(|_| tls))?);
+        let connections = Connections::of_clients(&config.client_limits, metrics.clients.clone());
+        let limits = IntakeLimits::of_clients(&config.client_limits);
+        let mut incoming = Incoming::new(&runtime, first, connections, limits, client_connection)?
+            .with_tls("clients", security.clients.clone())?;
+        for Endpoint { address, tls } in more {
+            incoming = incoming.with_listener(&runtime, address, tls)?;
         }
         let names = allowed_names(config);
         runtime.spawn(memory::give_back());
@@ -288,18 +285,17 @@ impl Clients {
     fn serve(
         runtime: Runtime,
         service: api::ClientService,
-        incoming: Vec<Incoming<ClientConnection>>,
+        incoming: Incoming<ClientConnection>,
         traces: Option<Tracer>,
     ) -> Result<Self, SystemError> {
         let (drain, drain_asked) = oneshot::channel();
         let (done, drained) = thread_channel::channel();
         let (end, ended) = oneshot::channel();
         let thread = start_thread("clients", move || {
-            let asked = async { drop(drain_asked.await) }.shared();
-            let serve = move |one| api::serve_http(service.clone(), one, asked.clone());
+            let asked = async { drop(drain_asked.await) };
             runtime.block_on(async {
                 tokio::select! {
-                    _ = join_all(incoming.into_iter().map(serve)) => {}
+                    () = api::serve_http(service, incoming, asked) => {}
                     Ok(()) = ended => {}
                 }
             });
