@@ -1,6 +1,5 @@
 //! The translation of settings as deployments write them.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::config::{AutoCompaction, BootstrapPolicy, LogFormat, RootPassword, member_id};
@@ -115,7 +114,7 @@ fn kubeadm_join_never_forms_a_cluster() {
         "{KUBEADM} --initial-cluster=cp0=https://10.0.0.9:2380,cp1=https://10.0.0.1:2380 \
          --initial-cluster-state=existing"
     ));
-    assert_eq!(config.join, ["10.0.0.9:2380".parse().expect("an address")]);
+    assert_eq!(url::join(&config.join), "10.0.0.9:2380");
     assert_eq!((config.bootstrap, config.node_id_is_auto), (BootstrapPolicy::Never, true));
 }
 
@@ -264,10 +263,13 @@ fn refusals_name_the_setting_and_the_reason() {
         ("--election-timeout=1s", "--election-timeout=\"1s\": expected a whole number"),
         ("--initial-cluster-state=existing", "names no other to join"),
         ("--initial-cluster-state=old", "new or existing"),
-        (&format!("--name d {THREE}"), "it lacks this member"),
+        (format!("--name d {THREE}").as_str(), "it lacks this member"),
         ("--bcrypt-cost=2", "(from --bcrypt-cost)"),
         (https, "RAFT_TLS_CERT_FILE beside it"),
-        (&format!("{https} --cert-file=/c --key-file=/k --client-cert-auth"), "--trusted-ca-file"),
+        (
+            format!("{https} --cert-file=/c --key-file=/k --client-cert-auth").as_str(),
+            "--trusted-ca-file",
+        ),
         ("ALLOW_NONE_AUTHENTICATION=no", "ETCD_ROOT_PASSWORD must be set"),
         ("ETCD_START_FROM_SNAPSHOT=yes", "RAFT_RESTORE"),
         ("--config-file=/no/file", "--config-file=\"/no/file\": cannot be read"),
@@ -364,11 +366,11 @@ fn table_names_each_flag_once_and_only_known_variables() {
 
 #[test]
 fn docs_contain_the_table() {
-    let mut table = "| flag | becomes |\n|---|---|\n".to_owned();
-    for row in flags::TABLE {
+    let rows = flags::TABLE.iter().map(|row| {
         let names: Vec<String> = row.flags().map(|flag| format!("`--{}`", flag.name)).collect();
-        writeln!(table, "| {} | {} |", names.join(", "), row.treatment).expect("written");
-    }
+        format!("| {} | {} |\n", names.join(", "), row.treatment)
+    });
+    let table = format!("| flag | becomes |\n|---|---|\n{}", rows.collect::<Vec<_>>().concat());
     let docs = include_str!("../../docs/etcd-flags.md");
     assert!(docs.ends_with(&table), "docs/etcd-flags.md must end with:\n{table}");
 }

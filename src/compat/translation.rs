@@ -182,7 +182,11 @@ impl Translation {
         if let Some(level) = self.is_on("debug").then(|| "debug".to_owned()).or(level) {
             self.set("RAFT_LOG", level);
         }
-        let logger = self.text("logger").map(|name| if name == "zap" { "json" } else { "text" });
+        let logger = self.parse("logger", |name| match name {
+            "zap" => Ok("json"),
+            "capnslog" => Ok("text"),
+            _ => Err("zap or capnslog".to_owned()),
+        });
         let format = self.parse("log-format", |format| match format {
             "json" => Ok("json"),
             "console" => Ok("text"),
