@@ -88,11 +88,6 @@ pub async fn in_time<T>(
     }
 }
 
-/// Says loudly that a test could not be made here.
-pub fn ignored(why: &str) {
-    eprintln!("IGNORED: {why}");
-}
-
 /// A loopback port that is free now. Below the range from which the system takes the ports of
 /// outgoing connections, so that none of those takes it while a member is down.
 pub fn free_port() -> u16 {
