@@ -86,7 +86,7 @@ impl Code {
                 TokenTree::Ident(name) => match (before.as_str(), self.paths.last_mut()) {
                     ("name::", Some(path)) => path.segments.push(name.to_string()),
                     ("." | "name.", _) => {
-                        self.add(vec![String::new(), name.to_string()], None, name)
+                        self.add(vec![String::new(), name.to_string()], None, name);
                     }
                     _ => self.add(vec![name.to_string()], None, name),
                 },

@@ -20,6 +20,7 @@ const RAFT_CHANGES: &[&str] = &["raft::membership::change"];
 /// The requests that a node takes, and its replies.
 const NODE_HANDLE: &[&str] = &[
     "node::client::handle",
+    "node::clock",
     "node::error",
     "node::startup",
     "node::status",

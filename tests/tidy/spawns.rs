@@ -3,12 +3,14 @@
 use crate::code::{self, Code, Path};
 use crate::tree::{Finding, Tree};
 
-/// The wiring, and the code that starts a task for each connection or a thread for the wiring.
-const ALLOWED: [&str; 5] = [
+/// The wiring, and the code that starts a task for each connection or batch of reads, or a thread
+/// for the wiring.
+const ALLOWED: [&str; 6] = [
     "src/app/",
     "src/embed/",
     "src/net/listener/",
     "src/api/pipeline/http_server.rs",
+    "src/node/client/read_batcher.rs",
     "src/platform/threads.rs",
 ];
 
