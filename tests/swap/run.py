@@ -106,7 +106,7 @@ class Writer(threading.Thread):
         keys = (f"/app/written/{number}" for number in itertools.count())
         for port in itertools.cycle(self.ports):
             try:
-                client = Client(port, "app", timeout=2)
+                client = Client(port, "app")
                 while not self.stopped.is_set():
                     key = next(keys)
                     self.acknowledged.append((key, client.put(key, key), time.monotonic()))
