@@ -52,7 +52,7 @@ use super::tasks::{
 };
 use super::{authentication, exit};
 
-/// Most long lists that wait to be sorted or freed.
+/// Maximum long lists that wait to be sorted or freed.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
 /// What the consensus thread needs to communicate with the peers.
@@ -247,15 +247,7 @@ impl Clients {
             operations = operations.awaiting_root();
             runtime.spawn(operations.clone().create_root(password));
         }
-        runtime.spawn(operations.leases().clone().run());
-        runtime.spawn(operations.watches().clone().run());
-        runtime.spawn(operations.health().clone().run());
-        runtime.spawn(operations.clone().keep_alarms());
-        runtime.spawn(operations.clone().delete_abandoned_keys());
-        runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms, host));
-        if let Some(retention) = retention(config) {
-            runtime.spawn(operations.clone().compact_automatically(retention));
-        }
+        start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         backups::start(&runtime, config, &operations, metrics);
         scrub::start(config, &handle, metrics)?;
@@ -332,6 +324,18 @@ impl Clients {
         // An error means that they have ended already.
         let _ = self.end.send(());
         drop(self.thread.join());
+    }
+}
+
+fn start_server_tasks(runtime: &Runtime, config: &Config, operations: &server::Server, host: Host) {
+    runtime.spawn(operations.leases().clone().run());
+    runtime.spawn(operations.watches().clone().run());
+    runtime.spawn(operations.health().clone().run());
+    runtime.spawn(operations.clone().keep_alarms());
+    runtime.spawn(operations.clone().delete_abandoned_keys());
+    runtime.spawn(compare_data(operations.clone(), config.corrupt_check_interval_ms, host));
+    if let Some(retention) = retention(config) {
+        runtime.spawn(operations.clone().compact_automatically(retention));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The way of a request from a client's connection to its handler.
+//! The path of a request from a client's connection to its handler.
 //!
 //! 1. `http_server` runs hyper, which calls the `service` for each request.
 //! 2. The `service` reserves memory. Requests that a browser may have sent pass `origin`.

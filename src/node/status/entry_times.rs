@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_were_replaced_are_forgotten() {
+    fn times_of_replaced_entries_are_dropped() {
         let times = EntryTimes::new(true);
         times.writing(&batch(1, 1..=3));
         times.writing(&batch(2, 4..=5));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_nothing_is_noted_unasked() {
+    fn times_are_bounded_and_recorded_only_when_enabled() {
         let times = EntryTimes::new(true);
         for number in 1..=BATCHES_MAX as u64 + 1 {
             times.writing(&batch(number, number..=number));

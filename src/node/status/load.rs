@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_samples_are_kept_and_only_new_ones_are_given() {
+    fn history_keeps_latest_samples_and_returns_only_new_ones() {
         let history = LoadHistory::default();
         assert_eq!((history.latest_ms(), history.after(0)), (0, vec![]));
         history.add(samples(1..=1000));
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_back_replaces_what_it_repeats() {
+    fn samples_are_replaced_when_the_clock_goes_back() {
         let (own, seen) = (LoadHistory::default(), LoadHistory::default());
         own.add(samples(1..=100));
         seen.add(own.after(0));

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_as_the_log_says_and_called_as_they_say() {
+    fn members_follow_log_and_published_names() {
         let members = Members::new(Vec::new());
         members.introduce(id(2), "two".to_owned(), "two:2379".to_owned());
         let mut config = Configuration::of_voters([id(1)]);

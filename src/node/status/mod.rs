@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_seen_and_wakes_nobody() {
+    fn index_change_updates_status_without_waking_watchers() {
         let leads = Status::leading(NodeId::new(1).expect("positive"));
         let (published, mut seen) = watch::channel(Arc::new(leads.clone()));
         let written = Status { commit: Index(9), applied: Index(8), ..leads };

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_flaps_fills_no_log() {
+    fn flapping_member_does_not_flood_the_log() {
         let lines = lines_of(|reporter, now| {
             let (led, asks) = (at(Role::Follower, 7, Some(1)), at(Role::PreCandidate, 7, None));
             let alone = at(Role::Follower, 7, None);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hand_over_reads_as_two_terms() {
+    fn leadership_transfer_is_reported_as_two_terms() {
         let lines = lines_of(|reporter, now| {
             let from = NodeId::new(3).expect("positive");
             reporter.notice(Notice::HigherTerm { from, term: Term(2) }, now);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_writes_is_from_the_last_contact_to_the_first_commit() {
+    fn write_gap_spans_last_contact_to_first_commit() {
         let timeline = Timeline::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_time_without_leader_is_logged_at_intervals_and_its_end_too() {
+    fn leaderless_period_is_logged_periodically_and_at_its_end() {
         let lines = lines_of(|reporter, now| {
             for second in 0..100 {
                 reporter.tick(Term(4), now + Duration::from_secs(second));

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_is_told_of_once_and_given_up_when_it_has_been_calm() {
+    fn timeout_change_is_logged_once_and_resets_when_calm() {
         let mut report = TimeoutReport::new(Duration::from_millis(5));
         assert!((report.report(30, 60) - 0.15).abs() < 1e-9);
         assert_eq!(report.class, Class::Configured);
