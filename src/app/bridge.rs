@@ -57,7 +57,7 @@ impl DriverInbox {
         host: Host,
     ) -> Self {
         let (advice, round_trips) = (Arc::new(advice), Arc::new(round_trips));
-        Self { events, members, directories, rejections, advice, round_trips, host }
+        Self { events, members, directories, rejections, advice, host, round_trips }
     }
 
     /// The files of `store`, which report to the same driver.

@@ -91,11 +91,7 @@ impl Consensus {
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(Builder::new_current_thread())?;
-        let counts = driver.metrics.peers.clone();
-        let connections = Connections::new("peers", ConnectionLimits::of_process().peers, counts);
-        let limits = IntakeLimits::PEERS;
-        let incoming = Incoming::new(&runtime, listener, connections, limits, peer_connection)?
-            .with_tls("peers", security.peers.clone())?;
+        let incoming = peer_port(&runtime, listener, &driver.metrics, security)?;
         let transport_config = transport_config(config, &driver.identity, &network, security);
         let (advice, host) = (Advice::new(config), network.host.clone());
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
@@ -170,6 +166,18 @@ impl Consensus {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+fn peer_port(
+    runtime: &Runtime,
+    listener: TcpListener,
+    metrics: &Metrics,
+    security: &Security,
+) -> Result<Incoming<PeerConnection>, SystemError> {
+    let slots = ConnectionLimits::of_process().peers;
+    let connections = Connections::new("peers", slots, metrics.peers.clone());
+    Incoming::new(runtime, listener, connections, IntakeLimits::PEERS, peer_connection)?
+        .with_tls("peers", security.peers.clone())
 }
 
 /// The settings of the transport.

@@ -2,7 +2,7 @@
 //! anything changes. Then the data directory is read, and then the threads are started, beginning
 //! with those for the disk.
 
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, RwLock};
 
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
@@ -66,6 +66,7 @@ impl Node {
         Self::start_from(config, &bootstrap, &security, host)
     }
 
+    #[allow(clippy::too_many_lines, reason = "both ends of each channel are in one place")]
     pub(super) fn start_from(
         config: &Config,
         bootstrap: &Bootstrap,
@@ -139,19 +140,14 @@ impl Node {
             large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
-        let calls = Arc::new(OnceLock::new());
-        let (snapshots, peer_calls) = (recovered.snapshots, Arc::clone(&calls));
-        let network = Network {
-            messages,
-            snapshots,
-            directories,
-            survey,
-            peer_calls,
-            left,
+        let (snapshots, peer_calls, host) = (recovered.snapshots, Arc::default(), host.clone());
+        let links = ClientLinks {
+            peer_calls: Arc::clone(&peer_calls),
+            replies: callers,
             host: host.clone(),
         };
+        let network = Network { messages, snapshots, directories, survey, peer_calls, left, host };
         let consensus = Consensus::start(config, peers, &handle, network, driver, security)?;
-        let links = ClientLinks { peer_calls: calls, replies: callers, host: host.clone() };
         let clients = Clients::start(config, clients, &handle, &metrics, links, security)?;
         Ok(Self { handle, verdict, metrics, clients, consensus, workers })
     }

@@ -338,7 +338,7 @@ impl Survey {
 fn log_wait(formation: Formation, missing: &[NodeId]) {
     match formation {
         Formation::Majority | Formation::Immediate => {
-            info!("this member is empty, and waits for its peers to answer")
+            info!("this member is empty, and waits for its peers to answer");
         }
         Formation::All => warn!(
             missing = list(missing),

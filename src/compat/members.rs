@@ -86,13 +86,13 @@ fn initial_cluster(
     const ADVERTISE: &str = "initial-advertise-peer-urls";
     let advertised = translation.urls(ADVERTISE).unwrap_or_default();
     let advertised: Vec<Url> = advertised.into_iter().map(Url::dialable).collect();
-    let mut listed = translation.parse("initial-cluster", parse_members).unwrap_or_default();
+    let mut entries = translation.parse("initial-cluster", parse_members).unwrap_or_default();
     // As in etcd, the flag's default stands for this member alone, whatever its name.
-    if listed == [("default".to_owned(), Url::http("localhost", PEER_PORT))] {
-        listed.clear();
+    if entries == [("default".to_owned(), Url::http("localhost", PEER_PORT))] {
+        entries.clear();
     }
     let mut members: Vec<(String, Url)> = Vec::new();
-    for (member, url) in listed {
+    for (member, url) in entries {
         if members.iter().any(|(known, _)| *known == member) {
             let remark = format!(": a member has one peer URL, so {url} is ignored");
             translation.warn("initial-cluster", &remark);

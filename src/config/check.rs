@@ -32,6 +32,7 @@ const RESPONSE_MEMORY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 30;
 const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
 /// The whole configuration; `None` only if a fault was noted.
+#[allow(clippy::too_many_lines, reason = "one line for each field")]
 pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Config> {
     // Everything is read before the first `?`, so that all faults are reported at once.
     let identity = identity(reader);

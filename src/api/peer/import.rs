@@ -68,7 +68,7 @@ fn encode(state: ImportState) -> wire::ImportState {
         address: member.address,
         learner: member.is_learner,
     };
-    let (cluster, last, stage) = match state {
+    let (cluster, last, progress) = match state {
         ImportState::Offered(Offer { cluster_id, member_id, last, is_candidate }) => {
             let offer = wire::ImportOffer { etcd_id: member_id, candidate: is_candidate };
             (cluster_id, last, Stage::Offer(offer))
@@ -79,7 +79,7 @@ fn encode(state: ImportState) -> wire::ImportState {
         }
     };
     let last = Some(wire::EntryId { term: last.term, index: last.index });
-    wire::ImportState { cluster, last, stage: Some(stage) }
+    wire::ImportState { cluster, last, stage: Some(progress) }
 }
 
 fn decode(state: wire::ImportState) -> Result<ImportState, Status> {

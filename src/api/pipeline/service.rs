@@ -55,10 +55,6 @@ fn budget(bytes: usize, metrics: RequestMetrics) -> Arc<FairBudget> {
     Arc::new(FairBudget::new(bytes, bytes / 2).counted_in(metrics.memory_bytes, metrics.refused))
 }
 
-fn refusal(status: Status) -> Box<Response<Body>> {
-    Box::new(status.into_http())
-}
-
 /// The name of a call in JSON, such as `kv/put`, if `path` is that of one.
 fn json_call(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
@@ -145,9 +141,10 @@ impl ClientService {
         let delivery = if route == Route::Http {
             BodyDelivery::http(arrival)
         } else {
-            let encoding = Encoding::take(request.headers_mut()).map_err(refusal)?;
+            let encoding = Encoding::take(request.headers_mut())
+                .map_err(|status| Box::new(status.into_http()))?;
             let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
-            check_metadata(header_bytes, budget).map_err(refusal)?;
+            check_metadata(header_bytes, budget).map_err(|status| Box::new(status.into_http()))?;
             // A compressed message may cost the client next to nothing.
             keeps_message |= encoding == Encoding::Gzip;
             BodyDelivery::grpc(arrival, encoding, bytes_max)
@@ -195,7 +192,7 @@ pub(super) fn route<B>(
     if connection.is_some_and(ClientConnection::is_probe) && path != "/grpc.health.v1.Health/Check"
     {
         let why = "this connection serves health checks only";
-        return Err(refusal(Status::permission_denied(why)));
+        return Err(Box::new(Status::permission_denied(why).into_http()));
     }
     let has_grpc_type = has_grpc_type(headers);
     let is_grpc = has_grpc_type && request.version() == Version::HTTP_2;
@@ -215,14 +212,11 @@ fn check_metadata(bytes: usize, budget: &FairBudget) -> Result<(), Status> {
     Err(Status::resource_exhausted(why))
 }
 
-fn no_memory(route: Route) -> Box<Response<Body>> {
+fn no_memory(route: Route) -> Response<Body> {
     if route == Route::Http {
-        return Box::new(origin::refusal(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!("{NO_MEMORY}\n"),
-        ));
+        return origin::refusal(StatusCode::SERVICE_UNAVAILABLE, format!("{NO_MEMORY}\n"));
     }
-    refusal(Status::resource_exhausted(NO_MEMORY))
+    Status::resource_exhausted(NO_MEMORY).into_http()
 }
 
 /// For callers that know only services of tower. The connection may be in the extensions.

@@ -79,7 +79,8 @@ impl<V: Liveness> KeyMap<V> {
         }
     }
 
-    /// Removes `key`, and returns its value. That must not be live at any revision that is still read.
+    /// Removes `key`, and returns its value. That must not be live at any revision that is still
+    /// read.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let key = Key::new(key);
         let found = self.leaves.range_mut::<Key, _>(&key..).next();

@@ -9,7 +9,7 @@
 //! - h2 also closes a connection at its 101st empty DATA frame. Those are dropped.
 //!
 //! It also prices the frames that cost the sender nothing, such as pings and resets, in bytes of
-//! responses. An ordinary client's responses pay for its frames; `flood_control` handles the others.
+//! responses. An ordinary client's responses pay for its frames; `flood_control` has the rest.
 
 use std::io;
 use std::mem;

@@ -139,6 +139,7 @@ impl Host {
 }
 
 impl Drop for Host {
+    #[allow(clippy::print_stderr, reason = "a failed test shows the log")]
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().ok();

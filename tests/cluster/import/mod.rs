@@ -208,9 +208,9 @@ async fn kill_under_writers(members: usize) {
             let found = find(key).map(|kv| (kv.mod_revision, kv.lease));
             assert_eq!(found, Some((*revision, LEASE)), "{key}");
         }
-        let writes = i64::try_from(kvs.len() - 1).expect("few");
+        let applied = i64::try_from(kvs.len() - 1).expect("few");
         let counter = find("app/counter").expect("the counter");
-        assert_eq!((counter.version, revision), (writes, writes + 1), "nothing else was applied");
+        assert_eq!((counter.version, revision), (applied, applied + 1), "nothing else was applied");
     }
 }
 

@@ -488,8 +488,8 @@ fn apply<D: Disk, T>(
                 term = id.term.0,
                 reason = %source,
                 "apply halted: a committed entry is not understood by this version. Start the \
-                 release that wrote it, or a later one, on this member: it resumes at that entry. Until \
-                 then it serves no clients, and counts in quorums"
+                 release that wrote it, or a later one, on this member: it resumes at that entry. \
+                 Until then it serves no clients, and counts in quorums"
             );
             halted_before = Some(id.index);
         }
