@@ -112,7 +112,7 @@ fn unavailable(body: &str) -> (StatusCode, String) {
 }
 
 #[tokio::test]
-async fn a_healthy_member_says_so_everywhere() {
+async fn all_probes_pass_on_a_healthy_member() {
     let routes = routes(|_| {});
     assert_eq!(get(&routes, "/health").await, ok(r#"{"health":"true","reason":""}"#));
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"));
@@ -184,7 +184,7 @@ async fn an_alarm_shows_until_it_is_excluded() {
 }
 
 #[tokio::test]
-async fn a_member_on_its_way_out_is_alive_and_not_ready() {
+async fn stopping_member_is_live_and_not_ready() {
     let routes = routes(|status| status.shutting_down = true);
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"));
     let failed = "[-]started failed: shutting down\n\n";
@@ -246,7 +246,7 @@ async fn status_is_json_for_the_page() {
 }
 
 #[tokio::test]
-async fn the_page_may_ask_nobody_but_its_own_member() {
+async fn content_security_policy_allows_only_the_own_origin() {
     let routes = routes(|_| {});
     let request = Request::builder().uri("/").body(Body::empty()).expect("a valid request");
     let response = routes.oneshot(request).await.expect("infallible");

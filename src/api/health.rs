@@ -18,13 +18,14 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::node::{self, Handle};
 use crate::server::HealthMonitor;
 
-/// Most watches on the peer port. They run on the consensus thread, and any host may open them.
+/// Maximum number of watches on the peer port. They run on the consensus thread, and any host may
+/// open them.
 const PEER_WATCHES_MAX: usize = 256;
 
 /// Known to a preferred leader only, for `Check`: it is ready, and expects no transfer to itself.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
-/// What a caller asks, by the name of a service.
+/// The subject of a health check, by its service name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
     /// `""`: is the member alive?
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_tells_changes_of_the_verdict_alone() {
+    fn health_watch_reports_only_changes() {
         let statuses = [false, false, true, true, false].map(|ready| status(ready, false));
         let told = [NOT_SERVING, SERVING, NOT_SERVING].to_vec();
         assert_eq!(watched(Question::Ready, &statuses), (told, false));

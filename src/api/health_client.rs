@@ -35,10 +35,6 @@ pub enum HealthCheckError {
 }
 
 /// Whether the node at `addr` says that `service` is healthy.
-///
-/// # Errors
-///
-/// [`HealthCheckError`] if the node does not say.
 pub async fn health(
     dialer: &Dialer,
     addr: &HostPort,

@@ -17,7 +17,7 @@ use super::error::StartError;
 /// The instruction for data of a later release.
 const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 
-/// What the instructions depend on.
+/// The configuration on which the instructions depend.
 #[derive(Clone, Debug)]
 pub(super) struct Advice {
     id: NodeId,
@@ -59,7 +59,7 @@ impl Advice {
         }
     }
 
-    /// What is wrong with the disk, and what to do.
+    /// The cause and the remedy for a storage error.
     pub(super) fn on_storage(&self, error: &storage::Error) -> String {
         let directory = self.directory.display();
         let what_to_do = match error {
@@ -95,7 +95,7 @@ impl Advice {
         format!("{error}. {what_to_do}")
     }
 
-    /// What to do about a damaged directory. It is never repaired in place: the damaged part may
+    /// The remedy for a damaged directory. It is never repaired in place: the damaged part may
     /// contain acknowledged entries and the member's votes.
     fn damaged(&self) -> String {
         if self.others.is_empty() {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_knows_no_other_is_told_so() {
+    fn advice_mentions_missing_peer_addresses() {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
         let text = advice("2=node2:5001").on_start(&StartError::Storage(error));

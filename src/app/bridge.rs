@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_turns_out_damaged_while_it_is_sent_is_reported() {
+    fn damage_found_while_sending_a_snapshot_is_reported() {
         let (disk, store, meta) = new_member();
         let mut writer = store.create(&meta).expect("room");
         writer.write(&[7; 1000]).expect("room");
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_broken_transfer_is_freed_off_the_event_loop() {
+    fn partial_snapshot_is_freed_off_the_event_loop() {
         let (disk, store, meta) = new_member();
         let files = SnapshotFiles { store, events: mpsc::channel(1).0 };
         let before = disk.names();
@@ -394,7 +394,7 @@ mod tests {
 
     /// The leader dies after the last piece, and the next one sends all of the data again.
     #[test]
-    fn a_snapshot_whose_sender_is_gone_before_it_is_durable_leaves_no_file() {
+    fn aborted_snapshot_transfer_leaves_no_file() {
         let (disk, store, meta) = new_member();
         let files = SnapshotFiles { store, events: mpsc::channel(1).0 };
         let before = disk.names();

@@ -59,7 +59,7 @@ pub enum StartError {
     File {
         /// The variable.
         variable: &'static str,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
     /// The system gives no more threads or sockets.
@@ -144,7 +144,7 @@ pub enum RestoreError {
     File {
         /// Its path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: backup::Error,
     },
     /// The file is intact, but its content is not a valid store.
@@ -152,7 +152,7 @@ pub enum RestoreError {
     Content {
         /// Its path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: SnapshotError,
     },
     /// The first start with a file was interrupted, and the variable now names another file or

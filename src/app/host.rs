@@ -1,4 +1,4 @@
-//! What differs between a member that owns its process, and one that is embedded in another
+//! The differences between a member that owns its process, and one that is embedded in another
 //! program.
 
 use tokio::sync::mpsc;

@@ -33,10 +33,6 @@ static LOG: OnceLock<Buffer> = OnceLock::new();
 static AUDIT: OnceLock<Buffer> = OnceLock::new();
 
 /// Starts the log of the process.
-///
-/// # Errors
-///
-/// The system gives no thread for it.
 pub fn start(config: &Config) -> Result<(), SystemError> {
     let buffer = LOG.get_or_init(Buffer::default);
     start_thread("log", || buffer.write_out(&mut io::stderr()))?;
@@ -245,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_left() {
+    fn full_output_takes_a_partial_write() {
         let mut out = Narrow { room: 7, taken: Vec::new() };
         assert_eq!(write_most(&mut out, b"one\ntwo\n"), 7);
         assert_eq!(write_most(&mut out, b"three\n"), 0);
@@ -271,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_begins_again_gets_no_second_writer() {
+    fn restarted_node_reuses_the_audit_writer() {
         let begin = || {
             let (held, open) = mpsc::channel();
             let writer = StandingWriter { open, out: mpsc::channel().0 };
@@ -284,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_stands_still_delays_nobody() {
+    fn blocked_writer_does_not_block_logging() {
         let buffer: &'static Buffer = Box::leak(Box::default());
         let (open, opened) = mpsc::channel();
         let (out, written) = mpsc::channel();

@@ -33,8 +33,8 @@
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |
 //! | `ResponseMemory::cancel_stalled` | cancels responses that their clients do not read |
-//! | `server::Overview` | collects the status of all members for the status page |
-//! | `tasks::load::sample` | samples the load from clients, for the status page |
+//! | `server::Overview` | collects the status of all members for the console |
+//! | `tasks::load::sample` | samples the load from clients, for the console |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
 //! | `publish`, `tasks::memory::give_back` | publishes this member's name and address; returns freed memory to the system |
 //! | `create_root` | turns authentication on in a new cluster, if there is a root password |

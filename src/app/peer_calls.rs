@@ -1,4 +1,4 @@
-//! Calls between members outside of Raft: lease requests, and reports for the status page.
+//! Calls between members outside of Raft: lease requests, and reports for the console.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -55,7 +55,7 @@ use super::{authentication, exit};
 /// Maximum long lists that wait to be sorted or freed.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
-/// What the consensus thread needs to communicate with the peers.
+/// The consensus thread's means to communicate with the peers.
 pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) snapshots: SnapshotStore<RealDisk>,
@@ -68,7 +68,7 @@ pub(super) struct Network {
     pub(super) host: Host,
 }
 
-/// What connects the threads of the client port with the rest of the node, besides its handle.
+/// The links from the client threads to the rest of the node, besides its handle.
 pub(super) struct ClientLinks {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
@@ -374,7 +374,7 @@ fn response_memory(config: &Config) -> Result<server::ResponseMemory, SystemErro
     Ok(server::ResponseMemory::new(config.response_memory_bytes, work))
 }
 
-/// What requests to the peer port know of their connection.
+/// The connection info of requests to the peer port.
 pub(super) fn peer_connection(
     stream: &TcpStream,
     slot: &ConnectionSlot,
@@ -384,7 +384,7 @@ pub(super) fn peer_connection(
     PeerConnection { address, certificate, has_secret: false, member_streams }
 }
 
-/// What requests to the client port know of their connection.
+/// The connection info of requests to the client port.
 fn client_connection(
     stream: &TcpStream,
     slot: &ConnectionSlot,

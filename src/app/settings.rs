@@ -24,7 +24,7 @@ pub(super) const VERSIONS: admin::Versions = admin::Versions {
     storage: api::STORAGE_VERSION,
 };
 
-/// Most requests of clients that wait for the driver.
+/// Maximum number of requests of clients that wait for the driver.
 pub(super) const REQUESTS_MAX: usize = 16 * 1024;
 
 /// How long a request waits for its outcome, as in etcd.
@@ -38,7 +38,7 @@ const LOG_LAGGING_FACTOR: usize = 8;
 /// No snapshot is made while the log is smaller than this.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 16 << 20;
 
-/// Under any memory limit, so many bytes of writes may be in progress.
+/// The minimum budget for writes in progress, under any memory limit.
 const WRITE_MEMORY_BYTES_MIN: u64 = 2 << 20;
 
 /// How often the remaining time of a long lease is recorded in the log, as in etcd.

@@ -174,7 +174,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_mins(1);
 
     #[test]
-    fn a_part_that_a_disk_holds_up_is_named_and_not_waited_for() {
+    fn hung_thread_is_named_and_not_awaited() {
         let (release, held) = channel::<()>();
         let wait_for_release = move || held.recv_timeout(PATIENCE).unwrap_or_default();
         let hung: Part = ("hung", Box::new(wait_for_release));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_word_on_leadership_is_what_is_known() {
+    fn stop_logs_the_known_leader() {
         let two = NodeId::new(2);
         let said = |led, leader| parting(led, leader).unwrap_or_else(|said| said);
         assert_eq!(said(true, two), "leadership handed over to member 2");

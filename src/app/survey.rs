@@ -47,7 +47,7 @@ const LATEST: Index = Index(u64::MAX);
 /// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
 pub(super) type Rejection = (NodeId, Option<PeerRejection>);
 
-/// What the task needs of the start.
+/// The inputs of the survey task.
 pub(super) struct SurveyParts {
     settings: Settings,
     disk: RealDisk,

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_replaces_nobody_any_more() {
+    fn unused_raft_replaces_gets_a_warning() {
         let config = config_of(&[
             ("RAFT_JOIN", "node1:5001"),
             ("RAFT_NODE_ID", "4"),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_those_of_the_log() {
+    fn addresses_in_the_log_take_precedence() {
         let config = config_of(&[("RAFT_PEERS", "1=node1:5001,2=node2:5001")]);
         let mut membership = Configuration::of_voters([id(1), id(2)]);
         assert_eq!(variables(&config, &membership), [""; 0]);

@@ -36,7 +36,7 @@ pub(super) fn open_disk(data_dir: &Path) -> Result<RealDisk, StartError> {
     Ok(disk)
 }
 
-/// What the threads need.
+/// The inputs of the worker threads.
 pub(super) struct WorkersParts {
     pub(super) wal: Wal<RealDisk>,
     pub(super) snapshots: SnapshotStore<RealDisk>,

@@ -76,7 +76,7 @@ fn all(store: &Store) -> Vec<KeyValue> {
 }
 
 #[test]
-fn a_file_is_whole_pages_and_the_same_however_it_is_made() {
+fn export_is_deterministic_and_page_aligned() {
     for size in [0, 1, 3000] {
         let machine = filled(size);
         let file = exported(&machine, usize::MAX);
@@ -86,7 +86,7 @@ fn a_file_is_whole_pages_and_the_same_however_it_is_made() {
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn export_and_import_round_trip() {
     for size in [0, 1, 60, 3000] {
         let mut machine = filled(size);
         for deleted_last in [false, true] {
@@ -117,7 +117,7 @@ fn what_is_written_is_read_again() {
 }
 
 #[test]
-fn users_and_roles_are_those_of_the_file() {
+fn users_and_roles_are_imported() {
     let mut machine = filled(3);
     let name = |name: &str| name.to_owned();
     let permission =
@@ -145,7 +145,7 @@ fn users_and_roles_are_those_of_the_file() {
 }
 
 #[test]
-fn what_etcd_wrote_is_read() {
+fn backup_of_etcd_is_imported() {
     let content = Content::check(OF_ETCD).expect("a sound file");
     assert_eq!((content.revision, content.leases, content.users), (8, 1, 0));
     let store = imported(OF_ETCD).expect("a store");
@@ -290,7 +290,7 @@ fn compressed_file_is_named() {
 
 /// A file may have been manipulated.
 #[test]
-fn no_bytes_with_a_right_hash_make_it_panic() {
+fn corrupt_file_with_valid_hash_does_not_panic() {
     let small = exported(&filled(60), 100);
     let ends = [&OF_ETCD[..OF_ETCD.len() - 32], &small];
     let mut state = 1_u64;

@@ -21,7 +21,7 @@ const LOG: &str = "RAFT_LOG";
 const RUST_LOG: &str = "RUST_LOG";
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// What the environment contains for this program.
+/// This program's variables in the environment.
 #[derive(Default)]
 pub(super) struct Environment {
     /// The known variables that are set.

@@ -10,9 +10,9 @@ const SHOWN_CHARS_MAX: usize = 120;
 pub struct Fault {
     /// The variable's name.
     pub variable: String,
-    /// What it is set to.
+    /// The value.
     pub value: String,
-    /// What it should have been.
+    /// The expected form.
     pub expected: String,
     /// Whether it was not set: it clashes, by its default, with something that is set.
     pub is_default: bool,

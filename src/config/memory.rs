@@ -29,7 +29,7 @@ impl MemoryLimit {
         self.0.is_some_and(|bytes| bytes < FULL_BYTES)
     }
 
-    /// What a budget of `full` becomes under this limit: at least `least`.
+    /// Scales a budget of `full` to this limit, but not below `least`.
     pub(crate) fn scale(self, full: u64, least: u64) -> u64 {
         let limit = self.0.unwrap_or(FULL_BYTES).min(FULL_BYTES);
         let scaled = u128::from(full) * u128::from(limit) / u128::from(FULL_BYTES);

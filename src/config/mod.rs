@@ -142,7 +142,7 @@ pub struct Config {
     pub election_timeout_max_ms: u64,
     /// Whether this member asks for leadership (`RAFT_PREFERRED_LEADER`).
     pub preferred_leader: bool,
-    /// What the defaults of the quota and of all budgets follow (`RAFT_MEMORY_LIMIT_BYTES`).
+    /// The limit from which the default quota and budgets derive (`RAFT_MEMORY_LIMIT_BYTES`).
     pub memory_limit: MemoryLimit,
     /// Data size in bytes past which writes are refused (`RAFT_QUOTA_BYTES`).
     pub quota_bytes: u64,
@@ -373,7 +373,7 @@ impl Reader {
         }
     }
 
-    /// What `name` is set to, or else its fixed default.
+    /// The value of `name`, or else its fixed default.
     fn raw(&self, name: &str) -> Option<String> {
         self.figment.extract_inner(name).ok()
     }

@@ -43,7 +43,7 @@ fn is_service_url(value: &str) -> bool {
         .is_some_and(|(scheme, _)| PROTOCOLS.contains(&scheme.to_ascii_uppercase().as_str()))
 }
 
-/// What is expected instead of the unknown variable `name`.
+/// The suggestion for the unknown variable `name`.
 pub(super) fn hint(name: &str) -> String {
     // The common prefix would make all names look alike.
     let bare = |name: &'static str| &name[PREFIX.len()..];

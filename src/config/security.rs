@@ -144,7 +144,7 @@ fn peer_identity(raw: &str) -> Result<PeerIdentity, String> {
     }
 }
 
-/// What both ports have in common; nothing without a certificate.
+/// The settings that both ports have; none without a certificate.
 fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
     let min_version = reader.get(names.min_version, value::tls_version);
     let allowed_cn = reader.get(names.allowed_cn, value::common_names);

@@ -15,7 +15,7 @@ usage: raft-node                     runs a node
        raft-node --help, -h          prints the variables and the exit codes
 A node is configured by RAFT_* environment variables and by no flag of its own.";
 
-/// What `--help` prints: the usage, every variable with its default, and the exit codes.
+/// The output of `--help`: the usage, every variable with its default, and the exit codes.
 pub fn help() -> String {
     let mut text = format!("{USAGE}\n\nVariables, with their defaults:\n");
     for variable in &VARIABLES {

@@ -47,7 +47,7 @@ pub enum AutoCompaction {
     Revisions(u64),
 }
 
-/// What the retention counts.
+/// The unit of the retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CompactionMode {
     Periodic,

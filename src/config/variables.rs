@@ -10,11 +10,11 @@ pub struct Variable {
     /// The default as it would be set, where it does not depend on other variables.
     pub(super) fixed: Option<&'static str>,
     pub(super) kind: Kind,
-    /// What it means, with its unit.
+    /// The description, with the unit.
     pub meaning: &'static str,
 }
 
-/// What is removed from a value before it is parsed.
+/// The normalisation of a value before it is parsed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     /// Blanks and matching quotes around it.

@@ -140,7 +140,7 @@ impl Writer {
         Ok(Some(tag_bytes + encoded_bytes))
     }
 
-    /// Writes the next part of a value of which so much is `left`, as [`Self::step`] does.
+    /// Writes the next part of a value with `left` bytes remaining, as [`Self::step`] does.
     fn continue_value(&mut self, left: usize, bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let is_last = left <= bytes.len();
         // Three bytes become four characters. Only the last ones may be fewer.

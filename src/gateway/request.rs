@@ -32,8 +32,8 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 /// response before they have sent the whole body.
 const DROPPED_BYTES_MAX: u64 = 32 << 20;
 
-/// Most members of objects and lists in a request. An empty object takes two bytes there, and
-/// almost two hundred once it is parsed.
+/// Maximum number of members of objects and lists in a request. An empty object takes two bytes
+/// there, and almost two hundred once it is parsed.
 const ELEMENTS_MAX: usize = 64 << 10;
 
 /// The maximum length of a parser's message in an error. It may quote the request, so it may be

@@ -86,7 +86,7 @@ fn assert_same(name: &str, message: &impl Message) {
 }
 
 #[test]
-fn responses_are_written_as_the_mapping_says() {
+fn responses_follow_the_protobuf_json_mapping() {
     let header = Some(pb::ResponseHeader { cluster_id: u64::MAX, revision: 9, ..header_of(2) });
     let kvs = vec![key_value("a"), key_value(""), mvccpb::KeyValue::default()];
     let range = pb::RangeResponse { header, kvs, more: true, count: 3 };
@@ -333,7 +333,7 @@ async fn posted(
 }
 
 #[tokio::test]
-async fn a_call_that_fails_says_so_in_its_head() {
+async fn failed_call_has_an_http_error_status() {
     for (code, status) in [
         (tonic::Code::InvalidArgument, 400),
         (tonic::Code::OutOfRange, 400),
@@ -358,7 +358,7 @@ async fn a_call_that_fails_says_so_in_its_head() {
 }
 
 #[tokio::test]
-async fn a_stream_that_fails_says_so_in_its_last_line() {
+async fn failed_stream_ends_with_an_error_line() {
     let frames = vec![Ok(keep_alive(1)), Ok(keep_alive(2)), Err(Status::unavailable("gone"))];
     let (status, text) = posted(Scripted::of(frames), "/v3/lease/keepalive", "{}", &[]).await;
     let lines = "{\"result\":{\"ID\":\"1\"}}\n{\"result\":{\"ID\":\"2\"}}\n\
@@ -395,7 +395,7 @@ async fn a_response_is_written_whole() {
 }
 
 #[tokio::test]
-async fn what_is_no_call_is_refused_as_in_etcd() {
+async fn unknown_call_is_refused_as_in_etcd() {
     let service = || Scripted::of(vec![]);
     for path in ["/v3/", "/v3/kv", "/v3/kv/putx", "/v3/kv/rangestream", "/v3/kv/put/"] {
         let (status, text) = posted(service(), path, "", &[]).await;
@@ -434,7 +434,7 @@ async fn the_time_that_the_client_gives_ends_a_call() {
 }
 
 #[test]
-fn timeouts_and_metadata_are_those_of_grpc() {
+fn timeouts_and_metadata_pass_to_grpc() {
     let mut headers = http::HeaderMap::new();
     for (text, expected) in [
         ("5S", Duration::from_secs(5)),

@@ -53,7 +53,7 @@ mod system {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) total_bytes: u64,
-    /// What a process without privileges may still write.
+    /// The bytes that are free for an unprivileged process.
     pub(crate) free_bytes: u64,
 }
 

@@ -14,7 +14,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what}: {source}")]
 pub struct SystemError {
-    /// What was tried.
+    /// The operation that failed.
     pub what: &'static str,
     /// The error of the system.
     pub source: io::Error,
@@ -29,7 +29,7 @@ pub(crate) fn start_thread(
     spawned.map_err(|source| SystemError { what: "start a thread", source })
 }
 
-/// After so many tasks, a thread looks for what has arrived from the network and from other
+/// After this number of tasks, a thread polls for events from the network and from other
 /// threads. A large response is sent by tasks that are always ready, each for some 0.1 ms: with the
 /// runtime's own number, 61, a small request beside it would wait for 6 ms.
 const TASKS_BETWEEN_EVENTS: u32 = 8;

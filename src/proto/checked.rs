@@ -32,10 +32,6 @@ pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
 }
 
 /// The message that `bytes` hold, if they are as they left.
-///
-/// # Errors
-///
-/// What is wrong with them.
 pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
     let length = bytes.len().checked_sub(SEAL_BYTES).ok_or("a message without its checksum")?;
     let mut seal = bytes.split_off(length);
@@ -134,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_arrives_as_it_left() {
+    fn checksummed_message_round_trips() {
         assert_eq!(open(sealed(&vote()).into()), Ok(vote()));
         assert_eq!(open(sealed(&AppendReply::default()).into()), Ok(AppendReply::default()));
     }
@@ -156,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_knows_no_checksum_passes_over_it() {
+    fn plain_decoder_skips_the_checksum() {
         assert_eq!(VoteReply::decode(sealed(&vote()).as_slice()), Ok(vote()));
     }
 }

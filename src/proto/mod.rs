@@ -51,7 +51,7 @@ pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
 
-/// What a collector of traces takes.
+/// The messages of OTLP, for a collector of traces.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");

@@ -68,7 +68,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_secs(10);
 
     #[test]
-    fn what_repeats_is_logged_in_bounds_and_counted() {
+    fn repeated_lines_are_rate_limited_and_counted() {
         let mut limit = LogLimit::new(2, PERIOD);
         let start = Instant::now();
         let admitted: Vec<_> = (0..5).map(|_| limit.admit("one", start)).collect();

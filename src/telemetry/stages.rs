@@ -11,12 +11,12 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-/// What a request is waiting for.
+/// The present stage of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Its message, as the client sends it.
     Arrival,
-    /// Room among the writes under way.
+    /// Waiting for write admission.
     Admission,
     /// A read index, and that everything up to it is applied here.
     ReadIndex,
@@ -65,7 +65,7 @@ impl Stages {
         done
     }
 
-    /// The same request from `at` on, in `stage`.
+    /// Enters `stage` at the time `at`.
     #[must_use]
     pub fn entering(mut self, stage: Stage, at: Instant) -> Self {
         let spent = at.saturating_duration_since(self.since).as_micros();
@@ -74,7 +74,7 @@ impl Stages {
         Self { stage, since: self.since.max(at), ..self }
     }
 
-    /// The same in the request's own task, where its path may be noted as well.
+    /// Enters a stage in the request's own task, which may also record its path.
     fn passing(self, stage: Stage, at: Instant) -> Self {
         if self.is_traced {
             note(|path| path.enter(stage, at));
@@ -87,7 +87,7 @@ impl Stages {
         Duration::from_micros(self.spent_us[stage as usize].into())
     }
 
-    /// What has arrived of its body.
+    /// The received bytes of its body.
     pub fn received_bytes(&self) -> u32 {
         self.received_bytes
     }
@@ -153,12 +153,12 @@ pub fn enter(stage: Stage) {
     change(|stages| stages.passing(stage, Instant::now()));
 }
 
-/// The same, at a time that was noted elsewhere.
+/// Enters a stage at a time that was recorded elsewhere.
 pub fn enter_at(stage: Stage, at: Instant) {
     change(|stages| stages.passing(stage, at));
 }
 
-/// What the request of this task waits for is committed, as the entry at `index`.
+/// Records that this task's request is committed, as the entry at `index`.
 pub fn committed_at(index: u64) {
     change(|stages| {
         if stages.is_traced {
@@ -199,7 +199,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn time_counts_for_the_stage_in_which_it_passes() {
+    fn time_is_attributed_to_the_current_stage() {
         let start = Instant::now();
         let mut stages = Stages::begin(start);
         stages.during(|| {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_before_the_last_change_counts_for_nothing() {
+    fn earlier_timestamp_adds_no_time() {
         let start = Instant::now();
         let stages = Stages::begin(start + 5 * MS).entering(Stage::Apply, start);
         let ended = stages.entering(Stage::Other, start + 6 * MS);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn outside_of_a_request_nothing_is_noted() {
+    fn stages_are_ignored_outside_a_request() {
         enter(Stage::Commit);
         received(1);
         let mut stages = Stages::begin(Instant::now());

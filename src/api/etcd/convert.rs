@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_takes_its_value_from_its_own_target_alone() {
+    fn comparison_ignores_values_of_other_targets() {
         let cases = [
             (CompareTarget::Mod, Some(TargetUnion::ModRevision(7)), kv::CompareTarget::Mod(7)),
             (CompareTarget::Mod, Some(TargetUnion::Version(7)), kv::CompareTarget::Mod(0)),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_serializable_if_each_of_its_reads_is() {
+    fn txn_is_serializable_if_all_reads_are() {
         let of =
             |success: Vec<_>, failure: Vec<_>| pb::TxnRequest { compare: vec![], success, failure };
         assert!(is_serializable(&of(vec![], vec![])));
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_inside_a_transaction_hold_a_revision_and_nothing_else() {
+    fn nested_headers_have_only_a_revision() {
         let response = kv::TxnResponse {
             revision: 9,
             succeeded: true,

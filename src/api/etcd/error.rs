@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_those_of_the_errors_behind_etcds_prefix() {
+    fn error_texts_have_etcds_prefix() {
         let kv = [
             kv::Error::EmptyKey,
             kv::Error::KeyNotFound,
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_those_that_clients_act_on() {
+    fn status_codes_match_etcd() {
         assert_eq!(to_status(RequestError::NoLeader).code(), Code::Unavailable);
         assert_eq!(to_status(RequestError::TooManyRequests).code(), Code::ResourceExhausted);
         assert_eq!(to_status(RequestError::NoSpace).code(), Code::ResourceExhausted);

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_minor_version_before_this_one_is_a_downgrade_target() {
+    fn downgrade_target_is_the_previous_minor_version() {
         for target in ["3.5", "3.5.0", "3.5.30", "3.5.1-rc.0"] {
             assert_eq!(check_downgrade(target), Ok(()), "{target}");
         }

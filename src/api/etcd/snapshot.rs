@@ -21,7 +21,7 @@ use crate::sync::MutexExt;
 /// The size of the pieces that are sent, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
-/// Most snapshots at the same time. Each takes some MiB of memory.
+/// Maximum number of snapshots at the same time. Each takes some MiB of memory.
 const SNAPSHOTS_MAX: usize = 4;
 
 /// Limits the number of snapshots at the same time. Clones share the limit.
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_reads_on_is_not_given_up_however_much_is_made_at_once() {
+    async fn reading_client_keeps_its_snapshot() {
         let mut sending = Snapshots::default().begin(&server()).expect("the first");
         let mut blobs = 0;
         while sending.next().await.expect("it goes on").is_some() {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_takes_nothing_loses_its_snapshot() {
+    async fn stalled_client_loses_its_snapshot() {
         let mut sending = Snapshots::default().begin(&server()).expect("the first");
         assert!(sending.next().await.expect("it begins").is_some());
         sending.shared.lock().taken = long_ago();

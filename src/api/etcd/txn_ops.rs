@@ -10,12 +10,12 @@ use crate::kv;
 
 use super::error::to_status;
 
-/// Most comparisons and operations of a transaction, with those of all nested ones. By etcd's limit
-/// for each list of them, a transaction with one level of nested ones has fewer.
+/// Maximum number of comparisons and operations of a transaction, with those of all nested ones. By
+/// etcd's limit for each list of them, a transaction with one level of nested ones has fewer.
 const OPS_MAX: usize = 32 << 10;
 
-/// Most levels of nested transactions, including the outermost. The decoder reads at most 100
-/// nested messages, and each level has two: an operation, and what it contains.
+/// Maximum number of levels of nested transactions, including the outermost. The decoder reads at
+/// most 100 nested messages, and each level has two: an operation, and what it contains.
 const DEPTH_MAX: usize = 50;
 
 // Fields of `TxnRequest`.
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_nested_as_deep_as_they_can_be_decoded() {
+    fn nesting_limit_matches_the_decoder() {
         let put = pb::RequestOp { request: Some(Request::RequestPut(pb::PutRequest::default())) };
         let innermost = pb::TxnRequest { success: vec![put], ..Default::default() };
         let of_depth = |depth| (1..depth).fold(innermost.clone(), |txn, _| nested(txn));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_leaves_its_message_is_refused() {
+    fn field_longer_than_its_message_is_refused() {
         // An operation of three bytes, whose transaction has 1024.
         let request = [&[0x12, 3, 0x22, 0x80, 8][..], &EMPTY.repeat(512)].concat();
         assert_eq!(check(&request).expect_err("malformed").code(), Code::Internal);

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_in_frames_is_what_it_would_be_encoded_as_a_whole() {
+    fn framed_response_equals_whole_encoding() {
         let large = "v".repeat(3 * LARGE_BYTES);
         let events: Arc<[_]> = ["1", large.as_str(), "", "2", large.as_str()].map(event).into();
         for prev_kv in [false, true] {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_event_is_encoded_once_for_each_form_and_a_large_one_never() {
+    fn only_small_events_share_their_encoding() {
         let (small, large) = (event("shared"), event(&"v".repeat(LARGE_BYTES)));
         let all = [&small, &large].map(Arc::clone);
         for prev_kv in [false, true] {

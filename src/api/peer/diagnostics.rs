@@ -1,4 +1,4 @@
-//! `raft.v1.Diagnostics` on the peer port: returns the state of this member for the status pages of
+//! `raft.v1.Diagnostics` on the peer port: returns the state of this member for the consoles of
 //! others, and the times of log entries for their traces.
 
 use tonic::{Request, Response, Status};
@@ -10,7 +10,7 @@ use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
 
 use super::leader;
 
-/// Most entries in one call whose times are returned. No member asks for more.
+/// Maximum number of entries per call. No member asks for more.
 const ENTRIES_MAX: usize = 4096;
 
 /// The implementation of the service.

@@ -10,7 +10,7 @@ use crate::proto::raft::leader_server::{Leader, LeaderServer};
 
 use super::membership;
 
-/// Most lease requests in one call. No member sends more.
+/// Maximum number of lease requests in one call. No member sends more.
 const QUESTIONS_MAX: usize = 4096;
 
 /// The implementation of the service.

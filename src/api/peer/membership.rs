@@ -15,7 +15,7 @@ use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
 use crate::server::{self, LostDirectory, NotRegistered};
 
-/// Most callers that wait for the lookup of a name.
+/// Limits concurrent DNS lookups.
 const LOOKUPS_MAX: usize = 64;
 /// How long each of them waits: half as long as a member waits for its response (`app::bootstrap`).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_lost_its_disk_calls_from_its_address() {
+    async fn rejoin_must_come_from_the_members_address() {
         let [here, elsewhere] = [1, 2].map(|last: u8| IpAddr::from([10, 0, 0, last]));
         let found = SocketAddr::new(here, 0);
         let service = service(Dialer::with_lookup(move |_| ready(Ok(vec![found]))));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn callers_that_give_up_leave_one_lookup_behind() {
+    async fn cancelled_callers_leave_one_dns_lookup() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
         let service = service(Dialer::with_lookup(move |_| {

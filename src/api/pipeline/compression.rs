@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_an_encoding_that_is_known() {
+    fn unknown_encoding_is_refused() {
         let take = |name: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(&GRPC_ENCODING, http::HeaderValue::from_static(name));

@@ -28,7 +28,7 @@ const NO_MEMORY: &str = concat!(
 pub(crate) struct WholeLines {
     /// None after its end.
     pieces: Option<Body>,
-    /// What is left of the latest piece.
+    /// The unconsumed rest of the latest piece.
     piece: Bytes,
     /// The beginning of a line, from earlier pieces.
     begun: Vec<u8>,

@@ -114,7 +114,7 @@ fn host<B>(request: &Request<B>) -> Option<Authority> {
         return Some(authority.clone());
     }
     let host = request.headers().get(header::HOST)?;
-    // What is no host name is treated as one that nobody has listed.
+    // An invalid host name counts as an unlisted one.
     let unreadable = || Authority::from_static("unreadable.invalid");
     Some(Authority::try_from(host.as_bytes()).unwrap_or_else(|_| unreadable()))
 }

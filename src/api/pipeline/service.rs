@@ -70,7 +70,7 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
         (Route::Http, Some("lock/lock" | "election/campaign" | "election/observe")) => {
             (false, true)
         }
-        // That is the stream of the status page.
+        // That is the stream of the console.
         _ => (false, path == "/cluster"),
     };
     let kind = |is_stream| if is_stream { RequestKind::Stream } else { RequestKind::Single };

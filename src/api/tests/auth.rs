@@ -295,7 +295,7 @@ async fn check_table(
 }
 
 #[tokio::test]
-async fn each_call_is_open_to_those_who_may_make_it_and_to_no_others() {
+async fn every_call_checks_its_permission() {
     let node = member(true).await;
     let listed: BTreeSet<String> = table(0).into_iter().map(|row| row.0.to_owned()).collect();
     let methods = METHODS.iter().map(|method| format!("/{}/{}", method.service, method.name));
@@ -336,7 +336,7 @@ async fn each_call_is_open_to_those_who_may_make_it_and_to_no_others() {
 }
 
 #[tokio::test]
-async fn what_nobody_began_to_read_is_not_told_after_authentication_is_on() {
+async fn enabling_auth_voids_earlier_read_permits() {
     let node = member(true).await;
     with_users(&node).await;
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
@@ -406,7 +406,7 @@ async fn a_token_comes_in_either_header_and_beats_a_certificate() {
 }
 
 #[tokio::test]
-async fn a_token_ends_with_its_user_its_password_and_authentication_itself() {
+async fn token_is_void_after_user_deletion_password_change_or_auth_disable() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;
@@ -446,7 +446,7 @@ async fn a_token_ends_with_its_user_its_password_and_authentication_itself() {
 
 /// GHSA-q8m4-xhhv-38mg and CVE-2023-32082.
 #[tokio::test]
-async fn what_is_attached_to_a_lease_is_told_to_those_who_may_read_it() {
+async fn lease_keys_require_read_permission() {
     let node = member(true).await;
     with_users(&node).await;
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 60 };
@@ -468,7 +468,7 @@ async fn what_is_attached_to_a_lease_is_told_to_those_who_may_read_it() {
 }
 
 #[test]
-fn nothing_of_a_password_is_shown_where_a_request_is() {
+fn debug_output_hides_passwords() {
     let caller = crate::server::Credentials::Token(Arc::from("secret"));
     assert!(!format!("{caller:?}").contains("secret"));
 }
@@ -537,7 +537,7 @@ fn brief(line: &str) -> [String; 3] {
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_gives_up_is_noted_too() {
+async fn cancelled_call_is_audited() {
     let node = member(true).await;
     with_users(&node).await;
     let (name, nobody) = (Bytes::from("bob".to_owned()).encode_to_vec(), Credentials::default());
@@ -548,7 +548,7 @@ async fn a_call_that_its_client_gives_up_is_noted_too() {
 }
 
 #[tokio::test]
-async fn a_forged_token_names_nobody_in_the_audit_log() {
+async fn forged_token_is_audited_without_a_user() {
     let node = member(true).await;
     with_users(&node).await;
     let forged = URL_SAFE_NO_PAD.encode([&[1_u8][..], &[0x7f; 16], b"root"].concat());

@@ -39,7 +39,7 @@ async fn keep_alive(
 }
 
 #[tokio::test]
-async fn a_refused_keep_alive_ends_the_stream_after_the_responses_to_those_before() {
+async fn refused_keep_alive_ends_the_stream_after_earlier_responses() {
     let node = member(true).await;
     with_users(&node).await;
     grant(&node, 7).await;

@@ -337,7 +337,7 @@ async fn a_long_read_gives_others_their_turn() {
 }
 
 #[tokio::test]
-async fn what_a_response_cannot_hold_is_refused_without_an_effect() {
+async fn oversized_response_is_refused_without_effect() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     // Half of the memory for responses, and one.
@@ -402,7 +402,7 @@ async fn requests_that_are_too_large_are_refused_by_etcds_names() {
 }
 
 #[tokio::test]
-async fn members_and_status_are_told() {
+async fn member_list_and_status_are_served() {
     let node = member(true).await;
     let mut cluster = ClusterClient::new(node.client.clone());
     let request = pb::MemberListRequest { linearizable: true };
@@ -452,7 +452,7 @@ async fn reflected_alpha(channel: Channel, symbol: &str) -> v1alpha::MessageResp
 }
 
 #[tokio::test]
-async fn reflection_names_what_is_served_and_describes_all_that_it_names() {
+async fn reflection_describes_exactly_the_served_services() {
     let node = member(true).await;
     for (channel, served) in
         [(node.client, super::CLIENT_SERVICES), (node.peer, super::PEER_SERVICES)]
@@ -495,7 +495,7 @@ async fn call(channel: &Channel, method: &Method) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn a_learner_answers_what_claims_neither_to_be_recent_nor_to_decide() {
+async fn learner_serves_only_calls_that_need_no_quorum() {
     let node = member(true).await;
     let text = "etcdserver: rpc not supported for learner";
     node.status.send_modify(|status| Arc::make_mut(status).learner = true);

@@ -85,7 +85,7 @@ async fn a_range_larger_than_any_response_is_streamed() {
 }
 
 #[tokio::test]
-async fn a_stream_stays_at_its_revision_until_that_is_compacted() {
+async fn range_stream_keeps_its_revision_until_compaction() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     kilobytes(&mut kv, 100).await;
@@ -110,7 +110,7 @@ fn blank() -> kv::RangeRequest {
 }
 
 #[tokio::test]
-async fn what_takes_the_whole_range_at_once_is_not_streamed() {
+async fn range_stream_refuses_options_that_need_the_whole_range() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     let descending = pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..all() };

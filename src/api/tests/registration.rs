@@ -4,7 +4,7 @@ use super::*;
 use crate::proto::node::{RequestVoteArgs, Signal};
 
 #[tokio::test]
-async fn the_first_service_of_this_project_does_its_work() {
+async fn node_registration_is_served() {
     let node = member(true).await;
     let mut registration = NodeRegistrationClient::new(node.peer);
     let nodes = registration.get_nodes(Empty {}).await.expect("done").into_inner().nodes;

@@ -51,7 +51,7 @@ async fn compressed_messages_are_served_in_calls_and_in_streams() {
 }
 
 #[tokio::test]
-async fn the_keys_of_a_lease_count_as_memory_until_the_client_takes_them() {
+async fn lease_keys_count_as_response_memory_until_read() {
     let node = member(true).await;
     let memory = node.server.response_memory();
     let all_bytes = memory.available_bytes();

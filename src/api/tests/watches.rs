@@ -115,7 +115,7 @@ async fn watches_are_made_refused_and_ended_as_by_etcd() {
 }
 
 #[tokio::test]
-async fn a_large_deletion_is_one_message_or_several_that_say_so() {
+async fn large_deletion_is_one_message_or_marked_fragments() {
     const KEYS: usize = 1500;
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
@@ -201,7 +201,7 @@ async fn refusal(channel: &Channel, path: &'static str, request: pb::PutRequest)
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_read_ends_its_stream_with_the_reason() {
+async fn malformed_request_ends_its_stream_with_a_status() {
     let node = member(true).await;
     for path in ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"] {
         let limit = REQUEST_BYTES_MAX + 512 * 1024;
@@ -236,7 +236,7 @@ async fn an_observer_hears_once_of_a_leader_whose_last_change_is_compacted() {
 }
 
 #[tokio::test]
-async fn a_stream_that_wants_a_leader_is_refused_where_none_is_known() {
+async fn stream_requiring_a_leader_is_refused_without_one() {
     let node = member(false).await;
     let (_requests, asked) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(asked));

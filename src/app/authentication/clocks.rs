@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tokens_are_dated_by_the_clock_that_is_ahead_up_to_a_bound() {
+    async fn token_time_follows_the_fastest_clock_within_a_bound() {
         let minutes = Duration::from_mins;
         for (theirs_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
             let own = SystemTime::now();

@@ -27,8 +27,8 @@ use super::log;
 
 use clocks::Clocks;
 
-/// Most passwords that wait to be hashed or checked: all clients of a large site may start at once,
-/// and etcd's clients do not repeat a login that was refused.
+/// Maximum number of passwords that wait to be hashed or checked: all clients of a large site may
+/// start at once, and etcd's clients do not repeat a login that was refused.
 pub(super) const PASSWORDS_MAX: usize = 4096;
 
 /// bcrypt's limit.
@@ -37,7 +37,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
-/// That file is written so many times in the lifetime of a token. A restart takes so much of it.
+/// Writes of the renewals file per token lifetime. A restart costs a token at most one such part.
 const SAVES_PER_TTL: u32 = 16;
 
 /// The faults in the root password, and in the files for tokens and the audit log. They are used

@@ -229,7 +229,7 @@ fn may_ask_again(config: &Config, disk: &RealDisk, cluster_id: u64) -> Result<bo
 /// A data directory that is lost or damaged.
 #[derive(Debug)]
 pub(super) struct Lost {
-    /// What is wrong with it.
+    /// The cause.
     pub(super) why: String,
     /// It is known to contain no data of the cluster.
     pub(super) is_empty: bool,

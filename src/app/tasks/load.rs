@@ -1,4 +1,4 @@
-//! Measures the load from clients regularly, for the plots of the status page.
+//! Measures the load from clients regularly, for the plots of the console.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -53,7 +53,7 @@ pub(crate) fn start(
     Some(tracer)
 }
 
-/// What every member did with these entries.
+/// The times at which each member wrote and applied these entries.
 async fn members_times(
     handle: Handle,
     peer_calls: Arc<OnceLock<PeerCalls>>,
@@ -72,7 +72,7 @@ async fn members_times(
     join_all(times).await
 }
 
-/// The same of another member: nothing, if it is down or of an earlier release.
+/// The entry times of another member; none if it is down or of an earlier release.
 async fn peer_times(calls: &PeerCalls, id: NodeId, entries: Vec<u64>) -> Vec<EntryTime> {
     let answer = timeout(ANSWER_TIMEOUT, calls.entry_times(id, entries)).await;
     let times = answer.ok().and_then(Result::ok).unwrap_or_default();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Position;
 use super::members::Member;
 
-/// What a member has of etcd.
+/// A member's copy of etcd's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     /// etcd's id of the cluster.
@@ -37,7 +37,7 @@ pub(crate) enum Turn<'a> {
 }
 
 impl Offer {
-    /// What follows for the member with this offer and these `voters` from the `others`.
+    /// The decision for the member with this offer, given the offers of the `others`.
     pub(crate) fn turn<'a>(&self, voters: &'a [Member], others: &[Self]) -> Turn<'a> {
         let offers = || others.iter().chain([self]).filter(|one| one.cluster_id == self.cluster_id);
         let is_missing = |voter: &&Member| offers().all(|offer| offer.member_id != voter.id);

@@ -16,7 +16,7 @@ use super::members::{Member, Membership};
 const EMPTY_REVISION: i64 = 1;
 const NEVER_COMPACTED: i64 = -1;
 
-/// What a database has besides the store.
+/// The metadata of a database.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     /// The last entry of the log that it contains.

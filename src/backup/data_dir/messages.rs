@@ -55,7 +55,7 @@ pub(super) struct Entry {
     pub(super) data: Bytes,
 }
 
-/// What an entry carries.
+/// The payload of an entry.
 pub(super) enum Payload {
     Request(Box<Request>),
     V2(V2Request),

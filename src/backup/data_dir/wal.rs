@@ -22,10 +22,10 @@ const CRC_SEED: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
 const WORD_BYTES: usize = 8;
-/// What a disk writes entirely or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// What the log has beyond the database.
+/// The part of the log beyond the database.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) owner: Owner,

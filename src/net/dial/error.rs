@@ -6,7 +6,7 @@
 #[error("{}", describe(.0))]
 pub struct DialError(pub(super) tonic::transport::Error);
 
-/// An error with what caused it: the library's own texts say only "transport error".
+/// An error with its causes: tonic's own texts say only "transport error".
 pub fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

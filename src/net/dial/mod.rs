@@ -46,7 +46,7 @@ impl Dialer {
         Self::default()
     }
 
-    /// The same, with other addresses of hosts than those that the system finds.
+    /// Replaces the system's DNS resolver.
     #[cfg(test)]
     pub fn with_lookup<F>(lookup: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
@@ -60,7 +60,7 @@ impl Dialer {
         Self { tls: Some(tls), ..Self::default() }
     }
 
-    /// The same to the member `id`: over TLS, its certificate must say so.
+    /// Dials the member `id`: over TLS, the certificate must name it.
     #[must_use]
     pub fn to_member(&self, id: u64) -> Self {
         Self { member: Some(id), ..self.clone() }
@@ -78,7 +78,7 @@ impl Dialer {
     ///
     /// # Errors
     ///
-    /// [`DialError`] if nothing stands then.
+    /// [`DialError`] if there is no connection by then.
     pub async fn connect(
         &self,
         endpoint: &Endpoint,

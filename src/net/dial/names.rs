@@ -21,7 +21,7 @@ use crate::sync::MutexExt;
 
 use super::error::describe;
 
-/// The answer to a lookup is waited for so long before the last addresses are tried.
+/// The wait for a DNS lookup before the cached addresses are tried.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The wait before a lookup that failed is repeated within a dial.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ const NAMES_MAX: usize = 256;
 /// Where a host is reached, in the order of preference. The ports mean nothing.
 pub type Addresses = Vec<SocketAddr>;
 
-/// What a lookup found, at least one address, or why it failed.
+/// The result of a DNS lookup: at least one address, or the error.
 type Answer = Result<Addresses, String>;
 type Resolver = dyn Fn(String) -> BoxFuture<'static, Answer> + Send + Sync;
 
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn callers_that_give_up_leave_one_lookup_to_the_next() {
+    async fn cancelled_dials_share_one_dns_lookup() {
         let names = names(&[(5_000, Some(1))]);
         for _ in 0..4 {
             names.resolve("peer", PATIENCE).await.expect_err("there is no answer yet");

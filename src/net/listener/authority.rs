@@ -1,4 +1,4 @@
-//! Removes from header blocks (HPACK, RFC 7541) an `:authority` that the HTTP library would reject.
+//! Removes from header blocks (HPACK, RFC 7541) an `:authority` that h2 would reject.
 //!
 //! gRPC clients put their target there: `http://a:2379`, `a:2379,b:2379`, `#initially=[a:2379]`.
 //! Go's server takes any text. The library resets the stream, but serves one without the header.
@@ -40,13 +40,13 @@ const CODE_BITS_MIN: usize = 5;
 pub(super) struct AuthorityFilter {
     /// The entries whose name is `:authority`.
     authorities: u128,
-    /// Those of them that the library has not seen.
+    /// The entries that h2 has not seen.
     removed: u128,
 }
 
 impl AuthorityFilter {
     /// Appends the filtered `block` to `out`, which grows by no more than the length of `block`.
-    /// What is not HPACK is left for the library to reject.
+    /// Invalid HPACK is left for h2 to reject.
     pub(super) fn filter(&mut self, mut block: &[u8], out: &mut Vec<u8>) {
         while let Some(rest) = self.filter_field(block, out) {
             block = rest;
@@ -97,7 +97,7 @@ impl AuthorityFilter {
         Some(rest)
     }
 
-    /// The index at which the library has the entry that the client has at `index`.
+    /// The index at which h2 has the entry that the client has at `index`.
     fn library_index(&self, index: usize) -> usize {
         let newer = bit(index).saturating_sub(1);
         index - (self.removed & newer).count_ones() as usize

@@ -74,7 +74,7 @@ pub struct Connections {
     frames: Mutex<TokenBucket>,
     /// How many wait for the rest of headers.
     unfinished_headers: AtomicUsize,
-    /// What was logged of the connections of each sender.
+    /// Limits the log lines about each sender.
     logged: Mutex<LogLimit<(&'static str, Option<IpAddr>)>>,
 }
 

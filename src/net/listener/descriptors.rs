@@ -32,13 +32,13 @@ impl ConnectionLimits {
         Self::of(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
     }
 
-    /// The same, with at most so many connections to the client port.
+    /// Caps the connections to the client port.
     #[must_use]
     pub fn with_clients_max(self, max: u32) -> Self {
         Self { clients: self.clients.min(max as usize), ..self }
     }
 
-    /// By a limit of so many descriptors. If it is low, clients get half of it.
+    /// The limits for a given limit of file descriptors. If it is low, clients get half of it.
     fn of(limit: u64) -> Self {
         let reserve = RESERVE.min(limit / 2);
         let peers = (reserve * PEERS / RESERVE).max(1);
@@ -69,7 +69,7 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     );
 }
 
-/// Makes room for so many descriptors now, at 8 bytes each. Linux doubles the table of a process
+/// Grows the table of file descriptors now, at 8 bytes each. Linux doubles the table of a process
 /// when it is full, and the thread that accepts the connection then waits for 10 to 30 ms (a grace
 /// period of RCU), with all its clients.
 fn grow_descriptor_table(descriptors: usize) {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_what_the_rest_does_not_need() {
+    fn client_port_gets_the_remaining_descriptors() {
         assert_eq!(ConnectionLimits::of(1024), ConnectionLimits { clients: 874, peers: 64 });
         assert_eq!(ConnectionLimits::of(256), ConnectionLimits { clients: 128, peers: 54 });
         assert_eq!(ConnectionLimits::of(0), ConnectionLimits { clients: 1, peers: 1 });

@@ -79,10 +79,6 @@ impl Dialling {
 
 /// Settings for tools. Servers are verified with the authorities in `ca_file`. `pair` has the files
 /// of the client's certificate and of its key.
-///
-/// # Errors
-///
-/// What is wrong with one of the files.
 pub fn client_config(
     ca_file: &Path,
     pair: Option<(&Path, &Path)>,

@@ -71,7 +71,7 @@ pub(super) struct Material {
     pub(super) trust: Option<Arc<Trust>>,
     /// The first and the last second in which the certificate is valid, since 1970.
     pub(super) validity: (i64, i64),
-    /// What does not keep the port from serving, but will keep some clients out.
+    /// Warnings: faults that lock out some clients, but leave the port serving.
     pub(super) warnings: Vec<Fault>,
 }
 

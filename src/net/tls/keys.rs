@@ -30,7 +30,7 @@ pub enum KeyError {
     /// The key needs a password.
     #[error("holds an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW_FILE`")]
     Encrypted,
-    /// An RSA key of so many bits.
+    /// An RSA key, and its size in bits.
     #[error(
         "has an RSA key of {0} bits, which is too weak: issue one of 2048 bits, or ECDSA P-256"
     )]

@@ -136,9 +136,10 @@ impl PeerConnection {
         if is_valid { Ok(()) } else { Err(Impostor { member: id }) }
     }
 
-    /// The same, or with [`PeerIdentity::Host`], that it is valid for the host in the peer address
-    /// of `id`. A member that was down does not know the address of a leader that has joined since,
-    /// and must follow it: without an address, any host will do.
+    /// Checks the member's name in the certificate, or with [`PeerIdentity::Host`], that it is
+    /// valid for the host in the peer address of `id`. A member that was down does not know the
+    /// address of a leader that has joined since, and must follow it: without an address, any host
+    /// will do.
     pub(crate) fn check_member_at(
         &self,
         id: u64,
@@ -157,10 +158,6 @@ impl PeerConnection {
 }
 
 /// Checks that a request with these extensions comes from the member `id`.
-///
-/// # Errors
-///
-/// As [`PeerConnection::check_member`].
 pub fn check_member(extensions: &Extensions, id: u64) -> Result<(), Impostor> {
     let connection = extensions.get::<PeerConnection>();
     connection.map_or(Ok(()), |connection| connection.check_member(id))

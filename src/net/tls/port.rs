@@ -92,10 +92,6 @@ impl fmt::Debug for Port {
 impl Port {
     /// Loads the files in `settings`. [`Watcher::look`] has to be called regularly to reload them.
     /// A certificate that is [not valid yet](Self::not_valid_yet) is used all the same.
-    ///
-    /// # Errors
-    ///
-    /// All faults in the files.
     pub fn open(settings: &Settings, role: Role) -> Result<(Self, Watcher), Faults> {
         Self::open_with(settings, &Options::default(), role, &[])
     }
@@ -178,7 +174,7 @@ impl Future for Accepting {
 pub struct Watcher {
     port: Weak<Inner>,
     served: Contents,
-    /// What the files contained at the last look, if that is not in use.
+    /// The content of the files at the last poll, if it is not in use.
     found: Option<Result<Contents, Faults>>,
     /// The faults that were reported last, which are not reported again.
     reported: Option<Faults>,
@@ -190,7 +186,7 @@ impl Watcher {
         self.port.strong_count() > 0
     }
 
-    /// What is in the files in use that will keep some clients out.
+    /// The warnings about the files in use.
     pub(crate) fn warnings(&self) -> Vec<Fault> {
         self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
     }

@@ -23,7 +23,7 @@ pub(super) enum Refusal {
     Excluded { name: String, variable: String },
 }
 
-/// What is wrong with one certificate.
+/// The reason for which one certificate is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Flaw {
     #[error("is not well-formed X.509: issue it again")]

@@ -18,7 +18,7 @@ use super::peer_connection::PresentedCertificate;
 use super::settings::{ClientAuth, MinVersion, PeerIdentity, Role, Settings};
 use super::verify::verifier::Clients;
 
-/// What `raft-node health` offers by ALPN, besides HTTP/2, to be let in without a certificate.
+/// The ALPN protocol by which `raft-node health` is admitted without a certificate.
 pub(super) const PROBE: &[u8] = b"raft-node-health";
 
 const BOTH: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];

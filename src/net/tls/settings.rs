@@ -23,7 +23,7 @@ pub enum ClientAuth {
     Required,
 }
 
-/// What the certificate of a member must be valid for.
+/// The name for which a member's certificate must be valid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PeerIdentity {
     /// `<id>.raft-node.internal`.

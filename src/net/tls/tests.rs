@@ -228,7 +228,7 @@ async fn no_server_name_ends_a_handshake() {
 }
 
 #[tokio::test]
-async fn a_member_is_who_its_certificate_says() {
+async fn certificate_identifies_the_member() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Peers);
     let members = Dialling::Members(port.clone());
@@ -278,7 +278,7 @@ fn a_certificate_may_speak_for_all_members() {
 }
 
 #[test]
-fn what_is_wrong_with_files_is_told_in_a_line_each() {
+fn each_file_fault_gets_one_line() {
     let mut fixture = Fixture::new();
     fixture.settings.key_file = fixture.path().join("missing.pem");
     fixture.settings.ca_file = Some(fixture.path().join("missing-too.pem"));

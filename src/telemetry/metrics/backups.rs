@@ -6,7 +6,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// What became of them.
+/// The outcomes of scheduled backups.
 #[derive(Clone, Debug, Default)]
 pub struct BackupMetrics {
     /// The time between two, in seconds; 0 if none are made.

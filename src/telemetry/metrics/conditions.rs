@@ -23,7 +23,7 @@ impl ConditionMetrics {
         );
     }
 
-    /// So many alarms of the kind `alarm` are raised.
+    /// Sets the number of raised alarms of the kind `alarm`.
     pub fn set_alarms(&self, alarm: &'static str, count: usize) {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         self.alarms.get_or_create(&vec![("alarm", alarm.to_owned())]).set(count);

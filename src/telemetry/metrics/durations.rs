@@ -1,4 +1,4 @@
-//! Numbers of calls by duration: buckets for Prometheus, and percentiles for the status page.
+//! Numbers of calls by duration: buckets for Prometheus, and percentiles for the console.
 //!
 //! Go's buckets, which alerts made for etcd expect, begin at 5 ms, and most calls take less than
 //! 1 ms. The buckets here are finer. They include Go's bounds, so sums of them are Go's buckets.

@@ -52,7 +52,7 @@ pub static LOG_LINES_LOST: LazyLock<Counter> = LazyLock::new(Counter::default);
 /// A batch that takes longer to apply is a slow one, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
-/// What does not change while the process lives.
+/// The labels that are constant for the process.
 #[derive(Clone, Debug, Default)]
 pub struct Constants {
     /// This member's id, as etcd's tools print it.
@@ -106,7 +106,7 @@ pub fn mirror(counter: &Counter, count: u64) {
 /// The requests of one kind under way on the client port, or their responses.
 #[derive(Clone, Debug, Default)]
 pub struct RequestMetrics {
-    /// What they take; for requests, their headers and arriving messages included.
+    /// Their memory; for requests, their headers and arriving messages included.
     pub memory_bytes: Gauge,
     /// Refused for want of room, or for the size of their headers.
     pub refused: Counter,
@@ -177,7 +177,7 @@ pub struct Metrics {
     pub peer_traffic: Arc<Peers>,
     /// Watches; as of the scrape.
     pub watches: WatchMetrics,
-    /// What the store has done; as of the scrape.
+    /// The store's operation counts, as of the scrape.
     pub store: StoreMetrics,
     /// Leases.
     pub leases: LeaseMetrics,
@@ -211,7 +211,7 @@ pub struct Metrics {
     pub write_gap_seconds: Histogram,
     /// How long `fdatasync` of the log took.
     pub wal_fsync_seconds: Histogram,
-    /// The same, for the status page.
+    /// The same, for the console.
     pub wal_fsyncs: DurationCounts,
     /// How long applying a batch took.
     pub apply_seconds: Histogram,

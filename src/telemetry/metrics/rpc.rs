@@ -150,7 +150,7 @@ impl Rpcs {
             .sum()
     }
 
-    /// So many messages came from clients of the method at this place.
+    /// Counts received messages for the method at this index.
     pub fn received(&self, at: usize, messages: u64) {
         self.0[at].received.fetch_add(messages, Ordering::Relaxed);
     }
@@ -170,17 +170,17 @@ impl RpcCall {
         &self.rpcs.0[self.at]
     }
 
-    /// What kind of call it is.
+    /// Unary, or a stream.
     pub fn kind(&self) -> RpcKind {
         self.counts().name.kind
     }
 
-    /// So many messages came from the client.
+    /// Counts messages from the client.
     pub fn received(&self, messages: u64) {
         self.rpcs.received(self.at, messages);
     }
 
-    /// So many messages went to the client.
+    /// Counts messages to the client.
     pub fn sent(&self, messages: u64) {
         self.counts().sent.fetch_add(messages, Ordering::Relaxed);
     }
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_counted_once_under_its_end() {
+    fn call_is_counted_once_by_its_status() {
         let name = RpcName { service: "s.S", method: "M", kind: RpcKind::Unary };
         let rpcs = Arc::new(Rpcs::new([name]));
         let mut registry = Registry::default();

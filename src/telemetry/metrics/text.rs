@@ -11,7 +11,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format to answer a scraper in that sends this `Accept` header.
+    /// Chooses the format by the `Accept` header.
     pub fn accepted(accept: Option<&str>) -> Self {
         let accept = accept.unwrap_or_default();
         let open_metrics = quality(accept, "application/openmetrics-text");
@@ -22,7 +22,7 @@ impl Format {
         }
     }
 
-    /// What the answer says that it is.
+    /// The content type of the response.
     pub const fn content_type(self) -> &'static str {
         match self {
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
@@ -44,7 +44,7 @@ fn quality(accept: &str, media_type: &str) -> f32 {
     accept.split(',').map(weight).fold(0.0, f32::max)
 }
 
-/// What the library has written, in the text format 0.0.4: a counter's family bears the name of
+/// Converts OpenMetrics to the text format 0.0.4: a counter's family bears the name of
 /// its samples, a type that is unknown is called untyped, and there are no units and no end mark.
 pub(super) fn prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + 1024);
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_surrounds_the_samples_is_what_the_older_format_says() {
+    fn metadata_is_converted_to_text_format() {
         let open_metrics = "# HELP calls Calls.\n# TYPE calls counter\n\
                             calls_total{code=\"# HELP\"} 1\n\
                             # HELP size_bytes Size.\n# TYPE size_bytes gauge\n\
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scraper_gets_what_it_asks_for_most_and_the_older_format_unasked() {
+    fn accept_header_chooses_the_format() {
         let prometheus_2 = "application/openmetrics-text;version=1.0.0,\
                             application/openmetrics-text;version=0.0.1;q=0.75,\
                             text/plain;version=0.0.4;q=0.5,*/*;q=0.1";

@@ -13,7 +13,7 @@ const INVALID: u128 = 0xff;
 /// The flag that says that the caller records the trace.
 const SAMPLED: u128 = 1;
 
-/// What a caller says of its trace.
+/// A caller's W3C trace context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) trace: NonZeroU128,
@@ -45,7 +45,7 @@ impl Caller {
     }
 }
 
-/// A number of so many hexadecimal digits in lower case.
+/// Parses a fixed number of lower-case hexadecimal digits.
 fn hex(text: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if text.len() != digits || !text.bytes().all(is_digit) {
@@ -62,7 +62,7 @@ mod tests {
     const SPAN: &str = "b7ad6b7169203331";
 
     #[test]
-    fn a_caller_names_its_trace() {
+    fn traceparent_is_parsed() {
         for (text, is_sampled) in [
             (format!("00-{TRACE}-{SPAN}-01"), true),
             (format!("00-{TRACE}-{SPAN}-00"), false),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_of_another_form_says_nothing() {
+    fn malformed_traceparent_is_ignored() {
         let none = "0".repeat(32);
         for text in [
             String::new(),

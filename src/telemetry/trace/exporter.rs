@@ -31,7 +31,7 @@ const LOG_PERIOD: Duration = Duration::from_mins(10);
 /// Asks all members, this one included, what they did with the entries at these places of the log.
 pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
 
-/// What one member did with entries, as far as it says.
+/// The entry times that one member reports.
 #[derive(Clone, Debug)]
 pub struct MemberTimes {
     /// Its name.
@@ -40,7 +40,7 @@ pub struct MemberTimes {
     pub entries: Vec<EntryTime>,
 }
 
-/// What spans say of where they come from.
+/// The resource attributes of spans.
 #[derive(Clone, Debug)]
 pub struct Origin {
     /// The name of the cluster (`service.name`).
@@ -60,7 +60,7 @@ pub struct Exporter {
 
 impl Exporter {
     /// An exporter, and the tracer whose calls it exports. Of a million calls whose callers say
-    /// nothing of a trace, so many are traced.
+    /// nothing of a trace, this ratio is traced.
     pub fn with_tracer(
         samples_per_million: u32,
         origin: Origin,
@@ -86,7 +86,7 @@ impl Exporter {
         }
     }
 
-    /// What has ended within an interval, or until a flush, and who waits for that.
+    /// The traces that ended within an interval or before a flush, and the waiter of the flush.
     async fn next_batch(&mut self) -> Option<(Vec<Traced>, Option<oneshot::Sender<()>>)> {
         let mut next = Some(self.jobs.recv().await?);
         let due = tokio::time::Instant::now() + INTERVAL;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_collector_traces_are_lost_and_nobody_waits_for_it() {
+    async fn unreachable_collector_drops_traces_without_blocking() {
         // Nothing listens there, since the listener is gone.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = listener.local_addr().expect("bound").to_string();

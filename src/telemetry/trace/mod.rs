@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_decides_and_chance_only_where_it_does_not() {
+    fn sampling_follows_the_caller_and_else_the_ratio() {
         let sampled = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01";
         let unsampled = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-00";
         for samples_per_million in [0, MILLION] {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_finds_no_room_is_lost_and_counted() {
+    fn full_queue_drops_and_counts_traces() {
         let metrics = TraceMetrics::default();
         let (tracer, _jobs) = Tracer::new(MILLION, metrics.clone());
         let now = Instant::now();

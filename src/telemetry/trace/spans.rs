@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn every_member_has_its_part_of_a_write() {
+    fn write_has_spans_of_every_member() {
         let origin = Origin { service: "raft-node".to_owned(), member: "node2".to_owned() };
         let members = [member("node1", 7), member("node2", 7), member("node3", 8)];
         let request = export(&origin, &[traced(Instant::now())], &members);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stages_of_a_call_fill_its_time() {
+    fn stage_spans_cover_the_whole_call() {
         let began = Instant::now().checked_sub(20 * MS).expect("the machine runs for longer");
         let origin = Origin { service: String::new(), member: String::new() };
         let mut request = export(&origin, &[traced(began)], &[]);

@@ -110,11 +110,11 @@ pub(super) struct Assembly {
     kind: RequestKind,
     encoding: Encoding,
     message_bytes_max: usize,
-    /// What has arrived and was not passed on, if it is one piece. Most requests are, and are not
+    /// The pending bytes, if they are one piece. Most requests are, and are not
     /// copied.
     piece: Bytes,
-    /// What has arrived, if it is several pieces. They are copied, since even a small piece keeps
-    /// the buffer of the connection in which it arrived.
+    /// The pending bytes, if they are several pieces. They are copied, since even a small piece
+    /// keeps the buffer of the connection in which it arrived.
     pieces: BytesMut,
     /// The length of the largest message that was passed on.
     largest_bytes: usize,

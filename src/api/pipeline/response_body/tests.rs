@@ -119,7 +119,7 @@ async fn message(memory: &ResponseMemory, parts: Parts) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_range_in_chunks_is_the_message_that_it_would_be_whole() {
+async fn chunked_range_equals_whole_encoding() {
     let (memory, machine) = (memory(), machine());
     for keys_only in [false, true] {
         let found = || machine.store().find(&range(keys_only)).expect("now is there");
@@ -130,7 +130,7 @@ async fn a_range_in_chunks_is_the_message_that_it_would_be_whole() {
 }
 
 #[tokio::test]
-async fn a_transaction_in_chunks_is_the_message_that_it_would_be_whole() {
+async fn chunked_txn_equals_whole_encoding() {
     let [listed, encoded] = txns();
     let sent = message(&memory(), Parts::txn(HEADER, encoded).await).await;
     let whole = convert::txn_response(HEADER, listed.listed());
@@ -138,7 +138,7 @@ async fn a_transaction_in_chunks_is_the_message_that_it_would_be_whole() {
 }
 
 #[tokio::test]
-async fn between_two_chunks_all_else_has_its_turn() {
+async fn body_yields_between_chunks() {
     let (memory, machine) = (memory(), machine());
     let found = machine.store().find(&range(false)).expect("now is there");
     let large = large_body(&memory, Parts::range(HEADER, found).await).await;
@@ -157,7 +157,7 @@ async fn between_two_chunks_all_else_has_its_turn() {
 }
 
 #[tokio::test]
-async fn memory_is_released_as_what_was_sent_is_freed() {
+async fn memory_is_released_with_each_sent_chunk() {
     let memory = memory();
     let room = || memory.available_bytes();
     let all = room();
@@ -181,7 +181,7 @@ async fn memory_is_released_as_what_was_sent_is_freed() {
 }
 
 #[tokio::test]
-async fn a_response_that_is_is_cancelled_ends_with_a_status_and_holds_nothing() {
+async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
     let memory = memory();
     let all = memory.available_bytes();
     let found = machine().store().find(&range(false)).expect("now is there");
@@ -226,7 +226,7 @@ async fn a_client_on_a_slow_link_gets_large_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_waits_for_the_next_message_is_not_is_cancelled() {
+async fn client_waiting_for_a_message_is_not_stalled() {
     let mut state = State::default();
     state.begin(Parts::default(), None).expect("it is not too long");
     let body = LargeBody::new(&memory(), state, Some(futures_util::stream::pending().boxed()));

@@ -138,7 +138,7 @@ fn warn_of_no_effect() {
     warn!("RAFT_RESTORE has no effect: the data directory is that of a member");
 }
 
-/// What may fail while the data are written.
+/// An error while the restored data are written.
 enum Written {
     Storage(storage::Error),
     Content(SnapshotError),

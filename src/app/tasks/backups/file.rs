@@ -39,7 +39,7 @@ pub(super) enum Error {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
     /// The member needs the space that is left.
@@ -58,7 +58,7 @@ pub(super) enum Error {
     Damaged {
         /// The file, which was removed.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: backup::Error,
     },
 }
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_tells_the_time_and_is_of_one_member_of_one_cluster() {
+    fn backup_name_has_time_member_and_cluster() {
         let names = Names::new("node-1", 0xc1);
         let name = names.name(1_797_739_200);
         assert_eq!(name, "node-1-00000000000000c1-20261220T040000Z.db");
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_ahead_of_a_new_one_stay_after_they_are_overtaken() {
+    fn retention_keeps_backups_that_were_ahead_of_the_store() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         for (unix_s, revision) in (1..).zip([7, 8, 9, 1, 2, 10, 11, 12]) {
             write(root.path(), &names, unix_s, revision);
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn backups_ahead_at_the_start_stay_although_no_later_one_is_behind() {
+    fn retention_keeps_backups_that_were_ahead_at_the_start() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         let dir = root.path();
         assert_eq!(names.keep_ahead(&dir.join("missing"), 1).expect("no error"), None);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_gets_no_name() {
+    fn incomplete_backup_gets_no_final_name() {
         let root = tempfile::tempdir().expect("a directory");
         let names = Names::new("a", 1);
         let begin = || Writing::begin(root.path(), &names, 10, root.path()).expect("begins");

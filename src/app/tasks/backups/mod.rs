@@ -258,7 +258,7 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     #[test]
-    fn members_take_turns_and_each_has_one_in_an_interval() {
+    fn backups_of_members_are_staggered_within_the_interval() {
         for members in 1..=5 {
             let turns = |rank| Turns { interval_ms: HOUR_MS, rank, members };
             let mut begins = Vec::new();
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_missed_their_turn_do_not_all_make_up_for_it_at_once() {
+    fn overdue_backups_are_staggered() {
         let after = |interval_ms, rank| Turns { interval_ms, rank, members: 3 }.catch_up_after();
         assert_eq!([0, 1, 2].map(|rank| after(HOUR_MS, rank).as_secs()), [0, 60, 120]);
         assert_eq!([0, 1, 2].map(|rank| after(3000, rank).as_secs()), [0, 1, 2]);

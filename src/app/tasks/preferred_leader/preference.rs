@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::raft::Term;
 
-/// For so long it must be ready before the first request. Doubles with each further one.
+/// The minimum time of readiness before the first request. Doubles with each further one.
 const STABLE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 8;
 
@@ -32,7 +32,7 @@ pub(super) struct Observation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It wants to lead, and has asked so many times.
+    /// It wants to lead; the number of its requests.
     Wanting {
         requests: u32,
     },
@@ -44,7 +44,7 @@ enum State {
 /// The preference of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Preference {
-    /// Out of contact for so long, it counts as having been away.
+    /// The time without contact after which a member counts as absent.
     absence_max: Duration,
     state: State,
     term: Term,

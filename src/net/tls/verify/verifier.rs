@@ -1,4 +1,4 @@
-//! What `rustls` calls in a handshake to check the certificate of the other side.
+//! The verifiers by which `rustls` checks the certificate of the other side.
 
 use std::sync::Arc;
 

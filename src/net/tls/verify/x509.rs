@@ -86,7 +86,7 @@ pub(crate) fn check_algorithm(certificate: &X509Certificate<'_>) -> Result<(), F
     }
 }
 
-/// What every certificate of a chain must satisfy, the trusted one included.
+/// The checks for every certificate of a chain, the trusted one included.
 pub(crate) fn check(
     certificate: &X509Certificate<'_>,
     usage: Usage,
@@ -112,7 +112,7 @@ pub(crate) fn check(
     }
 }
 
-/// The same for an issuer with so many CAs `below` it.
+/// The checks for an issuer. `below` is the number of CAs under it.
 pub(super) fn check_issuer(
     certificate: &X509Certificate<'_>,
     below: usize,
