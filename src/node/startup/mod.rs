@@ -1,7 +1,7 @@
 //! Decides how a member starts, and whether it may go on: a data directory may be empty, old or a
 //! copy at any start, and none of these may split the cluster (ADR 28). No I/O, no clock.
 //!
-//! 1. [`route`] says from the directory alone whether the member opens it, or asks a cluster first.
+//! 1. `route` says from the directory alone whether the member opens it, or asks a cluster first.
 //! 2. The running member *surveys* every address that it knows: both sides send a [`Report`] of
 //!    their directory. It takes no part in Raft before the first round is over, and goes on
 //!    surveying, because histories can meet at any time.
