@@ -44,7 +44,7 @@ fn quality(accept: &str, media_type: &str) -> f32 {
     accept.split(',').map(weight).fold(0.0, f32::max)
 }
 
-/// Converts OpenMetrics to the text format 0.0.4: a counter's family bears the name of
+/// Converts the encoder's output to the text format 0.0.4: a counter's family bears the name of
 /// its samples, a type that is unknown is called untyped, and there are no units and no end mark.
 pub(super) fn prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + 1024);
