@@ -22,7 +22,8 @@ use crate::server::HealthMonitor;
 /// open them.
 const PEER_WATCHES_MAX: usize = 256;
 
-/// Known to a preferred leader only, for `Check`: it is ready, and expects no transfer to itself.
+/// A service name for `Check` that only a preferred leader knows. It is healthy when the member is
+/// ready and expects no transfer to itself.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
 /// The subject of a health check, by its service name.
@@ -38,7 +39,7 @@ enum Question {
     Unknown,
 }
 
-/// The health service of one port, which has also `services`.
+/// The health service of a port that also serves `services`.
 pub(super) struct HealthService {
     handle: Handle,
     services: &'static [&'static str],
@@ -116,8 +117,7 @@ impl Health for HealthService {
             return Ok(Response::new(Box::pin(verdicts(question, monitor.changes()))));
         }
         let permit = Arc::clone(&self.own_monitors).try_acquire_owned();
-        let permit =
-            permit.map_err(|_| Status::resource_exhausted("too many watches of health"))?;
+        let permit = permit.map_err(|_| Status::resource_exhausted("too many health watches"))?;
         let monitor = HealthMonitor::new(self.handle.clone());
         let verdicts = verdicts(question, monitor.changes());
         let monitoring = async move {
@@ -128,7 +128,7 @@ impl Health for HealthService {
     }
 }
 
-/// The result now, and at each change. It ends after that of a node that shuts down.
+/// Yields the current result and each change. Ends after the result for a node that shuts down.
 fn verdicts(
     question: Question,
     health: watch::Receiver<Arc<node::Status>>,
@@ -164,8 +164,7 @@ mod tests {
         Arc::new(node::Status { ready, leader_confirmed: false, shutting_down, ..leading })
     }
 
-    /// What a watch says of a member that has these statuses one after the other, and whether it
-    /// has ended then.
+    /// The results that a watch reports for this sequence of statuses, and whether it has ended.
     fn watched(question: Question, statuses: &[Arc<node::Status>]) -> (Vec<i32>, bool) {
         let (health, seen) = watch::channel(Arc::clone(&statuses[0]));
         let (mut verdicts, mut said) = (Box::pin(verdicts(question, seen)), Vec::new());
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_ends_with_the_verdict_of_a_node_that_shuts_down() {
+    fn health_watch_ends_after_reporting_shutdown() {
         let statuses = [status(true, false), status(false, true)];
         assert_eq!(watched(Question::Ready, &statuses), (vec![SERVING, NOT_SERVING], true));
         assert_eq!(watched(Question::Alive, &statuses), (vec![SERVING], true));

@@ -19,7 +19,7 @@ pub enum HealthCheckError {
     /// There is no server, or it does not speak this protocol.
     #[error("{addr} does not answer: {source}")]
     Unreachable {
-        /// Who was asked.
+        /// The address that was checked.
         addr: HostPort,
         /// The reason.
         source: DialError,
@@ -27,7 +27,7 @@ pub enum HealthCheckError {
     /// The node answered with an error.
     #[error("{addr} refuses to say: {}", .status.message())]
     Refused {
-        /// Who was asked.
+        /// The address that was checked.
         addr: HostPort,
         /// The error.
         status: Box<tonic::Status>,

@@ -44,7 +44,7 @@ pub use pipeline::router::Multiplexer;
 pub use pipeline::service::{ClientService, ClientServiceFuture};
 pub use pipeline::slow_log::SlowLog;
 
-/// What a handler does with a request before it calls the node, for tests with arbitrary bytes.
+/// The handlers' request conversion and validation, exposed for fuzzing.
 #[cfg(feature = "sim")]
 pub mod bare {
     use tonic::Status;
@@ -134,13 +134,11 @@ const PEER_SERVICES: &[&str] = &[
     REFLECTION_ALPHA,
 ];
 
-/// Everything that the client port serves: etcd's services, health and reflection over gRPC, and
-/// the routes that `http` makes, which may call those services. It needs a server that accepts
-/// HTTP/1.1 too.
+/// Builds the service of the client port: etcd's services, gRPC health and reflection, and the
+/// routes built by `http`, which may call those services. The server must also accept HTTP/1.1.
 ///
-/// Calls are counted in `rpcs`, which has the names of [`rpc_names`]. Browsers may reach this
-/// member by `names`. `schemes` has the beginnings of the members' URLs, and `logs` the logs of
-/// calls.
+/// Calls are counted in `rpcs`, which must be built from [`rpc_names`]. `names` are the host names
+/// allowed for browsers, `schemes` the schemes of member URLs, and `logs` the call logs.
 pub fn client_service(
     server: Server,
     http: impl FnOnce(Multiplexer) -> axum::Router,
@@ -169,8 +167,8 @@ pub fn rpc_names() -> impl Iterator<Item = RpcName> {
     })
 }
 
-/// Adds to `services`, which has the service of the transport, all others of the peer port. The
-/// `dialer` is the one that the transport uses.
+/// Adds the other services of the peer port to `services`, which holds the transport's. `dialer` is
+/// the transport's dialer.
 pub fn peer_routes(
     membership: Membership,
     dialer: Dialer,
@@ -196,7 +194,7 @@ fn with_reflection(services: Routes, descriptors: &'static [u8], served: &[&str]
         let builder = Builder::configure()
             .register_encoded_file_descriptor_set(descriptors)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            // The library adds the descriptor of only one version, and both are served.
+            // `tonic_reflection` adds the descriptor of only one version, but both are served.
             .register_encoded_file_descriptor_set(tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(
                 tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,

@@ -31,7 +31,7 @@ impl AuthService {
             .max_encoding_message_size(crate::api::ANSWER_BYTES_MAX)
     }
 
-    /// Reads or changes users or roles; gives the header of the response, and the response.
+    /// Reads or changes users or roles. Returns the response header and the response.
     async fn administer<A>(
         &self,
         caller: &Caller,

@@ -16,13 +16,13 @@ use super::error::to_status;
 /// The schemes in the URLs of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Schemes {
-    /// Of the peer ports.
+    /// The scheme of peer URLs.
     pub peers: Scheme,
-    /// Of the client ports.
+    /// The scheme of client URLs.
     pub clients: Scheme,
 }
 
-/// The scheme of a URL. All members use the same ones, so this member's tell those of the others.
+/// The scheme of a URL. All members use the same schemes, so the local ones apply to all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     /// Plain text.
@@ -144,7 +144,7 @@ impl Cluster for ClusterService {
     }
 }
 
-/// The id of a member. Zero is none.
+/// Parses a member id. Zero is invalid.
 fn known_id(raw: u64) -> Result<NodeId, Error> {
     NodeId::new(raw).ok_or(Error::from(ChangeError::Unknown))
 }

@@ -25,10 +25,10 @@ use super::error::to_status;
 /// The initial size of a stream's buffer. There may be many thousand streams, and most are idle.
 const BUFFER_BYTES: usize = 256;
 
-/// The room for a request beyond the largest command.
+/// The allowance for a request's envelope, on top of the largest command.
 const ENVELOPE_BYTES_MAX: usize = 512 << 10;
 
-/// Takes the body of a request, and returns that of its response.
+/// Takes a request body and returns the response body.
 pub(crate) type Handler = fn(Call, Body) -> BoxFuture<'static, Result<Body, Status>>;
 
 /// One call of a [`Handler`].
@@ -86,8 +86,8 @@ impl Context {
         Self { server, cluster_id, member_id, decode_bytes_max }
     }
 
-    /// The largest request that is decoded. A command that is a little too large gets etcd's error,
-    /// and only a larger one gets that of gRPC.
+    /// The largest request that is decoded. A slightly oversized command gets etcd's error; only a
+    /// larger one gets gRPC's.
     pub(crate) fn decode_bytes_max(&self) -> usize {
         self.decode_bytes_max
     }

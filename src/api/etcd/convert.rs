@@ -17,7 +17,7 @@ use crate::server;
 
 use super::error::to_status;
 
-/// Converts a read. The handler looks whether it is serializable.
+/// Converts a read. The handler checks the `serializable` flag.
 pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Status> {
     let invalid = |_| to_status(server::Error::InvalidSortOption);
     let sort_order = match SortOrder::try_from(request.sort_order).map_err(invalid)? {
@@ -79,9 +79,8 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Status> {
     })
 }
 
-/// Whether a transaction may be answered from this member's state, even if that is out of date.
-/// That is so if it has only reads, and each of them may. As in etcd, a transaction with another
-/// one in it may not.
+/// Whether a transaction may be served from possibly stale local state: it contains only
+/// serializable reads. As in etcd, a nested transaction rules that out.
 pub(super) fn is_serializable(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Op::RequestRange(range)) => range.serializable,

@@ -28,7 +28,7 @@ const RESPONSES: u32 = 3;
 /// The size of the parts into which an encoded message is divided.
 const PART_BYTES: usize = 64 << 10;
 
-/// How many keys are measured before other tasks have their turn.
+/// The number of keys measured between two yields to other tasks.
 const KEYS_MEASURED: usize = 2048;
 
 /// A part of a message.
@@ -209,7 +209,7 @@ impl Parts {
     }
 }
 
-/// Counts the measured keys, and lets other tasks have their turn after some.
+/// Counts measured keys, to yield to other tasks at intervals.
 #[derive(Default)]
 struct Pace {
     keys: usize,
@@ -257,8 +257,8 @@ fn key_value_len(kv: &KeyValueRef<'_>) -> u64 {
     bytes(1, kv.key) + bytes(5, kv.value) + integers.sum::<u64>()
 }
 
-/// The size of a field that has a length, with its number and that length. All field numbers here
-/// are below 16, so each takes one byte.
+/// The size of a length-delimited field, including its tag and length. All field numbers here are
+/// below 16, so a tag takes one byte.
 fn field_len(number: u32, len: u64) -> u64 {
     assert!(number < 16);
     1 + encoded_len_varint(len) as u64 + len

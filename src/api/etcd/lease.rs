@@ -1,7 +1,7 @@
 //! `etcdserverpb.Lease`.
 //!
-//! An etcd client keeps all its leases alive with one stream. So many keep-alives of a stream are
-//! in progress at the same time, and the responses have the order of the requests.
+//! An etcd client keeps all its leases alive with one stream. Keep-alives are therefore pipelined,
+//! and answered in request order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -22,9 +22,8 @@ impl LockService {
     }
 }
 
-/// The status for an `error` of a lock or an election. As in etcd, it has the text of other
-/// services and the code `UNKNOWN`. But `UNAVAILABLE` stays, since clients repeat those calls at
-/// another member.
+/// The status for an `error` of a lock or an election. As in etcd, it has the usual text but the
+/// code `UNKNOWN`. `UNAVAILABLE` is kept, since clients retry those calls at another member.
 pub(super) fn uncoded(error: impl Into<Error>) -> Status {
     let status = to_status(error);
     if status.code() == Code::Unavailable { status } else { Status::unknown(status.message()) }

@@ -21,10 +21,10 @@ use crate::sync::MutexExt;
 /// The size of the pieces that are sent, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
-/// Maximum number of snapshots at the same time. Each takes some MiB of memory.
+/// Maximum number of concurrent snapshots. Each takes a few MiB of memory.
 const SNAPSHOTS_MAX: usize = 4;
 
-/// Limits the number of snapshots at the same time. Clones share the limit.
+/// Limits concurrent snapshots. Clones share the limit.
 #[derive(Clone)]
 pub struct Snapshots(Arc<Semaphore>);
 
@@ -40,7 +40,7 @@ impl Snapshots {
     ///
     /// # Errors
     ///
-    /// There are too many at the same time.
+    /// Too many snapshots are in progress.
     pub fn stream(
         &self,
         server: &Server,
@@ -129,7 +129,7 @@ impl Sending {
                 Some(made) => self.ready.extend_from_slice(&made),
                 None => self.whole = true,
             }
-            // Between two steps other tasks have their turn.
+            // Yields to other tasks between steps.
             tokio::task::yield_now().await;
         }
         let (blob, remaining_bytes) = if self.ready.is_empty() {
@@ -150,12 +150,14 @@ impl Sending {
     }
 }
 
-/// Makes the next part of the file; gives it, and the size of the file if that is known.
+/// Produces the next part of the file. Returns it with the file size, if known.
 fn step(server: &Server, shared: &Shared) -> Result<(Option<Bytes>, Option<u64>), Status> {
     let mut state = shared.lock();
     state.taken = Instant::now();
     let Some(making) = &mut state.making else {
-        return Err(Status::resource_exhausted("the snapshot was not taken in time"));
+        return Err(Status::resource_exhausted(
+            "timed out waiting for the client to read the snapshot",
+        ));
     };
     let made = server.handle().with_store(|store| making.export.step(store, STEP_KEYS));
     let made = made.map_err(|error| Status::unavailable(error.to_string()))?;

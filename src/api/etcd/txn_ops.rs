@@ -10,8 +10,8 @@ use crate::kv;
 
 use super::error::to_status;
 
-/// Maximum number of comparisons and operations of a transaction, with those of all nested ones. By
-/// etcd's limit for each list of them, a transaction with one level of nested ones has fewer.
+/// Maximum number of comparisons and operations in a transaction, including nested ones. With one
+/// level of nesting, etcd's per-list limit keeps a transaction below this.
 const OPS_MAX: usize = 32 << 10;
 
 /// Maximum number of levels of nested transactions, including the outermost. The decoder reads at
@@ -63,7 +63,7 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Result<Option<(u32, &'m [u8])>, Sta
             WireType::SixtyFourBit => Ok(8),
             WireType::ThirtyTwoBit => Ok(4),
             WireType::LengthDelimited => decode_varint(message),
-            // The fields in a group count as if they were beside it.
+            // The fields of a group count as fields of the enclosing message.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
         let length = length.ok().and_then(|length| usize::try_from(length).ok());

@@ -51,7 +51,7 @@ pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
     Ok(Body::new(StreamBody::new(frames.fuse())))
 }
 
-/// After this number of responses or requests, the stream looks for both again.
+/// After this many responses or requests, the stream polls both sources again.
 const HANDLED_MAX: usize = 64;
 
 struct Conversation {
@@ -61,13 +61,13 @@ struct Conversation {
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: WatchStream,
     writer: Writer,
-    /// The messages of a response in parts that are not begun yet.
+    /// The fragments of a response that are not begun yet.
     fragments: VecDeque<(pb::WatchResponse, Events)>,
     /// Whether the next response continues the current message.
     within_message: bool,
-    /// The number of responses and requests since the stream last looked for both.
+    /// The number of responses and requests since the stream last polled both sources.
     handled: usize,
-    /// Whether the next frame may be there at once, since the last one was full or came from
+    /// Whether the next frame may be ready at once, since the last one was full or came from
     /// history.
     is_busy: bool,
     /// An error in the requests, which ends the stream after the frame that was begun before it.
@@ -75,14 +75,14 @@ struct Conversation {
 }
 
 impl Conversation {
-    /// The next frame: as many messages as there are, or a part of a large one. An error ends the
-    /// stream, also an error in the requests.
+    /// The next frame: all ready messages, or a part of a large one. Any error ends the stream,
+    /// including one in the requests.
     async fn frame(&mut self) -> Result<Bytes, Status> {
         if let Some(status) = self.failure.take() {
             return Err(status);
         }
         if self.is_busy {
-            // The server reads frames as long as the client's window is open.
+            // hyper keeps polling for frames while the client's window is open.
             tokio::task::yield_now().await;
         }
         let bytes_max = self.watches.bytes_max(FRAME_BYTES);
@@ -107,7 +107,7 @@ impl Conversation {
         Ok(self.watches.counted(frame))
     }
 
-    /// Waits for a request, and handles it, or for a response. True if it was a request.
+    /// Waits for a request or a response, and handles it. True if it was a request.
     async fn wait(&mut self, frame: &mut Vec<u8>) -> Result<bool, Status> {
         let hears = self.requests.is_some() && self.watches.takes_requests();
         tokio::select! {
@@ -243,8 +243,7 @@ impl Conversation {
     }
 }
 
-/// The text of a status as gRPC in Go writes it. Clients decide by this text whether to log in
-/// again.
+/// Formats a status as grpc-go does. Clients match this text to decide whether to log in again.
 fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }

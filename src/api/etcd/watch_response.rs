@@ -40,7 +40,7 @@ const LARGE_BYTES: usize = 8 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
     all: Arc<[Arc<SharedEvent>]>,
-    /// The places of these events.
+    /// The indexes of these events.
     places: Range<usize>,
     /// Whether they contain the previous values.
     prev_kv: bool,

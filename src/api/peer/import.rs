@@ -1,4 +1,4 @@
-//! `raft.v1.Import`: members ask each other what they have of etcd's data (`backup::data_dir`).
+//! `raft.v1.Import`: members compare their copies of etcd's data (`backup::data_dir`).
 
 use std::num::NonZeroU64;
 
@@ -16,10 +16,10 @@ use crate::proto::raft::import_state::Stage;
 
 use super::membership::parse_address;
 
-/// The largest response. That of the largest cluster has less than half of this.
+/// The maximum response size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
 
-/// How far a member is.
+/// The progress of a member's import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ImportState {
     Offered(Offer),
@@ -34,7 +34,7 @@ impl ImportService {
         ImportServer::new(Self(state))
     }
 
-    /// All that the peer port serves while the members agree.
+    /// The only routes of the peer port while the members agree on the import.
     pub(crate) fn alone(offer: Offer) -> Routes {
         let routes = Routes::new(Self::server(Some(ImportState::Offered(offer))));
         let receive = axum::middleware::map_request(super::limits::receive);
@@ -48,8 +48,7 @@ impl Import for ImportService {
         &self,
         _: Request<wire::ImportStateRequest>,
     ) -> Result<Response<wire::ImportState>, Status> {
-        let state =
-            self.0.clone().ok_or_else(|| Status::not_found("it runs without etcd's data"))?;
+        let state = self.0.clone().ok_or_else(|| Status::not_found("no etcd data was imported"))?;
         Ok(Response::new(encode(state)))
     }
 }

@@ -24,8 +24,8 @@ impl LeaderService {
     }
 }
 
-/// Refuses a call that is for another member or cluster, or whose caller is not the member that it
-/// says it is.
+/// Refuses a call that is meant for another member or cluster, or whose caller claims a false
+/// member id.
 pub(crate) fn check(
     handle: &Handle,
     extensions: &Extensions,

@@ -1,8 +1,7 @@
 //! The limits that requests to the peer port pass before they are served.
 //!
-//! A request with one message is passed on when all of it has arrived, and that takes neither much
-//! time nor much memory. Any host that reaches the port can check the health of this member, also
-//! without the members' secret.
+//! A unary request is passed on only once it is complete, within tight limits of time and memory.
+//! Any host that reaches the port can call the health check, even without the peer secret.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use axum::body::{Body, to_bytes};
 use http::{Request, Response};
 use tonic::Status;
 
-/// Paths of calls whose callers send any number of messages.
+/// The paths of client-streaming calls.
 const STREAMS: [&str; 4] = [
     "/raft.v1.Raft/AppendEntries",
     "/raft.v1.Raft/Forward",
@@ -18,14 +17,13 @@ const STREAMS: [&str; 4] = [
     "/grpc.reflection.",
 ];
 
-/// The largest request with one message. The largest that members send is about 4096 leases, and
-/// half as large.
+/// The maximum size of a unary request: twice the largest that members send (about 4096 leases).
 const BYTES_MAX: usize = 128 << 10;
 
 /// How long such a request may take to arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits for the message of a request, if that has one message.
+/// Waits for the message of a unary request.
 pub(crate) async fn receive(request: Request<Body>) -> Result<Request<Body>, Response<Body>> {
     let path = request.uri().path();
     if STREAMS.iter().any(|start| path.starts_with(start)) {
@@ -65,7 +63,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_single_message_arrives_whole_or_not_at_all() {
+    async fn unary_request_arrives_whole_or_is_refused() {
         assert_eq!(refused(endless()).await, Code::DeadlineExceeded);
         assert_eq!(refused(Body::from(vec![0; BYTES_MAX + 1])).await, Code::ResourceExhausted);
         let whole = receive(request(CHECK, Body::from("whole"))).await.expect("passed on");

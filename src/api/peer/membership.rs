@@ -15,9 +15,9 @@ use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
 use crate::server::{self, LostDirectory, NotRegistered};
 
-/// Limits concurrent DNS lookups.
+/// Limits the callers that wait for DNS lookups.
 const LOOKUPS_MAX: usize = 64;
-/// How long each of them waits: half as long as a member waits for its response (`app::bootstrap`).
+/// The timeout of a lookup: half the caller's timeout for the response (`app::bootstrap`).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Every address that is accepted here must fit into the log.
@@ -74,7 +74,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
              machine, and otherwise give this one an id that was never used"
         )),
         NotRegistered::Request(RequestError::Change(ChangeError::NoQuorum)) => Status::unavailable(
-            "the other members make no quorum: what this one held may be nowhere else",
+            "the other members have no quorum: this member may have held the only copy",
         ),
         other => refusal(other),
     }
@@ -84,7 +84,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
 pub(crate) struct MembershipService {
     membership: server::Membership,
     dialer: Dialer,
-    /// Has a permit for each caller that may wait for the lookup of a name.
+    /// Limits the callers that wait for DNS lookups.
     lookups: Semaphore,
 }
 
@@ -99,11 +99,11 @@ impl MembershipService {
     }
 
     /// Checks that the member `id`, which has lost its disk, calls from its `address`, unless a
-    /// certificate or the secret shows that a member calls. Every host can learn the id and the
-    /// address of a member that is down, and could take its place for good.
+    /// certificate or the secret authenticates it. Any host can learn the id and address of a
+    /// member that is down, and could otherwise replace it permanently.
     ///
-    /// A lookup takes a thread, and goes on when its caller has left. So only the names of members
-    /// are looked up, which this member dials anyway, and each once at a time.
+    /// A DNS lookup occupies a thread even after its caller has left. So only the names of members
+    /// are resolved, which this member dials anyway, with one lookup per name at a time.
     async fn check_origin(
         &self,
         extensions: &Extensions,
@@ -116,7 +116,7 @@ impl MembershipService {
         };
         self.membership.check_address(id, address).await.map_err(refusal_to_rejoin)?;
         let Ok(_permit) = self.lookups.try_acquire() else {
-            return Err(Status::unavailable("too many callers wait for the lookup of their names"));
+            return Err(Status::unavailable("too many callers wait for DNS lookups"));
         };
         let found = self.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
             Status::unavailable(format!("the address {address} is not found: {error}"))
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_address_is_the_callers_fault() {
+    fn malformed_address_is_a_client_error() {
         let status = parse_address("node1").expect_err("there is no port");
         assert_eq!(status.code(), Code::InvalidArgument);
         assert!(status.message().contains("host:port"), "{status}");

@@ -1,4 +1,4 @@
-//! The gRPC services of the peer port, but for Raft itself, which `transport` serves.
+//! The gRPC services of the peer port, except Raft itself, which `transport` serves.
 
 pub(crate) mod diagnostics;
 pub(crate) mod import;

@@ -16,7 +16,7 @@ use crate::server::{Membership, Registered};
 
 use super::membership;
 
-/// Requests this member's vote for a candidate with an empty log, as if that had sent a request.
+/// Requests this member's vote on behalf of a candidate with an empty log.
 pub type RequestVote =
     Box<dyn Fn(NodeId, Term) -> BoxFuture<'static, Result<bool, Status>> + Send + Sync>;
 

@@ -17,12 +17,12 @@ use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 
 use super::membership::{check_caller, parse_address};
 
-/// The largest report. One of the largest cluster has less than half of this.
+/// The maximum report size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
 /// Maximum addresses in a report. They may be written to the disk, and dialled.
 const ADDRESSES_MAX: usize = 128;
 
-/// The report of a caller, and where this member's own goes.
+/// A caller's report, and the channel for this member's reply.
 pub(crate) type Call = (Report, oneshot::Sender<Report>);
 
 /// The implementation of the service.
@@ -173,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn a_report_survives_the_wire() {
+    fn report_round_trips() {
         assert_eq!(decode(encode(report())).expect("valid"), report());
     }
 
     #[test]
-    fn only_addresses_pass_as_addresses() {
+    fn malformed_addresses_do_not_pass() {
         let mut sent = encode(report());
         sent.addresses.push("node3:5001\nemptied".to_owned());
         assert_eq!(decode(sent.clone()).expect("valid").addresses, report().addresses);

@@ -19,7 +19,7 @@ use crate::server::{Caller, Server};
 
 use super::methods::Method;
 
-/// Writes a line, which includes its end. It must not wait.
+/// Writes a line, including its newline. It must not block.
 type Sink = dyn Fn(&[u8]) + Send + Sync;
 
 /// The audit log. Clones share everything.
@@ -41,7 +41,7 @@ impl AuditLog {
         connection: Option<&ClientConnection>,
     ) -> Box<Audited> {
         let caller = caller_of(request.headers(), connection);
-        // Now, since the call may be the end of the token.
+        // Verified now, since the call may invalidate the token.
         let user = server.verified_user(&caller);
         let address = connection.and_then(ClientConnection::address);
         let login = Login::default();

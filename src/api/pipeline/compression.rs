@@ -20,9 +20,9 @@ static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// How the messages of a request may be compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
-    /// None is.
+    /// No message is compressed.
     Identity,
-    /// Each may be, with gzip.
+    /// Any message may be compressed with gzip.
     Gzip,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn decompress(message: Bytes, message_bytes_max: usize) -> Result<Byt
     }
 }
 
-/// Gives messages as bytes, with the head of a message that is not compressed.
+/// Yields messages as bytes, each with an uncompressed gRPC head.
 struct Framed;
 
 impl Decoder for Framed {

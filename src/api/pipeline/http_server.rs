@@ -36,9 +36,9 @@ const PENDING_RESETS_MAX: usize = 32 * 1024;
 /// How much a client may send on one stream before its handler reads it.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// The window of a connection is large, so that a stream that waits holds up no other. h2
-/// also closes a connection whose unread frames, at 256 bytes each, exceed half of this. The window
-/// of a stream ends before that, even if each frame is an empty message of 5 bytes.
+/// The connection window is large, so that a stalled stream blocks no other. h2 also closes a
+/// connection whose unread frames, at 256 bytes each, exceed half of this. A stream's window runs
+/// out before that, even if each frame is an empty message of 5 bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
@@ -127,7 +127,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Has a page that waits twice for the test, at `barrier`, before it answers.
+    /// A service with one page, which waits twice at `barrier` before it responds.
     fn service(barrier: Arc<Barrier>) -> ClientService {
         let (handle, _) = Handle::for_tests(Arc::new(RwLock::new(Machine::new())), Vec::new());
         let (work, _) = std::sync::mpsc::sync_channel(1);

@@ -15,10 +15,10 @@ use tonic::body::Body;
 
 use crate::net::budget::Held;
 
-/// How the piece begins that ends a failed stream. No message has such a field.
+/// The prefix of the piece that ends a failed stream. No message has such a field.
 const ERROR_START: &[u8] = br#"{"error":{"#;
 
-/// The last line of a stream for whose next message there is no memory: `RESOURCE_EXHAUSTED`.
+/// The last line of a stream that runs out of memory: `RESOURCE_EXHAUSTED`.
 const NO_MEMORY: &str = concat!(
     r#"{"error":{"code":8,"message":"no memory for a message (RAFT_REQUEST_MEMORY_BYTES)"}}"#,
     "\n"

@@ -11,9 +11,9 @@ pub(crate) type Flags = u8;
 /// It may change something, so a client must not repeat it blindly. `Lock` and `Campaign` may be
 /// repeated: the second call takes over the key of the first.
 pub(crate) const WRITE: Flags = 1;
-/// The audit log has it: it is a login, or for administrators.
+/// The call is written to the audit log: a login, or an administrative call.
 pub(crate) const AUDITED: Flags = 2;
-/// Its client may wait for days, so its memory counts with that of streams, and it is never slow.
+/// The call may last for days, so it uses the memory budget of streams and is never logged as slow.
 pub(crate) const LONG: Flags = 4;
 /// A learner serves it. As in etcd, these calls need neither recent data nor a quorum.
 pub(crate) const LEARNER: Flags = 8;

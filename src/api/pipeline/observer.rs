@@ -1,8 +1,8 @@
 //! Observes a call from its start to its end, for the metrics, the audit log, the log of slow
 //! requests, and traces.
 //!
-//! The outcome of a unary call is in the head of its response. That of a stream is in its trailers,
-//! so the bodies of streams are observed.
+//! The status of a unary call is in its response headers. A stream's status is in its trailers, so
+//! stream bodies are observed too.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ use super::slow_log::SlowLog;
 /// The logs that the client port keeps of its calls.
 #[derive(Clone, Default)]
 pub struct CallLogs {
-    /// Of administrative calls.
+    /// The log of administrative calls.
     pub audit: Option<AuditLog>,
-    /// Of slow calls.
+    /// The log of slow calls.
     pub slow: Option<SlowLog>,
     /// Traces of some calls, for a collector.
     pub traces: Option<Tracer>,
@@ -44,7 +44,7 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// For a call of the method at this index of [`METHODS`].
+    /// Starts observing a call of the method at this index of [`METHODS`].
     pub(super) fn begin(
         (rpcs, logs, server): (&Arc<Rpcs>, &CallLogs, &Server),
         at: usize,

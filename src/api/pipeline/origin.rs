@@ -4,10 +4,9 @@
 //! page can send requests to `localhost`, or to its own host name, which it can point at this
 //! member (DNS rebinding). Three rules prevent that:
 //!
-//! - gRPC is served only over HTTP/2 and with its own content type. A browser asks the server for
-//!   permission before it sends that for a page.
-//! - Requests on behalf of other sites are refused. Browsers name the site in `Origin` and
-//!   `Sec-Fetch-Site`.
+//! - gRPC is served only over HTTP/2 and with its own content type, for which a browser first
+//!   sends a CORS preflight.
+//! - Cross-site requests are refused. Browsers name the site in `Origin` and `Sec-Fetch-Site`.
 //! - Browsers are served only under host names that no outsider can point at this member.
 //!
 //! Other clients are served under every name: no page can make them send a request.
@@ -19,7 +18,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use tonic::body::Body;
 
-/// Ends of host names that nobody can register, since each network gives them a meaning of its own.
+/// Domain suffixes that cannot be registered, since they are local to each network.
 const PRIVATE_ENDS: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
 
 /// The host names under which browsers may call this member. Names that no outsider can own are

@@ -195,7 +195,7 @@ fn client_minor_version(headers: &HeaderMap) -> Option<u8> {
     version.strip_prefix("3.")?.split('.').next()?.parse().ok()
 }
 
-/// The status for a `path` that names no method, in the words of Go's gRPC.
+/// The status for an unknown method `path`, with grpc-go's text.
 fn unknown_method(path: &str) -> Status {
     let name = path.strip_prefix('/').unwrap_or(path);
     let (service, method) = name.rsplit_once('/').unwrap_or((name, ""));
@@ -237,7 +237,7 @@ impl Quirks {
 
 enum Answer {
     Handler(BoxFuture<'static, Result<Body, Status>>),
-    /// Boxed, so that frequent calls do not have its size.
+    /// Boxed, to keep the future of frequent calls small.
     Routed(Box<Oneshot<Routes, Request<Body>>>),
 }
 

@@ -55,13 +55,13 @@ fn budget(bytes: usize, metrics: RequestMetrics) -> Arc<FairBudget> {
     Arc::new(FairBudget::new(bytes, bytes / 2).counted_in(metrics.memory_bytes, metrics.refused))
 }
 
-/// The name of a call in JSON, such as `kv/put`, if `path` is that of one.
+/// The name of the JSON call at `path`, such as `kv/put`, if it is one.
 fn json_call(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-/// How a request arrives, and with which requests its memory is counted. Long calls count with
-/// streams, so that they leave room for short ones.
+/// How a request arrives, and which memory budget it uses. Long calls use the budget of streams, so
+/// that they cannot starve short calls.
 fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     let call = if route == Route::Http { json_call(path) } else { None };
     let (is_stream, is_long) = match (route, call) {
@@ -70,7 +70,7 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
         (Route::Http, Some("lock/lock" | "election/campaign" | "election/observe")) => {
             (false, true)
         }
-        // That is the stream of the console.
+        // `/cluster` is the console's event stream.
         _ => (false, path == "/cluster"),
     };
     let kind = |is_stream| if is_stream { RequestKind::Stream } else { RequestKind::Single };
@@ -98,8 +98,8 @@ impl ClientService {
         Self { multiplexer, names: Arc::new(names), calls, streams, traffic: Arc::default() }
     }
 
-    /// Sets the memory of calls with one request, and that of streams, and shows both in `metrics`,
-    /// with the bytes of calls.
+    /// Sets the memory budgets of unary calls and of streams. Reports both, and the traffic of
+    /// calls, in `metrics`.
     #[must_use]
     pub fn with_memory(self, bytes: u64, metrics: &Metrics) -> Self {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
@@ -219,7 +219,7 @@ fn no_memory(route: Route) -> Response<Body> {
     Status::resource_exhausted(NO_MEMORY).into_http()
 }
 
-/// For callers that know only services of tower. The connection may be in the extensions.
+/// The tower adapter. The connection may be in the request's extensions.
 impl Service<Request<Body>> for ClientService {
     type Response = Response<Body>;
     type Error = Infallible;
@@ -257,7 +257,7 @@ pub enum ClientServiceFuture {
         /// Kept until the response is sent; none if the connection is not known.
         admitted: Option<Admitted>,
     },
-    /// The request did not pass them.
+    /// The request failed a check.
     Refused(Option<Box<Response<Body>>>),
 }
 
@@ -278,7 +278,7 @@ impl Future for ClientServiceFuture {
     }
 }
 
-/// `response`, which keeps `admitted` until all of it is sent.
+/// Wraps `response` so that it holds `admitted` until it is fully sent.
 fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<Body> {
     match admitted {
         Some(mut admitted) if !response.body().is_end_stream() => {
@@ -292,7 +292,7 @@ fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<
     }
 }
 
-/// The body of a response, with what is kept until it is sent.
+/// A response body, with the reservations that it holds until it is sent.
 struct Sending {
     body: Body,
     admitted: Admitted,

@@ -39,7 +39,7 @@ impl SlowLog {
         took >= self.0.threshold
     }
 
-    /// Logs `call`, which took its time in `stages`.
+    /// Logs `call`, with the time spent in each of its `stages`.
     pub(crate) fn report(&self, call: &Call, client: Option<SocketAddr>, stages: Stages) {
         let Call { service, method, began, ended, code, request_bytes, response_bytes } = *call;
         let mut limit = self.0.limit.locked();

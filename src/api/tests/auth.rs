@@ -28,7 +28,7 @@ use super::{METHODS, TestServer, assert_refused, get, member, put};
 
 pub const TOKEN_TTL: Duration = Duration::from_mins(5);
 
-/// The least that there is.
+/// The lowest cost that bcrypt allows.
 const BCRYPT_COST: u32 = 4;
 
 const USER_EMPTY: &str = "etcdserver: user name is empty";
@@ -41,7 +41,7 @@ pub fn passwords() -> Passwords {
     Passwords::new(work, BCRYPT_COST)
 }
 
-/// What a client identifies itself with.
+/// A client's credentials.
 #[derive(Clone, Debug, Default)]
 struct Credentials {
     header: Option<(&'static str, String)>,
@@ -63,7 +63,7 @@ fn connection_of(name: &str) -> ClientConnection {
     ClientConnection::default().with_certificate(Some(PresentedCertificate::of(name)))
 }
 
-/// Makes a call as it comes from a connection; how it ended, or that it is answered.
+/// Makes a call with these credentials, and returns its status.
 async fn call(
     service: &ClientService,
     path: &str,
@@ -112,8 +112,8 @@ pub async fn login(node: &TestServer, name: &str, password: &str) -> Result<Stri
     Ok(answer.into_inner().token)
 }
 
-/// Users: `root`, `ann` who may do nothing, `bob` who may do anything from `k` to `m`. The password
-/// of each is its name.
+/// Creates the users `root`, `ann` (no permissions) and `bob` (full access from `k` to `m`). Each
+/// password equals the user name.
 pub async fn with_users(node: &TestServer) {
     let mut auth = AuthClient::new(node.client.clone());
     for name in ["root", "ann", "bob"].map(str::to_owned) {
@@ -145,7 +145,7 @@ pub async fn enable(node: &TestServer) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
-    /// Nothing, but no bad token either.
+    /// No credentials, but an invalid token is refused.
     NoLie,
     Identity,
     /// Permission for the keys between `k` and `m`.
@@ -153,12 +153,12 @@ enum Needs {
     Administration,
 }
 
-/// Every call of the client port: a request that a user with the permission may send, and what it
-/// needs. `number` makes names that no request before had.
+/// Every call of the client port, with a valid request and the permission that it needs. `number`
+/// makes the names unique.
 #[allow(clippy::too_many_lines, reason = "a table")]
 fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
     use Needs::{Administration, Identity, NoLie, Nothing, Permission};
-    // Of most messages the first field is a key, a name or an id.
+    // In most messages the first field is a key, a name or an id.
     let text = |text: &str| Bytes::from(text.to_owned()).encode_to_vec().into();
     let id = |id: i64| Bytes::from(id.encode_to_vec());
     let none = Bytes::new;
@@ -234,7 +234,7 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ("/etcdserverpb.Auth/RoleDelete", text("none"), Administration),
         ("/etcdserverpb.Auth/RoleGrantPermission", text("none"), Administration),
         ("/etcdserverpb.Auth/RoleRevokePermission", text("none"), Administration),
-        // Last: it ends what is looked at here.
+        // Last, because it turns authentication off.
         ("/etcdserverpb.Auth/AuthDisable", none(), Administration),
         ("/grpc.health.v1.Health/Check", none(), Nothing),
         ("/grpc.health.v1.Health/Watch", none(), Nothing),
@@ -243,7 +243,7 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
     ]
 }
 
-/// The refusal that is due, by what is needed.
+/// The expected refusal for each requirement.
 type Due = fn(Needs) -> Option<&'static str>;
 
 fn due_to_nobody(needs: Needs) -> Option<&'static str> {
@@ -266,8 +266,8 @@ fn due_to_root(_: Needs) -> Option<&'static str> {
     None
 }
 
-/// Makes every call with every identity. Their numbers begin with `first`: who made calls under a
-/// number before may hold locks of its names.
+/// Makes every call with every identity. Identities are numbered from `first`, since an earlier
+/// user of a number may still hold locks with its names.
 async fn check_table(
     node: &TestServer,
     first: usize,
@@ -311,7 +311,7 @@ async fn every_call_checks_its_permission() {
     check_table(&node, 0, &off, false).await;
 
     enable(&node).await;
-    // It gives no token, so its client is nobody.
+    // A failed login yields no token, so its client stays anonymous.
     login(&node, "root", "toor").await.expect_err("a wrong password");
     let token = |name: &'static str| login(&node, name, name);
     let tokens = Tokens::signed(Duration::ZERO);
@@ -344,7 +344,7 @@ async fn enabling_auth_voids_earlier_read_permits() {
     let permit = permit.expect("everybody may read");
     node.server.ensure_still_permitted(permit).expect("nothing has changed");
     enable(&node).await;
-    // What was read meanwhile may have been written when nobody could read it any more.
+    // The read may have seen data that was written after its permission ended.
     assert_eq!(node.server.ensure_still_permitted(permit), Err(Error::OldAuthRevision.into()));
 }
 
@@ -373,7 +373,7 @@ async fn a_login_needs_the_password() {
 }
 
 #[tokio::test]
-async fn a_token_comes_in_either_header_and_beats_a_certificate() {
+async fn token_in_either_header_overrides_the_certificate() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;
@@ -473,7 +473,7 @@ fn debug_output_hides_passwords() {
     assert!(!format!("{caller:?}").contains("secret"));
 }
 
-/// CVE-2018-16886: the gateway speaks for its clients, and not with a certificate of its own.
+/// CVE-2018-16886: the gateway acts as its clients, never under a certificate of its own.
 #[tokio::test]
 async fn no_certificate_names_a_user_by_way_of_the_gateway() {
     let node = member(true).await;

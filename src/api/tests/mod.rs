@@ -67,7 +67,7 @@ struct TestServer {
     client: Channel,
     peer: Channel,
     metrics: Arc<Metrics>,
-    /// What the client port serves, to be called without it.
+    /// The service of the client port, for calls without a socket.
     service: super::ClientService,
     /// The lines of the audit log.
     audited: std::sync::mpsc::Receiver<String>,
@@ -106,7 +106,7 @@ async fn member(leads: bool) -> TestServer {
     let schemes = super::Schemes { peers: super::Scheme::Http, clients: super::Scheme::Http };
     let (lines, audited) = std::sync::mpsc::channel();
     let audit = super::AuditLog::new(move |line| {
-        // The test may not listen.
+        // The test may have dropped the receiver.
         let _ = lines.send(String::from_utf8_lossy(line).into_owned());
     });
     let logs = super::CallLogs { audit: Some(audit), ..super::CallLogs::default() };
@@ -211,7 +211,7 @@ fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, mes
 }
 
 #[tokio::test]
-async fn a_write_is_read_back_under_full_headers() {
+async fn write_is_read_back_with_complete_headers() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     let header = |revision| {
@@ -235,7 +235,7 @@ async fn a_write_is_read_back_under_full_headers() {
 }
 
 #[tokio::test]
-async fn a_range_of_many_steps_is_answered_whole() {
+async fn multi_step_range_returns_all_keys() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     for number in 0..1200 {
@@ -308,7 +308,7 @@ async fn a_response_is_the_same_whatever_its_size() {
 }
 
 #[tokio::test]
-async fn a_long_read_gives_others_their_turn() {
+async fn long_read_yields_to_other_requests() {
     let node = member(true).await;
     for chunk in 0..16 {
         let puts = (0..128).map(|number| kv::PutRequest {
@@ -384,7 +384,7 @@ async fn without_a_leader_only_serializable_reads_are_served() {
 }
 
 #[tokio::test]
-async fn requests_that_are_too_large_are_refused_by_etcds_names() {
+async fn oversized_requests_get_etcds_errors() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     let value = vec![0; REQUEST_BYTES_MAX + 1];
@@ -423,7 +423,7 @@ async fn member_list_and_status_are_served() {
 }
 
 #[tokio::test]
-async fn services_that_do_not_exist_are_unimplemented_by_name() {
+async fn unknown_service_is_named_in_unimplemented_error() {
     let node = member(true).await;
     let mut registration = NodeRegistrationClient::new(node.client);
     let nodes = registration.get_nodes(Empty {}).await;
@@ -439,7 +439,7 @@ async fn reflected(channel: Channel, question: MessageRequest) -> MessageRespons
     answer.expect("one answer").expect("no error").message_response.expect("a message")
 }
 
-/// The same in the older version, whose messages have the same form.
+/// Like `reflected`, in the older version, whose messages have the same form.
 async fn reflected_alpha(channel: Channel, symbol: &str) -> v1alpha::MessageResponse {
     let request = v1alpha::ServerReflectionRequest {
         host: String::new(),
@@ -476,7 +476,7 @@ async fn reflection_describes_exactly_the_served_services() {
     }
 }
 
-/// Calls a method with an empty message, which stands for whatever it takes.
+/// Calls a method with an empty message, which is valid for any request type.
 async fn call(channel: &Channel, method: &Method) -> Result<(), Status> {
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
@@ -517,7 +517,7 @@ async fn learner_serves_only_calls_that_need_no_quorum() {
 }
 
 #[tokio::test]
-async fn calls_are_counted_by_their_ends() {
+async fn calls_are_counted_by_final_status() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     kv.put(put("k", "v")).await.expect("done");
@@ -555,7 +555,7 @@ async fn calls_are_counted_by_their_ends() {
         format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{watch} 1"),
         format!("grpc_server_msg_sent_total{{{watch} 1"),
     ];
-    // The server hears a little later that a client has gone.
+    // The server notices a client's disconnect with a delay.
     for _ in 0..1000 {
         let text = node.metrics.render(Format::Prometheus);
         if expected.iter().all(|line| text.lines().any(|printed| printed == line)) {

@@ -7,7 +7,7 @@ use super::auth::{TOKEN_TTL, enable, passwords, with_users};
 use super::member;
 
 #[tokio::test]
-async fn an_older_token_is_enough_for_calls_that_need_no_permission_for_keys() {
+async fn old_token_suffices_for_calls_without_key_permissions() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;

@@ -25,7 +25,7 @@ async fn messages(
     Ok(messages)
 }
 
-/// The messages put together. Only the last may say anything but keys.
+/// Merges the messages. Only the last may contain anything but keys.
 fn joined(mut messages: Vec<pb::RangeResponse>) -> pb::RangeResponse {
     let last = messages.pop().expect("at least one");
     let mut kvs = Vec::new();
@@ -39,7 +39,7 @@ fn joined(mut messages: Vec<pb::RangeResponse>) -> pb::RangeResponse {
 }
 
 #[tokio::test]
-async fn the_messages_of_a_stream_are_the_response_to_a_range() {
+async fn merged_range_stream_equals_range_response() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     kilobytes(&mut kv, 300).await;

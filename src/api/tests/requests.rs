@@ -1,4 +1,4 @@
-//! Requests that are small on their way, and large in memory or in their responses.
+//! Requests that are small on the wire, but large in memory or in their responses.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ async fn lease_keys_count_as_response_memory_until_read() {
     let response = node.service.clone().oneshot(request).await.expect("infallible");
     assert!(memory.available_bytes() < all_bytes, "nobody reads it");
     drop(response);
-    // Freed on another thread, at its own pace.
+    // The memory is freed asynchronously, on another thread.
     let began = Instant::now();
     while memory.available_bytes() != all_bytes {
         assert!(began.elapsed() < Duration::from_secs(20), "something is still held");
@@ -140,7 +140,7 @@ async fn only_the_exact_path_of_a_method_is_served() {
 }
 
 #[tokio::test]
-async fn a_learner_refuses_with_the_code_on_which_the_client_moves_on() {
+async fn learner_refusal_has_the_clients_failover_code() {
     let node = member(true).await;
     node.status.send_modify(|status| Arc::make_mut(status).learner = true);
     let (mut kv, text) = (KvClient::new(node.client), "etcdserver: rpc not supported for learner");
@@ -170,7 +170,7 @@ async fn the_peer_port_decompresses_nothing() {
 }
 
 #[tokio::test]
-async fn a_transaction_of_empty_operations_is_refused_by_their_number() {
+async fn txn_with_too_many_empty_operations_is_refused() {
     let mut kv = KvClient::new(member(true).await.client);
     let success = vec![pb::RequestOp { request: None }; 50_000];
     let request = pb::TxnRequest { success, ..Default::default() };

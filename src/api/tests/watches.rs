@@ -54,7 +54,7 @@ fn create(key: &'static str, start_revision: i64) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn watches_are_made_refused_and_ended_as_by_etcd() {
+async fn watches_are_created_refused_and_cancelled_as_in_etcd() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     for value in ["1", "2"] {
@@ -157,7 +157,7 @@ async fn large_deletion_is_one_message_or_marked_fragments() {
 }
 
 #[tokio::test]
-async fn others_have_their_turn_while_a_flood_of_requests_is_answered() {
+async fn watch_request_flood_yields_to_other_tasks() {
     const REQUESTS: usize = 1000;
     let node = member(true).await;
     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -189,7 +189,7 @@ async fn others_have_their_turn_while_a_flood_of_requests_is_answered() {
     assert!(turns >= 3, "{turns} turns for others");
 }
 
-/// How a stream at `path` ends that is sent this message, which is none of its own.
+/// Sends a message of the wrong type to the stream at `path`, and returns the final status.
 async fn refusal(channel: &Channel, path: &'static str, request: pb::PutRequest) -> Status {
     let mut grpc = tonic::client::Grpc::new(channel.clone());
     grpc.ready().await.expect("it is connected");
@@ -217,7 +217,7 @@ async fn malformed_request_ends_its_stream_with_a_status() {
 }
 
 #[tokio::test]
-async fn an_observer_hears_once_of_a_leader_whose_last_change_is_compacted() {
+async fn observe_reports_a_compacted_leader_once() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     for (key, value) in [("e/1", "old"), ("other", "1"), ("other", "2")] {

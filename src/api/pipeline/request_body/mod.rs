@@ -25,13 +25,13 @@ use crate::telemetry::stages;
 
 use super::compression::{self, Encoding};
 
-/// The message of a request that gets no memory.
+/// The error message when the request memory is exhausted.
 pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMORY_BYTES)";
 
-/// The maximum time without a byte of a single request.
+/// The idle timeout for the body of a single request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A message of this size is covered by what every request reserves.
+/// The base reservation of every request covers a message of this size.
 const SMALL_BYTES: usize = 4 << 10;
 
 /// How many messages a client sends in a request.
@@ -73,7 +73,7 @@ impl Memory {
 /// How the data of a request is passed on to its service.
 #[derive(Debug)]
 pub(super) enum BodyDelivery {
-    /// HTTP, as it arrives. The service collects it; the number of bytes so far.
+    /// HTTP, passed on as it arrives and collected by the service. Holds the byte count so far.
     Collected(usize),
     /// A stream of JSON objects, as it arrives.
     StreamedJson(JsonObjects),
@@ -110,8 +110,7 @@ pub(super) struct Assembly {
     kind: RequestKind,
     encoding: Encoding,
     message_bytes_max: usize,
-    /// The pending bytes, if they are one piece. Most requests are, and are not
-    /// copied.
+    /// The pending bytes, if they are one piece. That is the common case, and needs no copy.
     piece: Bytes,
     /// The pending bytes, if they are several pieces. They are copied, since even a small piece
     /// keeps the buffer of the connection in which it arrived.
@@ -137,21 +136,21 @@ impl Assembly {
         let whole_bytes = self.length().map(|length| HEAD_BYTES + length);
         let is_whole = whole_bytes.is_some_and(|whole| whole <= arrived_bytes);
         if is_whole && self.kind == RequestKind::Single {
-            // The request has one message, and what comes after it has no meaning.
+            // A unary request has one message; anything after it is ignored.
             return;
         }
         let piece = std::mem::take(&mut self.piece);
-        // The buffer gets the size of the message at once: while it grows, it would be copied again
-        // and again, and end up to twice as large.
+        // Reserves the whole message at once: a growing buffer would be copied repeatedly, and end
+        // up to twice as large.
         let room_bytes = whole_bytes.unwrap_or(0).min(HEAD_BYTES + self.message_bytes_max);
         self.pieces.reserve(room_bytes.saturating_sub(self.pieces.len()));
         self.pieces.extend_from_slice(&piece);
         self.pieces.extend_from_slice(&data);
     }
 
-    /// The next message for the service: with its head, and not compressed. That of a request with
-    /// one message comes when the request `has_ended`. If a request ends within a message, this
-    /// gives the part that has arrived, and the service refuses it.
+    /// The next message for the service, uncompressed and with its head. A unary request yields its
+    /// message only once it `has_ended`. A truncated message is returned as it is, for the service
+    /// to refuse.
     fn next(&mut self, has_ended: bool) -> Result<Option<Bytes>, Status> {
         let (arrived_bytes, length) = (self.arrived().len(), self.length());
         frame::check_length(length.unwrap_or(0), self.message_bytes_max)?;
@@ -191,7 +190,7 @@ impl Assembly {
         Head::read(self.arrived()).map(|head| head.length)
     }
 
-    /// Takes the first `bytes` of what has arrived. What is behind a single message is dropped.
+    /// Takes the first `bytes` that have arrived. Bytes after a unary message are dropped.
     fn take(&mut self, bytes: usize) -> Bytes {
         let mut taken = if self.pieces.is_empty() {
             std::mem::take(&mut self.piece)
@@ -206,8 +205,8 @@ impl Assembly {
     }
 }
 
-/// Measures what the gateway keeps of a stream of JSON objects. It takes one after the other from a
-/// buffer, which grows until the first one there is complete.
+/// Measures the gateway's buffer for a stream of JSON objects. That buffer grows until its first
+/// object is complete.
 #[derive(Debug, Default)]
 pub(super) struct JsonObjects {
     /// The part of the present object that has arrived.
@@ -239,7 +238,7 @@ pub(super) struct Arriving<B = Body> {
     delivery: BodyDelivery,
     memory: Option<Memory>,
     silence_max: Option<Duration>,
-    /// The time limit for the present silence.
+    /// The idle timer.
     limit: Option<Pin<Box<Sleep>>>,
     traffic: Option<Arc<ClientTraffic>>,
 }
@@ -295,7 +294,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         Ok(Some(message))
     }
 
-    /// Leaves the memory to the request, if it is to be kept until that is answered.
+    /// Hands the reservation to the request, if it must be held until the response.
     fn leave_memory(&mut self) {
         let kept = self.memory.take_if(|memory| memory.until_answered.is_some());
         if let Some(Memory { held, until_answered: Some(until_answered), .. }) = kept {
@@ -357,7 +356,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> HttpBody for Arri
 
     fn size_hint(&self) -> SizeHint {
         match self.delivery {
-            // A message may be larger than it arrives.
+            // A message may grow when it is decompressed.
             BodyDelivery::Assembled(_) => SizeHint::default(),
             BodyDelivery::Collected(_) | BodyDelivery::StreamedJson(_) => self.body.size_hint(),
         }

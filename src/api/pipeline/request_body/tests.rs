@@ -42,7 +42,7 @@ impl HttpBody for Slow {
     }
 }
 
-/// Has sent these pieces, and does not end.
+/// A body that sends these pieces and never ends.
 struct Endless(VecDeque<Bytes>);
 
 impl HttpBody for Endless {
@@ -210,7 +210,7 @@ mod assembly {
 
     const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-    /// What a service gets of `bytes` that arrive in pieces of this size.
+    /// The messages that a service receives when `bytes` arrive in pieces of this size.
     fn assembled(
         kind: RequestKind,
         encoding: Encoding,
@@ -234,7 +234,7 @@ mod assembly {
     }
 
     #[test]
-    fn messages_are_put_together_wherever_the_bytes_are_cut() {
+    fn messages_are_reassembled_at_any_split() {
         let messages = [plain(b"one"), plain(b""), plain(b"three")];
         let packed = [compressed(b"one"), plain(b""), compressed(b"three")];
         for (encoding, bytes) in
@@ -265,7 +265,7 @@ mod assembly {
     }
 
     #[test]
-    fn the_part_of_a_message_is_left_to_the_service() {
+    fn truncated_message_is_passed_to_the_service() {
         let whole = compressed(b"cut short");
         for bytes in 1..whole.len() {
             let part = assembled(RequestKind::Single, Encoding::Gzip, &whole[..bytes], 7);
@@ -276,7 +276,7 @@ mod assembly {
     }
 
     #[test]
-    fn a_message_that_is_too_large_is_refused_by_its_head() {
+    fn oversized_message_is_refused_by_its_head() {
         let length = u32::try_from(MESSAGE_BYTES_MAX + 1).expect("short").to_be_bytes();
         let head = [&[0], &length[..]].concat();
         let refused = assembled(RequestKind::Single, Encoding::Identity, &head, 5);
@@ -284,7 +284,7 @@ mod assembly {
     }
 
     #[test]
-    fn the_memory_of_a_stream_is_that_of_its_largest_message() {
+    fn stream_memory_equals_its_largest_message() {
         let mut assembly = Assembly::new(RequestKind::Stream, Encoding::Gzip, MESSAGE_BYTES_MAX);
         let large = compressed(&vec![0; MESSAGE_BYTES_MAX / 2]);
         assert!(large.len() < 2000, "it arrives in few bytes");

@@ -23,8 +23,8 @@ use crate::proto::frame;
 use crate::server::{self, Error, Reservation, ResponseMemory, STALL_TIMEOUT};
 use crate::sync::MutexExt;
 
-/// How much is encoded at a time, and the size of the slices in which large values are sent. To
-/// encode it takes some tens of microseconds.
+/// The chunk size for encoding, and for slicing large values. Encoding a chunk takes tens of
+/// microseconds.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Values of this size or larger are not copied from the store.
@@ -128,8 +128,8 @@ struct State {
     left_bytes: u64,
     /// The memory that `parts` keep from being freed.
     reservation: Option<Reservation>,
-    /// When the client last took something. `None` while there is nothing for it to take: it has
-    /// the whole message, or waits for this member to collect the next one.
+    /// When the client last read a chunk. `None` while there is nothing to read: it has the whole
+    /// message, or waits for this member to collect the next one.
     taken: Option<Instant>,
     is_cancelled: bool,
 }

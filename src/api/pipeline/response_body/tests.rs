@@ -26,7 +26,7 @@ fn memory() -> ResponseMemory {
     ResponseMemory::new(64 << 20, work)
 }
 
-/// Keys with values of all sizes, some without, some of which leave the store uncopied.
+/// Keys with values of all sizes, including empty ones and ones that are sent without a copy.
 fn machine() -> Machine {
     let mut machine = Machine::new();
     for number in 0..2000_u64 {
@@ -50,7 +50,7 @@ fn range(keys_only: bool) -> RangeRequest {
     RangeRequest { key, range_end, keys_only, ..RangeRequest::default() }
 }
 
-/// A transaction of every kind of operation, twice done: to be listed, and to be encoded.
+/// Two equal responses to a transaction with every kind of operation: one to list, one to encode.
 fn txns() -> [TxnResponse<Found>; 2] {
     let put = PutRequest { key: "k1999".into(), prev_kv: true, ..PutRequest::default() };
     let delete = DeleteRangeRequest { key: "k0".into(), range_end: "k1".into(), prev_kv: true };
@@ -190,7 +190,7 @@ async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
     let long_ago = Instant::now().checked_sub(STALL_TIMEOUT).expect("the machine is older");
     large.outgoing.state.locked().taken = Some(long_ago);
     assert!(large.outgoing.cancel_if_stalled());
-    // Freed on another thread, at its own pace.
+    // The memory is freed asynchronously, on another thread.
     let began = Instant::now();
     while memory.available_bytes() != all {
         assert!(began.elapsed() < Duration::from_secs(20), "something is still held");
@@ -211,7 +211,7 @@ async fn a_client_on_a_slow_link_gets_large_values() {
     while left_bytes > 0 {
         let chunk = frame(&mut body).await.and_then(|frame| frame.into_data().ok());
         let chunk_bytes = chunk.expect("more data").len();
-        // The HTTP library keeps the chunk until there is room in its buffer.
+        // hyper holds the chunk until its buffer has space.
         while buffered_bytes > 400 << 10 {
             tokio::time::advance(Duration::from_secs(1)).await;
             buffered_bytes -= 50_000;
