@@ -10,7 +10,7 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The longest name that DNS knows.
+/// The maximum length of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
@@ -18,7 +18,7 @@ const LABEL_BYTES_MAX: usize = 63;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort(String);
 
-/// Why a text is no [`HostPort`].
+/// Why a text is not a valid [`HostPort`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotHostPort {
     /// Longer than any name with a port.
@@ -27,10 +27,10 @@ pub enum NotHostPort {
     /// No colon.
     #[error("has no port: expected host:port")]
     WithoutPort,
-    /// Something else than a port behind the colon.
+    /// The part after the colon is not a port.
     #[error("has no port from 1 to 65535")]
     Port,
-    /// Something else than a host before it.
+    /// The part before the colon is not a host.
     #[error("has no host that is a name or an IP address")]
     Host,
 }
@@ -90,7 +90,7 @@ pub fn is_host(host: &str) -> bool {
     if let Some(ip) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return ip.parse::<Ipv6Addr>().is_ok_and(|ip| !ip.is_unspecified());
     }
-    // Four numbers that are no address would be looked up as a name at every dial.
+    // An invalid IPv4 address would otherwise be looked up as a name at every dial.
     if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return host.parse::<Ipv4Addr>().is_ok_and(|ip| !ip.is_unspecified());
     }

@@ -1,8 +1,8 @@
 //! A memory budget that connections share fairly.
 //!
 //! Any connection may use the common part. When that is used up, each may use an equal share of the
-//! other part, so a new connection always gets memory. A share does not shrink when more
-//! connections come: `n` that take their shares one after the other get `1 + ln n` times that part.
+//! other part, so a new connection always gets memory. Shares do not shrink when more connections
+//! arrive: `n` connections that fill theirs in sequence hold `1 + ln n` times that part.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,7 +55,7 @@ impl FairBudget {
             || share.bytes.load(Relaxed) + bytes <= equal_share()
     }
 
-    /// Threads that take at the same time may exceed the budget by what they take.
+    /// Concurrent callers may overshoot the budget by the amounts that they take.
     pub(crate) fn take(&self, share: &Share, bytes: usize) -> Result<(), Exhausted> {
         if !self.has_room(share, bytes) {
             self.refused.inc();

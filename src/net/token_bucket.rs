@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// The longest wait. Without it, takers that do not wait could leave a debt of any size.
+/// The longest wait. Without it, callers that do not wait could overdraw the bucket without bound.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,8 @@ impl TokenBucket {
         Self { rate, full_at: now }
     }
 
-    /// Takes `tokens`, on credit if necessary. Returns how long to wait until they are earned.
+    /// Takes `tokens`, overdrawing the bucket if necessary. Returns the wait until it has refilled
+    /// by the overdrawn amount.
     pub(crate) fn take(&mut self, tokens: u32, now: Instant) -> Duration {
         let time = |tokens| Duration::from_secs(1) * tokens / self.rate.per_s;
         let empty = now + time(self.rate.burst);

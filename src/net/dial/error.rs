@@ -1,7 +1,6 @@
 //! Converts the error of a failed connection to one line.
 
-/// Why a server is not reached: its name is not known, or nobody answers there in time, or not in
-/// this protocol.
+/// Why a connection failed: an unknown host name, a timeout, or another protocol.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", describe(.0))]
 pub struct DialError(pub(super) tonic::transport::Error);

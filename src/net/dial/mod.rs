@@ -31,7 +31,7 @@ use names::{Addresses, Names};
 
 pub use error::{DialError, describe};
 
-/// How connections are made. Clones share what they know of names: a process makes one dialer, and
+/// Opens outgoing connections. Clones share the DNS cache, so a process creates one dialer and
 /// clones it.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
@@ -66,15 +66,15 @@ impl Dialer {
         Self { member: Some(id), ..self.clone() }
     }
 
-    /// `addr`, to be dialled within `patience`.
+    /// The endpoint for `addr`, with `patience` as its connect timeout.
     pub fn endpoint(&self, addr: &HostPort, patience: Duration) -> Endpoint {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{addr}"));
         endpoint.expect("a host and a port make a URI").connect_timeout(patience)
     }
 
-    /// Connects within `patience`. The lookup of a name may take as long before that. One that
-    /// takes longer goes on, and the next dial waits for it.
+    /// Connects within `patience`. The DNS lookup before that has the same timeout. A slower lookup
+    /// continues, and the next dial waits for it.
     ///
     /// # Errors
     ///
@@ -92,8 +92,8 @@ impl Dialer {
         connected.map_err(DialError)
     }
 
-    /// A connection that is dialled when it is first used, and again whenever it broke; each time
-    /// as by [`connect`](Self::connect), with the patience of `endpoint`.
+    /// A channel that connects on first use and reconnects after a failure, each time like
+    /// [`connect`](Self::connect), with the timeout of `endpoint`.
     pub fn connect_lazily(&self, endpoint: &Endpoint) -> Channel {
         let patience = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
         match &self.tls {
@@ -102,15 +102,15 @@ impl Dialer {
         }
     }
 
-    /// Waits until the name in `addr` was looked up, however long that takes: the next dial knows
-    /// the answer. For callers that must not take a slow name server for an absent host.
+    /// Resolves the name in `addr` without a timeout, so that the next dial has the result. For
+    /// callers that must not mistake a slow name server for an absent host.
     pub async fn look_up(&self, addr: &HostPort) {
         self.names.settle(addr.host()).await;
     }
 
-    /// The present addresses of the host in `addr`. A lookup that takes longer than `patience` goes
-    /// on, and the next caller or dial waits for it. So callers that give up leave one thread
-    /// behind for each name, however many they are.
+    /// The current addresses of the host in `addr`. A lookup that exceeds `patience` continues, and
+    /// the next caller or dial waits for it. So any number of cancelled callers leave at most one
+    /// blocked thread per name.
     ///
     /// # Errors
     ///
@@ -136,10 +136,10 @@ impl Dialer {
     }
 }
 
-/// Makes connections for a [`Channel`], which takes a [`ConnectError`] for `UNAVAILABLE`.
+/// The connector of a [`Channel`], which maps a [`ConnectError`] to `UNAVAILABLE`.
 type Connector<S> = BoxService<Uri, TokioIo<S>, ConnectError>;
 
-/// Makes them with `connect`, which gets the addresses of the host.
+/// Builds a connector from `connect`, which receives the addresses of the host.
 fn connector<S, F>(
     names: Names,
     patience: Duration,
@@ -159,7 +159,7 @@ where
     }))
 }
 
-/// Connects to the port of `uri` at one of the addresses `found`, both families side by side.
+/// Connects to the port of `uri` at one of the addresses `found`, racing IPv4 and IPv6.
 async fn tcp(uri: Uri, found: Addresses, patience: Duration) -> io::Result<TcpStream> {
     let resolver =
         tower::service_fn(move |_: Name| ready(Ok::<_, Infallible>(found.clone().into_iter())));
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_lookup_may_take_longer_than_the_dial_that_began_it() {
+    async fn dns_lookup_outlives_its_dial() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address");
         let (answer, answered) = watch::channel(false);

@@ -1,5 +1,5 @@
-//! Looks up host names, and remembers the last addresses of each for when a lookup is slow or
-//! fails.
+//! Resolves host names, and caches the last addresses of each as a fallback for slow or failed
+//! lookups.
 //!
 //! A lookup continues after the dial that started it. If the name server does not respond, it takes
 //! seconds, so the next dial waits for the same lookup, and tries the last addresses in the
@@ -25,22 +25,22 @@ use super::error::describe;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The wait before a lookup that failed is repeated within a dial.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// More names than any cluster has. The one that was not dialled for longest is forgotten first.
+/// The cache size: more names than any cluster has. The least recently dialled is evicted first.
 const NAMES_MAX: usize = 256;
 
-/// Where a host is reached, in the order of preference. The ports mean nothing.
+/// The addresses of a host, in order of preference. The ports are ignored.
 pub type Addresses = Vec<SocketAddr>;
 
 /// The result of a DNS lookup: at least one address, or the error.
 type Answer = Result<Addresses, String>;
 type Resolver = dyn Fn(String) -> BoxFuture<'static, Answer> + Send + Sync;
 
-/// A lookup for which any number of dials wait, each with a clone. All of them drive it, since one
-/// may not be polled any more: that of a lazy connection is polled only while a request waits. The
-/// lookup goes on while nothing polls it: the system's runs in a thread.
+/// A lookup shared by any number of dials. All of them poll it, since any one may stop: a lazy
+/// connection's dial is polled only while a request waits. The system resolver runs on a thread, so
+/// it progresses even when nothing polls it.
 type Lookup = Shared<BoxFuture<'static, Answer>>;
 
-/// Looks names up, each once at a time. Clones share what is known.
+/// A DNS resolver with one lookup per name at a time. Clones share the cache.
 #[derive(Clone)]
 pub struct Names {
     resolver: Arc<Resolver>,
@@ -78,7 +78,7 @@ impl Names {
             let found = lookup(host);
             Box::pin(async move {
                 match found.await {
-                    Ok(found) if found.is_empty() => Err("its name has no address".to_owned()),
+                    Ok(found) if found.is_empty() => Err("the host name has no address".to_owned()),
                     Ok(found) => Ok(found),
                     Err(error) => Err(error.to_string()),
                 }
@@ -127,7 +127,7 @@ impl Names {
         within(patience, connect(found)).await
     }
 
-    /// The present addresses of `host`. Those that were found earlier do not count.
+    /// The current addresses of `host`, never cached ones.
     ///
     /// # Errors
     ///
@@ -166,7 +166,7 @@ impl Names {
         let (mut known, mut under_way) = (Addresses::new(), None);
         if let Some(name) = table.remove(host) {
             known = name.known;
-            // An answer that nobody waited for may be old: it is remembered, and asked for again.
+            // A result that no dial awaited may be stale: it is cached, and a new lookup starts.
             match name.lookup.clone().now_or_never() {
                 None => under_way = Some(name.lookup),
                 Some(Ok(found)) => known = found,
@@ -187,7 +187,7 @@ impl Names {
     }
 }
 
-/// What `lookup` finds within `wait`.
+/// The result of `lookup`, with `wait` as the timeout.
 async fn answer(lookup: Lookup, wait: Duration) -> Answer {
     let late = |_| Err(format!("the lookup of its name takes longer than {wait:?}"));
     timeout(wait, lookup).await.unwrap_or_else(late)
@@ -197,7 +197,7 @@ async fn ask_system(host: String) -> io::Result<Addresses> {
     Ok(tokio::net::lookup_host((host, 0)).await?.collect())
 }
 
-/// The address that `host` is, if it is no name. An IPv6 address may stand in brackets.
+/// Parses `host` as an IP address. An IPv6 address may be in brackets.
 fn literal(host: &str) -> Option<SocketAddr> {
     let ip: IpAddr = host.trim_start_matches('[').trim_end_matches(']').parse().ok()?;
     Some(SocketAddr::new(ip, 0))
@@ -226,7 +226,7 @@ mod tests {
         vec![SocketAddr::from(([10, 0, 0, last], 0))]
     }
 
-    /// Lookups that end in turn: each takes so many milliseconds, and finds this address or none.
+    /// A resolver with scripted lookups: each has a delay in milliseconds and an optional address.
     fn names(answers: &[(u64, Option<u8>)]) -> Names {
         let answers = Mutex::new(VecDeque::from(answers.to_vec()));
         Names::new(move |_| {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_lookup_goes_on_from_dial_to_dial() {
+    async fn slow_lookup_continues_across_dials() {
         let names = names(&[(5_000, Some(1))]);
         let mut failed = 0;
         let reached = loop {
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dials_at_the_same_time_share_a_lookup() {
+    async fn concurrent_dials_share_a_lookup() {
         let names = names(&[(500, Some(1))]);
         let dial = || names.reach("peer", PATIENCE, connect);
         let (one, other) = tokio::join!(dial(), dial());
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_addresses_serve_while_lookups_are_slow_or_fail() {
+    async fn cached_addresses_are_used_while_lookups_are_slow_or_fail() {
         let names = names(&[(0, Some(1)), (5_000, None), (0, None)]);
         for _ in 0..3 {
             assert_eq!(names.reach("peer", PATIENCE, connect).await.unwrap(), address(1));
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_name_that_was_not_dialled_for_longest_is_forgotten() {
+    async fn least_recently_dialled_name_is_evicted() {
         let names = Names::new(|_| ready(Ok(address(1))));
         for number in 0..=NAMES_MAX {
             names.reach(&format!("peer{number}"), PATIENCE, connect).await.unwrap();

@@ -34,7 +34,7 @@ use super::tls_stream::{LazyTlsStream, TlsAcceptor};
 /// the same moment. The system's own limit may be lower.
 const BACKLOG: i32 = 4096;
 
-/// How long accepting pauses when the system cannot give a connection.
+/// The backoff after `accept` fails for lack of system resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Pauses of the listener are logged this often.
@@ -66,7 +66,7 @@ pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
     Some(addr)
 }
 
-/// How many new connections and requests a port takes, and how long it waits for their clients.
+/// A port's rate limits for connections and requests, and its timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct IntakeLimits {
     /// The limit for new connections.
@@ -77,8 +77,8 @@ pub struct IntakeLimits {
 }
 
 impl IntakeLimits {
-    /// The limits of the client port: first as many connections as the kernel holds, then as many a
-    /// second as the operator allows. Any response pays for its request.
+    /// The limits of the client port: a burst of one listen backlog, then the configured rate of
+    /// connections. Any response earns back the cost of its request.
     pub fn of_clients(limits: &ClientLimits) -> Self {
         let timeouts = Timeouts {
             opening: Duration::from_millis(limits.opening_timeout_ms),
@@ -97,13 +97,13 @@ impl IntakeLimits {
     };
 }
 
-/// Makes what requests know of their connection. The certificate is there once the handshake is
-/// over; on a port without TLS there is none.
+/// Builds the connection info for requests. The certificate is set after the handshake, and absent
+/// on a port without TLS.
 type DescribeConnection<I> = fn(&TcpStream, &ConnectionSlot, Option<PresentedCertificate>) -> I;
 
-/// The stream of connections to one port. `I` is what requests know of their connection.
+/// The stream of connections to one port. `I` is the connection info for requests.
 pub struct Incoming<I> {
-    /// In the order of their next turn, each with whether it uses `tls`.
+    /// In round-robin order, each with whether it uses `tls`.
     listeners: Vec<(TcpListener, bool)>,
     connections: Arc<Connections>,
     describe: DescribeConnection<I>,
@@ -192,7 +192,7 @@ impl<I> Incoming<I> {
         }
         self.connections.counts().held_back.inc();
         if self.logged.admit((), Instant::now()).is_some() {
-            warn!(per_s = self.limits.rate.per_s, "connections come too fast: new ones wait");
+            warn!(per_s = self.limits.rate.per_s, "connection rate limit hit: new ones wait");
         }
         self.pause = Some(Box::pin(tokio::time::sleep(wait)));
     }
@@ -233,7 +233,7 @@ impl<I> Incoming<I> {
     }
 }
 
-/// Whether `error` is about the connection that was to be accepted, not about the system.
+/// Whether `error` concerns only the connection being accepted, not the system.
 fn is_of_the_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted, PermissionDenied};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted | PermissionDenied)
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn only_errors_of_the_system_pause_the_listener() {
+    fn only_system_errors_pause_the_listener() {
         let of_connection = |errno: Errno| is_of_the_connection(&errno.into());
         for errno in [Errno::CONNABORTED, Errno::INTR, Errno::PERM] {
             assert!(of_connection(errno), "{errno}");

@@ -1,11 +1,11 @@
 //! Removes from header blocks (HPACK, RFC 7541) an `:authority` that h2 would reject.
 //!
 //! gRPC clients put their target there: `http://a:2379`, `a:2379,b:2379`, `#initially=[a:2379]`.
-//! Go's server takes any text. The library resets the stream, but serves one without the header.
+//! Go's server accepts any text. h2 resets the stream, but serves one without the header.
 //!
-//! The client may have added the field to its dynamic table. The library's table then lacks that
-//! entry, so references to the entry are removed too, and the indexes of older entries are lowered.
-//! A table with fewer entries evicts later, so it has all others that the client can refer to.
+//! The client may have added the field to its dynamic table. h2's table then lacks that entry, so
+//! references to the entry are removed too, and the indexes of older entries are lowered. A table
+//! with fewer entries evicts later, so it has all others that the client can refer to.
 
 use http::uri::Authority;
 
@@ -97,7 +97,7 @@ impl AuthorityFilter {
         Some(rest)
     }
 
-    /// The index at which h2 has the entry that the client has at `index`.
+    /// Maps an index in the client's table to the index in h2's.
     fn library_index(&self, index: usize) -> usize {
         let newer = bit(index).saturating_sub(1);
         index - (self.removed & newer).count_ones() as usize
@@ -255,7 +255,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_block_grows(block: Vec<u8>, removed: u128) {
+        fn filtering_never_grows_a_block(block: Vec<u8>, removed: u128) {
             let filter = &mut AuthorityFilter { authorities: removed, removed };
             prop_assert!(filtered(filter, &block).len() <= block.len());
         }

@@ -83,9 +83,8 @@ impl ClientConnection {
         take(&self.calls) | take(&self.streams)
     }
 
-    /// Whether its newest request may be a stream of watches. Such streams last long. Without this
-    /// limit they could use up all requests of the connection, and the client's other calls would
-    /// wait.
+    /// Whether the newest request may be a watch stream. Without this limit, long-lived watch
+    /// streams could use up the connection's requests and block the client's other calls.
     pub(crate) fn has_room_for_watches(&self) -> bool {
         self.requests() <= self.requests_max as usize / 4 * 3
     }
@@ -112,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_of_watches_leave_room_for_calls() {
+    fn watch_streams_cannot_starve_calls() {
         let connection = ClientConnection::new(100);
         let streams: Vec<RequestGuard> = (0..75).map(|_| connection.begin_request()).collect();
         assert!(connection.has_room_for_watches(), "the last one counts already");

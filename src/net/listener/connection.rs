@@ -30,12 +30,12 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 pub(super) struct Timeouts {
     /// The maximum time until the protocol is known, including the TLS handshake.
     pub(super) opening: Duration,
-    /// The maximum time for which a client reads nothing although data waits for it.
+    /// The write timeout: how long a client may leave pending data unread.
     pub(crate) unread: Duration,
 }
 
 impl Timeouts {
-    /// Those of the peer port.
+    /// The timeouts of the peer port.
     pub(crate) const PEERS: Self =
         Self { opening: Duration::from_secs(10), unread: Duration::from_secs(30) };
 }
@@ -45,7 +45,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// A connection and its slot at its port. `I` is what requests know of their connection.
+/// A connection and its slot at its port. `I` is the connection info for requests.
 pub struct Connection<I> {
     stream: Box<dyn ByteStream>,
     /// Until the protocol is known.
@@ -55,7 +55,7 @@ pub struct Connection<I> {
     /// Output of the filter that hyper has not read yet.
     filtered: Bytes,
     flood_control: FloodControl,
-    /// Read from the socket, and not filtered because the credit ended.
+    /// Bytes read from the socket, but not filtered yet because the credit ran out.
     held: Bytes,
     /// The time limit for a client that does not read.
     unread: Option<Pin<Box<Sleep>>>,
@@ -83,7 +83,7 @@ impl ProtocolDetection {
         Self { seen_bytes: 0, limit: Box::pin(tokio::time::sleep(timeout)) }
     }
 
-    /// Takes the next `bytes`; gives the protocol once it is known.
+    /// Consumes the next `bytes`. Returns the protocol once it is known.
     fn protocol(&mut self, bytes: &[u8]) -> Option<Protocol> {
         let rest = &PREFACE[self.seen_bytes..];
         let bytes = &bytes[..bytes.len().min(rest.len())];
@@ -131,7 +131,7 @@ impl<I> Connection<I> {
         }
     }
 
-    /// Says whether it comes from this host.
+    /// Sets whether the connection comes from this host.
     pub(super) fn with_local(self, is_local: bool) -> Self {
         Self { is_local, ..self }
     }
@@ -190,7 +190,7 @@ impl<I> Connection<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Passes `bytes` through the filter. Returns those for which the credit did not last.
+    /// Passes `bytes` through the filter. Returns the bytes left when the credit runs out.
     fn filter<'b>(&mut self, mut bytes: &'b [u8]) -> io::Result<&'b [u8]> {
         let Some(filter) = &mut self.filter else { unreachable!("HTTP/1 is not filtered") };
         let filtered = filter.filter(&mut bytes, self.slot.client_connection().requests());
@@ -198,7 +198,7 @@ impl<I> Connection<I> {
         Ok(bytes)
     }
 
-    /// Counts a connection that its client has made fail.
+    /// Counts a failure caused by the client, once per connection.
     fn fail(&mut self, error: io::Error) -> io::Error {
         if !mem::replace(&mut self.has_failed, true) {
             let counts = self.slot.counts();
@@ -210,8 +210,8 @@ impl<I> Connection<I> {
         error
     }
 
-    /// An error once the connection has to end although its socket still waits. Wakes the task when
-    /// that happens.
+    /// Returns an error if the connection must close while its socket is pending. Registers the
+    /// task to be woken for that.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.slot.check_and_wait(cx)?;
         self.check_client(cx).map_err(|error| self.fail(error))
@@ -233,7 +233,7 @@ impl<I> Connection<I> {
         Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the HTTP preface"))
     }
 
-    /// Gives `polled`. If that still waits and the connection has to end, gives the error instead.
+    /// Returns `polled`, or an error if it is pending and the connection must close.
     fn or_end<T>(
         &mut self,
         polled: Poll<io::Result<T>>,
@@ -248,7 +248,7 @@ impl<I> Connection<I> {
         }
     }
 
-    /// Notes the result of a write, and gives it.
+    /// Records the result of a write, and returns it.
     fn written(
         &mut self,
         polled: Poll<io::Result<usize>>,
@@ -274,8 +274,8 @@ impl<I> Connection<I> {
     }
 }
 
-/// Sets the options of a socket: small packets leave at once, and the loss of the other machine is
-/// noticed. If the system refuses an option, the connection works without it.
+/// Sets `TCP_NODELAY` and TCP keepalive. If the system refuses an option, the connection works
+/// without it.
 pub(super) fn set_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_socket_keepalive(stream, true);
@@ -395,7 +395,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unfinished_headers_time_out() {
-        /// A frame of headers without the flag that it is the last.
+        /// A HEADERS frame without `END_HEADERS`.
         const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
         let (mut connection, mut client) = connected().await;
         client.write_all(&[PREFACE, &HEADERS].concat()).await.expect("written");

@@ -1,16 +1,16 @@
-//! The connections of one port: how many there are, and which one is closed to make room.
+//! The connection table of one port: its limits, and eviction when it is full.
 //!
 //! A port has a limited number of slots, and each connection takes one. When all are taken, a new
 //! connection takes the slot of the idlest. Connections whose protocol is not known yet go first,
 //! then those without a request in progress. If every connection has a request in progress, the new
 //! one is closed. At the peer port only the streams of members count as requests.
 //!
-//! A full client port has a few spare slots, so that probes and Prometheus are served. The oldest
-//! of these connections gives way to a new one, whatever it does. One from another host that begins
-//! HTTP/2 is closed before it gets an answer, so a gRPC client turns to another member.
+//! A full client port has a few spare slots, so that probes and Prometheus are served. A new
+//! connection evicts the oldest of these, even a busy one. A remote one that begins HTTP/2 is
+//! closed without a response, so that a gRPC client fails over to another member.
 //!
-//! At the client port each address has a limit too, so that one host alone cannot take all slots
-//! and keep them by a request on each.
+//! The client port also has a limit per address, so that one host cannot hold all slots by keeping
+//! a request open on each.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -32,27 +32,27 @@ use crate::telemetry::metrics::PortMetrics;
 use super::client_connection::ClientConnection;
 use super::descriptors::ConnectionLimits;
 
-/// How many connections are compared to find an idle one: enough to find one of the idlest.
+/// The sample size for eviction: enough to find one of the idlest connections.
 const COMPARED_MAX: usize = 512;
 
 /// The minimum time between two log lines about a full port, or about one sender.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The spare slots of the client port. Their descriptors are of those that are not for clients.
+/// The spare slots of the client port. They use reserved file descriptors.
 const SPARE_SLOTS: usize = 8;
 
 /// Maximum number of connections with unfinished headers. Each may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
 
-/// The budget for frames that responses do not pay for, in the prices of `frame_filter`: 60,000
-/// pings or 4000 cancelled requests a second. The thread of the peer port also runs consensus, so
-/// its burst is small.
+/// The token bucket for frames that responses do not offset, in the cost units of `frame_filter`:
+/// 60,000 pings or 4000 cancelled requests a second. The thread of the peer port also runs
+/// consensus, so its burst is small.
 const PEER_FRAMES: Rate = Rate { burst: 1 << 18, per_s: 1 << 20 };
 /// A client may cancel thousands of requests at once. If the resets were read slowly, it would get
 /// responses to cancelled requests, for which some libraries close the connection.
 const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 
-/// How long a port has fewer slots after the system had no descriptor left.
+/// How long the slot limit stays lowered after the system ran out of file descriptors.
 const SHRUNK_FOR: Duration = Duration::from_mins(1);
 
 /// The connections of a port.
@@ -72,7 +72,7 @@ pub struct Connections {
     began: Instant,
     table: Mutex<Table>,
     frames: Mutex<TokenBucket>,
-    /// How many wait for the rest of headers.
+    /// The number of connections with an unfinished header block.
     unfinished_headers: AtomicUsize,
     /// Limits the log lines about each sender.
     logged: Mutex<LogLimit<(&'static str, Option<IpAddr>)>>,
@@ -84,7 +84,7 @@ struct Table {
     free: Vec<usize>,
     /// How many slots are taken, without the spare ones.
     taken: usize,
-    /// The places in `slots` of the connections in spare slots, oldest first.
+    /// The indexes in `slots` of the connections in spare slots, oldest first.
     spare: VecDeque<usize>,
     /// How many slots each address has.
     addresses: BTreeMap<IpAddr, usize>,
@@ -94,7 +94,7 @@ struct Table {
     waiting: Option<Waker>,
     /// When it was last logged that the port is full.
     logged: Option<Instant>,
-    /// How many connections the system has descriptors for, and when that was found out.
+    /// The lowered slot limit after file descriptors ran out, and when it was set.
     shrunk: Option<(usize, Instant)>,
 }
 
@@ -110,7 +110,7 @@ struct ConnectionState {
     protocol_known: AtomicBool,
     /// When bytes last went either way, in milliseconds since the port was made.
     active_ms: AtomicU64,
-    /// It has to close, to make room.
+    /// Whether it is being evicted.
     closing: AtomicBool,
     /// The task that reads and writes it.
     task: Mutex<Option<Waker>>,
@@ -164,9 +164,9 @@ impl Connections {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// A slot for a new connection from `sender`. In a full port the idlest connection has to
-    /// close, and its slot is ready after that. `None` if there is neither an idle connection nor a
-    /// spare slot, or if the address of the sender has all the slots that it may have.
+    /// A slot for a new connection from `sender`. A full port evicts its idlest connection, and the
+    /// slot is ready once that has closed. `None` if there is neither an idle connection nor a
+    /// spare slot, or if the sender's address is at its limit.
     pub(super) fn poll_slot(
         self: &Arc<Self>,
         sender: Option<IpAddr>,
@@ -228,8 +228,8 @@ impl Connections {
         Poll::Ready(Some(ConnectionSlot { connections: Arc::clone(self), at, state }))
     }
 
-    /// To be called when the system has no descriptor left: closes the idlest quarter of the
-    /// connections, and has no more slots than the rest for a while.
+    /// To be called when the system is out of file descriptors: closes the idlest quarter of the
+    /// connections, and temporarily limits the slots to the remaining number.
     pub(super) fn shrink(&self) {
         let mut table = self.lock();
         let surplus = table.taken / 4 + 1;
@@ -305,7 +305,7 @@ impl Connections {
         }
     }
 
-    /// Logs, once in a while, what is done to the connections of `sender`.
+    /// Logs an action against the connections of `sender`, rate-limited.
     fn log_of(&self, sender: Option<IpAddr>, what: &'static str) {
         let mut logged = self.logged.locked();
         let Some(suppressed) = logged.admit((what, sender), Instant::now()) else { return };
@@ -333,7 +333,7 @@ impl Table {
         address.and_then(|address| self.addresses.get(&address)).map_or(0, |slots| *slots)
     }
 
-    /// Notes that `address` has a slot less.
+    /// Releases one slot of `address`.
     fn leave(&mut self, address: IpAddr) {
         let Some(slots) = self.addresses.get_mut(&address) else { return };
         *slots -= 1;
@@ -342,7 +342,7 @@ impl Table {
         }
     }
 
-    /// The connections that are compared now.
+    /// The current sample of eviction candidates.
     fn window(&self) -> impl Iterator<Item = &Arc<ConnectionState>> {
         let slots = self.slots.len();
         let places = (0..slots.min(COMPARED_MAX)).map(move |step| (self.cursor + step) % slots);
@@ -384,7 +384,7 @@ impl ConnectionSlot {
         &self.connections.counts
     }
 
-    /// Notes that bytes went one way or the other.
+    /// Records traffic in either direction.
     pub(super) fn set_active(&self) {
         self.state.active_ms.store(self.connections.now_ms(), Ordering::Relaxed);
     }
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn spare_slots_are_for_probes_and_cannot_be_held() {
+    fn spare_slots_serve_probes_and_evict_the_oldest() {
         let all = Connections::new("clients", 1, PortMetrics::default());
         let port = Arc::new(Connections { spare_max: 2, ..all });
         let served = free_slot(&port);

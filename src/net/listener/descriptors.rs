@@ -14,7 +14,7 @@ const RESERVE: u64 = 150;
 /// The part of the reserve for incoming connections of peers.
 const PEERS: u64 = 64;
 
-/// The highest descriptor for which room is made in advance.
+/// The highest descriptor up to which the table is grown in advance.
 const PREPARED_MAX: i32 = 65_535;
 
 /// How many connections each port may have.
@@ -27,7 +27,7 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// By the descriptors that this process may have.
+    /// The limits that follow from this process's file descriptor limit.
     pub fn of_process() -> Self {
         Self::of(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
     }
@@ -47,15 +47,15 @@ impl ConnectionLimits {
     }
 }
 
-/// Raises the soft limit of descriptors to the hard one. The soft limit is lower only for the sake
-/// of old programs that cannot use more than 1024. Logs how many connections follow from it, if the
-/// client port may have `clients_max`.
+/// Raises the soft limit of file descriptors to the hard limit; it is lower only for old programs
+/// that cannot use more than 1024. Logs the resulting connection limits, with the client port
+/// capped at `clients_max`.
 pub fn raise_descriptor_limit(clients_max: u32) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
         && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
     {
-        warn!(%error, "the limit of open files stays as it is");
+        warn!(%error, "cannot raise the limit of open files");
     }
     let limit = getrlimit(Resource::Nofile).current;
     let limits = ConnectionLimits::of_process().with_clients_max(clients_max);
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_room_before_the_connections_come() {
+    fn descriptor_table_is_grown_in_advance() {
         grow_descriptor_table(1000);
         let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
         let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).expect("a line");

@@ -1,8 +1,8 @@
 //! Defences against abuse of HTTP/2, for connections that `frame_filter` has singled out.
 //!
 //! - A connection whose frames cost more than its responses earn is paused until the port's token
-//!   bucket has paid the difference. No request is refused.
-//! - Headers that do not end take up to 1 MiB, so few connections may have any, and not for long.
+//!   bucket covers the difference. No request is refused.
+//! - An unfinished header block takes up to 1 MiB, so their number and duration are limited.
 
 use std::io;
 use std::pin::Pin;
@@ -16,16 +16,16 @@ use super::connections::UnfinishedHeaders;
 /// The maximum time from the first frame of a header block to its end.
 pub(super) const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum sum of the pauses of one flood. The connection is closed then, since its client may
-/// be gone: the end of a connection comes only after all of its unread bytes.
+/// The maximum total pause of one flood. The connection is then closed, since its client may be
+/// gone: EOF is seen only after all unread bytes.
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct FloodControl {
     pause: Option<Pin<Box<Sleep>>>,
     paused_for: Duration,
-    /// Whether anything was written since the last pause. The kernel of a client that is gone sends
-    /// on until it gets a response, so an empty socket alone does not end a flood.
+    /// Whether anything was written since the last pause. A dead client's kernel keeps sending
+    /// until it gets a response, so an empty socket alone does not end a flood.
     is_answered: bool,
     unfinished: Option<Unfinished>,
 }

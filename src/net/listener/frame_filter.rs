@@ -8,8 +8,9 @@
 //!   for each message. So frames of a stream that arrive together become one.
 //! - h2 also closes a connection at its 101st empty DATA frame. Those are dropped.
 //!
-//! It also prices the frames that cost the sender nothing, such as pings and resets, in bytes of
-//! responses. An ordinary client's responses pay for its frames; `flood_control` has the rest.
+//! It also charges for frames that are cheap to send, such as pings and resets. The unit is
+//! response bytes, and an ordinary client's responses cover its frames; `flood_control` handles any
+//! excess.
 
 use std::io;
 use std::mem;
@@ -34,7 +35,7 @@ const CREDIT: i64 = 16 << 10;
 /// h2 uncounted until the request is read up to them. No client of etcd sends any.
 const TRAILER_BYTES_MAX: usize = 64;
 
-/// Every endpoint takes frames of this size.
+/// The frame size that every HTTP/2 endpoint must accept.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// A longer header block closes the connection.
@@ -143,8 +144,8 @@ impl FrameFilter {
         skips
     }
 
-    /// Consumes `bytes` as far as the credit lasts, and returns what h2 reads for them. An error if
-    /// the connection has to close.
+    /// Consumes `bytes` until the credit runs out, and returns the output for h2. An error means
+    /// that the connection must close.
     pub(super) fn filter(&mut self, bytes: &mut &[u8], requests: usize) -> io::Result<Vec<u8>> {
         let mut out = Vec::with_capacity(bytes.len());
         // The last frame in `out` and its position, if more data may be added to it.
@@ -283,7 +284,7 @@ mod tests {
         [&head.encode(), payload].concat()
     }
 
-    /// What h2 reads for `frames` that arrive in pieces of this size.
+    /// The output for h2 when `frames` arrive in pieces of this size.
     fn filtered(frames: &[Vec<u8>], piece: usize) -> io::Result<Vec<u8>> {
         let (mut filter, mut out) = (FrameFilter::new(0), Vec::new());
         for piece in [PREFACE, &frames.concat()].concat().chunks(piece) {
@@ -345,13 +346,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_frames_panic(frames: Vec<(u8, u8, Vec<u8>)>, piece in 1..100_usize) {
+        fn arbitrary_frames_cause_no_panic(frames: Vec<(u8, u8, Vec<u8>)>, piece in 1..100_usize) {
             let frames = frames.iter().map(|(kind, flags, data)| frame(kind % 10, *flags, 1, data));
             let _ = filtered(&frames.collect::<Vec<_>>(), piece);
         }
     }
 
-    /// Filters all of `bytes`, and pays every debt.
+    /// Filters all of `bytes`, refilling the credit as needed.
     fn unlimited(filter: &mut FrameFilter, mut bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         while !bytes.is_empty() {
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_pay_for_their_pings_and_a_ping_flood_does_not() {
+    fn ping_flood_exhausts_the_credit_but_calls_do_not() {
         let mut filter = after_preface();
         let ping = frame(PING, 0, 0, &[0; 8]);
         // Go's gRPC sends a ping for each response, to measure the round trip.

@@ -84,7 +84,7 @@ pub(super) struct LazyTlsStream {
     acceptor: Arc<TlsAcceptor>,
 }
 
-/// How far a TLS connection is.
+/// The state of a TLS connection.
 enum State {
     /// No byte has come yet. The stream is taken for the handshake when one has.
     Silent(Option<TcpStream>),
@@ -120,7 +120,7 @@ impl LazyTlsStream {
         }
     }
 
-    /// Takes the connection one state further.
+    /// Advances the connection by one state.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
             State::Silent(waiting) => {
@@ -221,7 +221,7 @@ impl AsyncWrite for LazyTlsStream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().state {
             State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-            // Nothing was written that would have to arrive.
+            // Nothing was written, so there is nothing to deliver.
             State::Silent(_) | State::Handshake(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }

@@ -75,7 +75,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
         let ring = rustls::crypto::ring::default_provider();
         Arc::new(CryptoProvider {
             cipher_suites: ring.cipher_suites.iter().map(|one| server_name::suite(*one)).collect(),
-            // The library would prefer P-384, which is by far the slowest.
+            // The default order would prefer P-384, which is by far the slowest.
             kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
             signature_verification_algorithms: SIGNATURES,
             ..ring
@@ -123,7 +123,7 @@ impl SignatureVerificationAlgorithm for Ecdsa {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        // The library refuses a hash that is much shorter than the curve. Zeros keep its value.
+        // `ecdsa` refuses a hash much shorter than the curve. Leading zeros keep its value.
         let (hash, mut padded) = (digest::digest(self.1, message), [0; 64]);
         padded[64 - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
         macro_rules! verify {

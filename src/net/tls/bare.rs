@@ -10,8 +10,8 @@ use super::verify::der;
 use super::verify::x509::Usage;
 use super::{files, server_name};
 
-/// Whether a client is accepted at `now_s` that presents `chain`, certificates in DER one after the
-/// other. `ca` and `lists` are the contents of files.
+/// Whether a client that presents `chain` (concatenated DER certificates) is accepted at `now_s`.
+/// `ca` and `lists` are the contents of the CA and CRL files.
 pub fn accepts(ca: &[u8], lists: Option<&[u8]>, chain: &[u8], now_s: u64) -> Result<(), String> {
     let mut trust = files::trust(ca)?;
     if let Some(lists) = lists {

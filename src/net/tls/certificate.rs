@@ -38,7 +38,7 @@ impl Certificate {
         self.identity
     }
 
-    /// Whether it is valid for any host. Those of clients usually are not.
+    /// Whether it names at least one host. Client certificates usually do not.
     pub(super) fn names_a_host(&self) -> bool {
         x509::parse(&self.der).is_ok_and(|fields| x509::names_a_host(&fields))
     }
@@ -56,9 +56,8 @@ impl Certificate {
         parsed.is_ok_and(|parsed| verify_server_name(&parsed, &name).is_ok())
     }
 
-    /// Whether its owner is the member `id`. That is so if it is valid for
-    /// `<id>.raft-node.internal`, also by the name `*.raft-node.internal`, which stands for all
-    /// members.
+    /// Whether it identifies the member `id`: it is valid for `<id>.raft-node.internal`. The
+    /// wildcard `*.raft-node.internal` matches all members.
     pub fn speaks_for(&self, id: u64) -> bool {
         self.is_valid_for(&format!("{id}.{MEMBER_DOMAIN}"))
     }

@@ -25,8 +25,7 @@ use super::{files, keys};
 /// How outgoing connections are secured.
 #[derive(Clone, Debug)]
 pub enum Dialling {
-    /// To other members: with the certificate, the key and the authorities that the peer port uses
-    /// now.
+    /// To other members: with the peer port's current certificate, key and CAs.
     Members(Port),
     /// To other servers: with fixed settings.
     Fixed(Arc<ClientConfig>),
@@ -34,8 +33,8 @@ pub enum Dialling {
 
 impl Dialling {
     /// For `raft-node health`, which calls the node on this machine. It reads no file, since the
-    /// node may be serving with others than those on the disk. It accepts any certificate: the
-    /// node's may not name an address of this machine, and the call contains no secret.
+    /// node may have loaded other files than those now on disk. It accepts any certificate: the
+    /// node's may not name a local address, and the call contains no secret.
     pub fn itself(settings: &Settings) -> Self {
         let mut config = config(provider(), settings.min_version, Servers::Any, None);
         config.alpn_protocols.push(PROBE.to_vec());
@@ -77,8 +76,8 @@ impl Dialling {
     }
 }
 
-/// Settings for tools. Servers are verified with the authorities in `ca_file`. `pair` has the files
-/// of the client's certificate and of its key.
+/// Settings for tools. Servers are verified with the CAs in `ca_file`. `pair` holds the paths of
+/// the client's certificate and key.
 pub fn client_config(
     ca_file: &Path,
     pair: Option<(&Path, &Path)>,

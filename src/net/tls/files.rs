@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
         self.faults.push(self.describe(variable, file, what));
     }
 
-    /// The value of `result`. Its error is a fault of `file`.
+    /// The value of `result`. An error is recorded as a fault of `file`.
     fn take<T>(
         &mut self,
         variable: &str,
@@ -174,7 +174,7 @@ pub(super) fn trust(pem: &[u8]) -> Result<Trust, String> {
     Trust::new(certificates(pem)?).map_err(|flaw| format!("one of its certificates {flaw}"))
 }
 
-/// None if `key` is not that of the first certificate.
+/// Pairs `chain` with `key`. None if the key does not match the first certificate.
 pub(super) fn pair(chain: Chain, key: Arc<dyn SigningKey>) -> Option<Arc<CertifiedKey>> {
     let fits = x509::key(&x509::parse(chain.first()?).ok()?) == PublicKey::of(&*key);
     fits.then(|| Arc::new(CertifiedKey::new(chain, key)))
@@ -202,7 +202,7 @@ pub(super) fn not_valid_yet(settings: &Settings) -> Faults {
     Faults::of(format!("{}CERT_FILE", settings.variables), &settings.cert_file, why)
 }
 
-/// Reads the files of `settings`. `own` replaces those of the certificate and the key.
+/// Reads the files of `settings`. `own` replaces the certificate and key files.
 pub(super) fn read(settings: &Settings, own: Option<&SelfSigned>) -> Result<Contents, Faults> {
     let mut reader = Reader::new(settings);
     let (cert, key) = match own {

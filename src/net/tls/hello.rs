@@ -29,7 +29,7 @@ pub(super) async fn read(stream: &mut TcpStream) -> io::Result<Accepted> {
             Err(refusal) => return Err(refuse(stream, refusal)),
         }
     }
-    Err(invalid("its first message of TLS is no ClientHello"))
+    Err(invalid("the first TLS message is not a ClientHello"))
 }
 
 /// Answers `hello`. The rest of the handshake has no further `ClientHello`.
@@ -53,8 +53,8 @@ pub(super) async fn answer(
     Ok(connection)
 }
 
-/// Reads records until one handshake message is whole, and hides the server name in it. Record
-/// boundaries are no part of the transcript, so the message is cut anew.
+/// Reads records until one handshake message is complete, and hides the server name in it. Record
+/// boundaries are not part of the transcript, so the message is split into new records.
 async fn read_records(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let (mut records, mut message, mut read_bytes) = (Vec::new(), Vec::new(), 0);
     while !is_whole(&message) {
@@ -96,7 +96,7 @@ async fn flush(connection: &mut ServerConnection, stream: &mut TcpStream) -> io:
 }
 
 fn refuse(stream: &TcpStream, (error, mut alert): (rustls::Error, AcceptedAlert)) -> io::Error {
-    // The connection ends anyway, so an alert that does not fit is not waited for.
+    // The connection ends anyway, so the alert is sent without blocking.
     let mut bytes = Vec::new();
     let _ = alert.write_all(&mut bytes).and_then(|()| stream.try_write(&bytes));
     invalid(error)

@@ -53,7 +53,7 @@ pub(crate) fn private_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, KeyError> {
     if let Ok(key) = p521::SecretKey::from_der(key) {
         return Ok(Arc::new(P521(key.into())));
     }
-    // `ring` needs the public half in an elliptic key, and Java leaves it out.
+    // `ring` needs the public key inside an EC private key, and Java omits it.
     let p256 = || p256::SecretKey::from_der(key).ok()?.to_pkcs8_der().ok();
     let p384 = || p384::SecretKey::from_der(key).ok()?.to_pkcs8_der().ok();
     let completed = p256().or_else(p384);

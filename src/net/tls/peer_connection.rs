@@ -19,7 +19,7 @@ pub struct PresentedCertificate(Arc<Presented>);
 struct Presented {
     certificate: OnceLock<Certificate>,
     is_probe: AtomicBool,
-    /// The port identifies nobody by a certificate.
+    /// The port does not authenticate by certificate.
     is_anonymous: AtomicBool,
 }
 
@@ -74,8 +74,8 @@ pub struct PeerConnection {
     pub member_streams: MemberStreams,
 }
 
-/// Counts the streams that members have open on a connection. While there is one, the connection
-/// is not closed to make room for others. Clones share the count.
+/// Counts the streams that members have open on a connection. While there is one, the connection is
+/// not evicted. Clones share the count.
 #[derive(Clone, Debug, Default)]
 pub struct MemberStreams(Arc<AtomicUsize>);
 
@@ -102,14 +102,14 @@ impl Drop for MemberStream {
     }
 }
 
-/// A caller says that it is a member, and its certificate is not valid for that one.
+/// The caller's certificate is not valid for the member id that it claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the caller's certificate is not valid for {member}.{MEMBER_DOMAIN} (or, with \
      RAFT_PEER_TLS_IDENTITY=host, for that member's host), so it does not speak for node {member}"
 )]
 pub struct Impostor {
-    /// The member that it says it is.
+    /// The claimed member id.
     pub member: u64,
 }
 

@@ -191,17 +191,17 @@ impl Watcher {
         self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
     }
 
-    /// Reads the files again. Returns `Ok` when new files are in use from now on, and the faults if
-    /// they cannot be used; then the port stays as it is. Returns nothing if there is no news.
+    /// Polls the files. Returns `Ok` if new files were loaded, or the faults if they are unusable,
+    /// in which case the port keeps the old ones. Returns `None` if there is nothing new to report.
     ///
-    /// New files are checked only when they have not changed since the last look, because files are
-    /// often replaced one after the other. They are checked at each later look too: a certificate
-    /// may have become valid, or the clock of this host may have been corrected.
+    /// New files are checked only once they are unchanged since the last poll, because files are
+    /// often replaced one at a time. They are checked again at each later poll: a certificate may
+    /// have become valid, or the local clock may have been corrected.
     pub fn look(&mut self) -> Option<Result<(), Faults>> {
         self.look_at(files::now_s())
     }
 
-    /// Does so as if it were `now_s`, in seconds since 1970.
+    /// Like `look`, at the Unix time `now_s`.
     pub(super) fn look_at(&mut self, now_s: i64) -> Option<Result<(), Faults>> {
         let inner = self.port.upgrade()?;
         let found = files::read(&inner.settings, inner.self_signed.as_ref());

@@ -79,7 +79,7 @@ impl From<webpki::Error> for Flaw {
     }
 }
 
-/// The other side learns the reason from the alert, where TLS has one for it.
+/// The peer learns the reason from the TLS alert, if a matching one exists.
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         Self::InvalidCertificate(match refusal {
@@ -106,7 +106,7 @@ pub fn explain(error: &io::Error) -> String {
                 "the certificate is not valid for {}: add that to its subject alternative names",
                 expected.to_str()
             ),
-            _ => "its signature does not fit the key of its certificate".to_owned(),
+            _ => "its signature does not match the key of its certificate".to_owned(),
         },
         Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
         Error::AlertReceived(alert) => of_alert(*alert),

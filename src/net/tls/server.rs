@@ -31,7 +31,7 @@ pub(super) fn versions(min: MinVersion) -> &'static [&'static SupportedProtocolV
     }
 }
 
-/// Makes the handshakes of a port, with one state of its files.
+/// Performs a port's handshakes with one version of its files.
 pub(super) struct Server {
     config: Arc<ServerConfig>,
     /// Asks for no certificate. None at the peer port.
@@ -66,7 +66,7 @@ impl Server {
         }
     }
 
-    /// Makes a handshake, and puts what it shows of the client into `presented`.
+    /// Performs a handshake, and stores the client's identity in `presented`.
     pub(super) async fn accept(
         &self,
         mut stream: TcpStream,
@@ -94,7 +94,7 @@ impl Server {
     }
 }
 
-/// Whether the other side is on this host, which sends to one of its addresses from that address.
+/// Whether the peer is on this host: a local connection has equal source and destination addresses.
 fn is_local(stream: &TcpStream) -> bool {
     let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
     other.ip() == own.ip() || other.ip().to_canonical().is_loopback()

@@ -1,4 +1,4 @@
-//! Keeps a server name (SNI) that is no DNS name from ending a handshake.
+//! Keeps an invalid server name (SNI) from failing a handshake.
 //!
 //! Clients send `host:2379`, `[::1]` or `etcd.0` there. A member does not use the name, and Go
 //! accepts any, but `rustls` refuses these and has no setting for it. So in each `ClientHello` the
@@ -35,7 +35,7 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     restored
 }
 
-/// The place of an extension, if `messages` begin with a `ClientHello` that has it.
+/// The offset of an extension, if `messages` begin with a `ClientHello` that has it.
 fn find(messages: &[u8], extension: [u8; 2]) -> Option<usize> {
     // The end of the field at `at`, which begins with a length of `width` bytes.
     let end = |at: usize, width: usize| {

@@ -33,7 +33,7 @@ pub enum PeerIdentity {
     Host,
 }
 
-/// The kind of a port, by those who connect to it.
+/// The kind of a port: client or peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Clients, browsers and probes.
@@ -55,13 +55,13 @@ impl Role {
 /// TLS on one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The beginning of the names of the variables that set this, for messages about faults.
+    /// The prefix of the variables that set this, for error messages.
     pub variables: &'static str,
     /// The certificate and its intermediate certificates, in PEM.
     pub cert_file: PathBuf,
     /// The private key of the certificate, in PEM.
     pub key_file: PathBuf,
-    /// The authorities whose certificates are accepted, in PEM.
+    /// The trusted CA certificates, in PEM.
     pub ca_file: Option<PathBuf>,
     /// The list of revoked certificates, in PEM or DER.
     pub crl_file: Option<PathBuf>,
@@ -94,10 +94,10 @@ pub(crate) const CIPHER_SUITES: [&str; 6] = [
 /// The settings of a port that few operators change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Those of TLS 1.2 that are offered. As in Go, those of TLS 1.3 are not configurable.
+    /// The offered TLS 1.2 suites. As in Go, TLS 1.3 suites are not configurable.
     pub(crate) cipher_suites: Vec<&'static str>,
     pub(crate) offers_tls13: bool,
-    /// The port makes its own certificate. At the peer port nobody is authenticated then.
+    /// The port generates a self-signed certificate. The peer port then authenticates no caller.
     pub(crate) is_self_signed: bool,
     /// Whether the common name of a client's certificate is its user.
     pub(crate) names_users: bool,

@@ -9,7 +9,7 @@ use rcgen::{
     RevokedCertParams, SerialNumber, date_time_ymd,
 };
 
-/// One that signs certificates.
+/// A certificate authority (CA).
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its own certificate, in PEM.
@@ -26,7 +26,7 @@ pub struct Pair {
 }
 
 impl Authority {
-    /// An authority of this name.
+    /// A CA with this name.
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -42,12 +42,12 @@ impl Authority {
         self.issue_until(name, hosts, 2100)
     }
 
-    /// The same, valid until that year begins.
+    /// Like `issue`, but valid until the start of `year`.
     pub fn issue_until(&self, name: &str, hosts: &[&str], year: i32) -> Pair {
         self.issue_between(name, hosts, 2000, year)
     }
 
-    /// The same, valid from the beginning of one year to that of the other.
+    /// Like `issue`, but valid from the start of one year to the start of another.
     pub fn issue_between(&self, name: &str, hosts: &[&str], from: i32, until: i32) -> Pair {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");
@@ -64,7 +64,7 @@ impl Authority {
         Pair { cert, key: key.serialize_pem(), serial }
     }
 
-    /// A list that revokes these certificates, in PEM.
+    /// A CRL that revokes these certificates, in PEM.
     pub fn revoke(&self, pairs: &[&Pair]) -> String {
         let revoked = pairs.iter().map(|pair| RevokedCertParams {
             serial_number: pair.serial.clone(),
@@ -85,7 +85,7 @@ impl Authority {
 }
 
 impl Pair {
-    /// Writes both into `folder`, as `<name>.pem` and `<name>-key.pem`; gives their paths.
+    /// Writes both into `folder`, as `<name>.pem` and `<name>-key.pem`. Returns their paths.
     pub fn write(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let cert = write(folder, &format!("{name}.pem"), &self.cert);
         (cert, write(folder, &format!("{name}-key.pem"), &self.key))

@@ -53,7 +53,7 @@ impl Fixture {
         Port::open(&self.settings, role).unwrap_or_else(|faults| panic!("{faults}"))
     }
 
-    /// The faults that a start ends with.
+    /// The faults with which opening the port fails.
     fn faults(&self) -> String {
         Port::open(&self.settings, Role::Clients)
             .map(drop)
@@ -61,7 +61,7 @@ impl Fixture {
             .to_string()
     }
 
-    /// How one who shows `pair` dials.
+    /// The settings of a client that presents `pair`.
     fn client(&self, pair: Option<&Pair>) -> Dialling {
         let files = pair.map(|pair| pair.write(self.path(), "client"));
         let files = files.as_ref().map(|(cert, key)| (&**cert, &**key));
@@ -70,7 +70,7 @@ impl Fixture {
     }
 }
 
-/// Connects both; what the port then knows of the client, or why one refused the other.
+/// Performs a handshake. Returns the client's identity at the port, or the reason for a refusal.
 async fn meet(
     port: &Port,
     client: &Dialling,
@@ -89,7 +89,7 @@ async fn meet(
         let stream = TcpStream::connect(addr).await.expect("a connection");
         let secured = client.secure("127.0.0.1", member, stream).await;
         let mut stream = secured.map_err(|why| format!("client: {why}"))?;
-        // With TLS 1.3 a client hears of its refusal when it reads.
+        // With TLS 1.3 a client learns of its refusal only when it reads.
         stream.read_u8().await.map(drop).map_err(|why| format!("client: {why}"))
     };
     let (served, dialled) = tokio::join!(serve, dial);
@@ -151,7 +151,7 @@ async fn the_probe_needs_no_file_and_is_marked() {
 }
 
 #[tokio::test]
-async fn the_own_certificate_names_a_user_only_if_it_is_valid_for_clients() {
+async fn own_certificate_identifies_a_user_only_if_valid_for_clients() {
     let mut fixture = Fixture::new();
     let pair = fixture.authority.issue("root", &["127.0.0.1"]);
     pair.write(fixture.path(), "own");
@@ -168,7 +168,7 @@ async fn the_own_certificate_names_a_user_only_if_it_is_valid_for_clients() {
 }
 
 #[tokio::test]
-async fn a_host_names_a_member_only_where_that_is_configured() {
+async fn host_name_identifies_a_member_only_if_configured() {
     let mut fixture = Fixture::new();
     let of_host = fixture.authority.issue("etcd", &["127.0.0.1", "::1", "a.example"]);
     of_host.write(fixture.path(), "own");
@@ -195,7 +195,7 @@ async fn a_host_names_a_member_only_where_that_is_configured() {
 /// `rustls` sends only DNS names, so the client here is `openssl`.
 #[tokio::test]
 #[ignore = "needs openssl"]
-async fn no_server_name_ends_a_handshake() {
+async fn handshake_succeeds_with_any_server_name() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
     let (cert, key) = fixture.authority.issue("alice", &[]).write(fixture.path(), "alice");
@@ -248,7 +248,7 @@ async fn certificate_identifies_the_member() {
 }
 
 #[tokio::test]
-async fn where_certificates_are_optional_only_wrong_ones_are_refused() {
+async fn optional_client_auth_refuses_only_invalid_certificates() {
     let mut fixture = Fixture::new();
     fixture.settings.client_auth = ClientAuth::Optional;
     let (port, _watcher) = fixture.open(Role::Clients);
@@ -268,7 +268,7 @@ pub(super) fn certificate(name: &str, hosts: &[&str]) -> Certificate {
 }
 
 #[test]
-fn a_certificate_may_speak_for_all_members() {
+fn wildcard_certificate_identifies_all_members() {
     let certificate = |hosts: &[&str]| certificate("x", hosts);
     let all = certificate(&["*.raft-node.internal"]);
     assert!(all.speaks_for(1) && all.speaks_for(u64::MAX));
@@ -322,7 +322,7 @@ async fn new_files_are_served_and_broken_ones_are_not() {
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
     assert!(meet(&port, &alice, None).await.is_ok(), "the old one stays");
 
-    // Another authority: whom it does not know is refused from now on.
+    // After a change of CA, clients of the old one are refused.
     let authority = Authority::new("another");
     authority.issue("own", &["127.0.0.1"]).write(fixture.path(), "own");
     write(fixture.path(), "ca.pem", &authority.pem);
@@ -361,7 +361,7 @@ async fn a_start_does_not_fail_for_a_certificate_that_is_not_valid_yet() {
     assert!(port.not_valid_yet().is_some());
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
     assert!(meet(&port, &alice, None).await.is_err(), "clients decide by their own clocks");
-    // The one that is served has no advantage over another like it.
+    // A certificate that is not valid yet may replace another that is not valid yet.
     early(2099).write(fixture.path(), "own");
     assert!(watcher.look().is_none());
     assert_eq!(watcher.look(), Some(Ok(())));

@@ -1,4 +1,4 @@
-//! Splits DER into its elements, and joins elements. It knows no meaning of any of them.
+//! Splits and joins DER elements, without interpreting them.
 
 use x509_parser::asn1_rs::{Any, FromDer};
 

@@ -21,8 +21,8 @@ const EXTENSIONS: u8 = 0xa3;
 /// Serial number, algorithm, issuer, validity, subject and key.
 const REQUIRED_FIELDS: usize = 6;
 
-/// The identifiers of `basicConstraints` and `certificatePolicies`. Without the first, a stand-in
-/// is no CA, so it cannot pass for an intermediate certificate.
+/// The OIDs of `basicConstraints` and `certificatePolicies`. Without the first, a stand-in is not a
+/// CA, so it cannot act as an intermediate certificate.
 const LEFT_OUT: [&[u8]; 2] = [&[0x55, 0x1d, 19], &[0x55, 0x1d, 32]];
 
 /// The certificate of a client or a server.

@@ -1,5 +1,5 @@
-//! Revocation lists. A list belongs to the CA whose key has signed it, whatever name it bears:
-//! tools encode one name in different ways, and a new CA often has the name of the old one.
+//! Certificate revocation lists (CRLs). A list is matched to its CA by signature, not by issuer
+//! name: tools encode one name in different ways, and a new CA often has the name of the old one.
 
 use std::collections::HashSet;
 

@@ -1,8 +1,8 @@
 //! Decides whether a certificate is accepted, in both directions and on both ports.
 //!
 //! `webpki` builds the chain and checks its signatures and name constraints. It trusts every
-//! certificate of the CA file without a look at it, so each chain is also held to the rules of Go's
-//! library: a certificate that is no CA admits only itself, and an expired one nothing.
+//! certificate of the CA file unchecked, so each chain must also pass the rules of Go's
+//! `crypto/x509`: a non-CA certificate admits only itself, and an expired one admits nothing.
 
 use std::cell::Cell;
 
@@ -20,9 +20,9 @@ use super::x509::{self, Usage, X509Certificate};
 #[derive(Debug, Default)]
 pub(crate) struct Trust {
     certificates: Vec<CertificateDer<'static>>,
-    /// The same, in the same order.
+    /// The certificates as trust anchors, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
-    /// Those of them that are revoked, or are signed by one that is.
+    /// The certificates that are revoked, or are signed by a revoked one.
     withdrawn: Vec<CertificateDer<'static>>,
     revocations: Revocations,
 }
@@ -48,7 +48,7 @@ impl Trust {
         let issuers = parsed(&self.certificates).chain(parsed(intermediates)).filter(x509::is_ca);
         let issuers: Vec<_> = issuers.map(|issuer| x509::key(&issuer)).collect();
         self.revocations = Revocations::parse(file, &issuers)?;
-        // A chain ends at the first certificate of the file, and shows nothing of those above it.
+        // A chain ends at its first trust anchor, so it misses revocations above that anchor.
         let (mut revoked, mut others): (Vec<_>, Vec<_>) =
             parsed(&self.certificates).partition(|one| self.revocations.contain(one));
         while let Some(one) = revoked.pop() {

@@ -74,7 +74,7 @@ impl Clients {
     }
 }
 
-/// The checks that the other side has the key of its certificate, which both traits need.
+/// Signature checks that prove possession of the certificate's key, shared by both traits.
 macro_rules! handshake_signatures {
     () => {
         fn verify_tls12_signature(
@@ -135,9 +135,9 @@ impl ClientCertVerifier for Clients {
 /// The servers that an outgoing connection accepts.
 #[derive(Debug)]
 pub(crate) enum Servers {
-    /// Those with a trusted certificate for the name that was dialled.
+    /// Servers with a trusted certificate for the dialled name.
     Trusted(Arc<Trust>),
-    /// Any that has the key of its certificate.
+    /// Any server that holds the key of its certificate.
     Any,
 }
 

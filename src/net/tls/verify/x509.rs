@@ -1,4 +1,4 @@
-//! The fields of one certificate, and the checks that need no other.
+//! The fields of a certificate, and the checks that need no other certificate.
 
 use x509_parser::asn1_rs::Tag;
 pub(crate) use x509_parser::certificate::X509Certificate;
@@ -77,7 +77,7 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, now_s: i64) -> Resu
     }
 }
 
-/// Checks the kind of signature that it bears.
+/// Checks the certificate's signature algorithm.
 pub(crate) fn check_algorithm(certificate: &X509Certificate<'_>) -> Result<(), Flaw> {
     if algorithms::of_signed(certificate.as_raw()).is_empty() {
         Err(Flaw::Signature)
