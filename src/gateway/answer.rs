@@ -22,8 +22,8 @@ use super::json::Writer;
 use super::request::Fault;
 use super::routes::Call;
 
-/// Up to this size of its JSON, a message is sent with its length. Of a longer one, no more than
-/// this is kept in memory.
+/// JSON up to this size is sent with a `content-length`. A longer message is streamed, with at most
+/// this much buffered.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
 /// Waits for the response to `call`, and converts it. `fault` may end the call early.
@@ -135,7 +135,7 @@ impl Messages {
 
 /// A body that is written while the call goes on.
 struct Streamed {
-    /// The JSON from before the head was sent.
+    /// The JSON that was buffered before the headers were sent.
     first: Option<Bytes>,
     messages: Messages,
     is_stream: bool,

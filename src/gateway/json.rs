@@ -34,7 +34,7 @@ pub(super) struct Writer {
     bytes: Vec<u8>,
     /// The message that is being written and the nested ones in it, the innermost last.
     open: Vec<Open>,
-    /// How much is left of the field of type `bytes` that is being written there, if any.
+    /// The remaining length of the `bytes` field being written, if any.
     value_left: Option<usize>,
 }
 
@@ -78,7 +78,7 @@ impl Writer {
         self.bytes.is_empty() && self.open.is_empty()
     }
 
-    /// Writes the next piece, and gives how many bytes it took; `None` if there are not enough.
+    /// Writes the next piece. Returns the number of bytes consumed, or `None` if more are needed.
     fn step(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
         if let Some(left) = self.value_left {
             return Ok(self.continue_value(left, bytes, out));

@@ -31,7 +31,7 @@ use tower::{Service, ServiceExt};
 
 use routes::{Call, Routes};
 
-/// The gRPC services: what takes a request of gRPC and gives the response.
+/// The gRPC services, as one tower service.
 pub trait Calls:
     Service<
         http::Request<tonic::body::Body>,
@@ -62,7 +62,7 @@ impl<S> Calls for S where
 /// this many times as large as the largest message.
 const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
 
-/// The beginning of all paths in etcd 3.4.
+/// The path prefix of etcd 3.4.
 const BETA: &str = "/v3beta/";
 
 /// Made at the first request. Most members never get one, and save the memory of the descriptors.
@@ -118,7 +118,7 @@ impl<S: Calls> Gateway<S> {
     }
 
     /// Converts `request` to a gRPC call. The requests of a stream are read while the call is
-    /// served; an invalid one ends the call by the fault.
+    /// served; an invalid one ends the call through its `Fault`.
     async fn grpc(
         &self,
         call: &Call,
@@ -137,14 +137,14 @@ impl<S: Calls> Gateway<S> {
         *request.uri_mut() = call.grpc.clone();
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = request::metadata(&parts.headers);
-        // They contain the connection that the request came in on.
+        // The extensions carry the client's connection.
         *request.extensions_mut() = parts.extensions;
         Ok((request, fault))
     }
 }
 
-/// Lets pages of `origin` read `response`. `api` has refused the requests of origins that are not
-/// allowed.
+/// Sets the CORS headers that let pages of `origin` read `response`. `api` has already refused
+/// disallowed origins.
 fn allow(origin: HeaderValue, response: &mut Response) {
     const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
     const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");

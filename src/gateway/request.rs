@@ -18,14 +18,15 @@ use crate::proto::frame;
 use crate::proto::json_nesting::Nesting;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 
-/// Headers with this prefix become metadata, without it. [`UNPREFIXED`] do so too, as they are.
+/// Headers with this prefix become metadata, with the prefix removed. [`UNPREFIXED`] headers are
+/// passed unchanged.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// The headers that name the caller, and the trace that the call belongs to.
 const UNPREFIXED: [&str; 2] = ["authorization", "traceparent"];
 
-/// The gRPC services have a time limit from the same header, and would answer in gRPC. So the limit
-/// here ends this much earlier.
+/// The gRPC services apply the same timeout header, but would respond in gRPC. So the gateway's
+/// timeout expires earlier by this margin.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 
 /// A body that is too large is still read up to this size, and dropped. Most clients read no
@@ -40,10 +41,10 @@ const ELEMENTS_MAX: usize = 64 << 10;
 /// long.
 const COMPLAINT_CHARS_MAX: usize = 256;
 
-/// Ends a call early when it is ready, with this status.
+/// A future that ends a call early, with the status that it yields.
 pub(super) type Fault = Pin<Box<dyn Future<Output = Status> + Send>>;
 
-/// The fault of a call that nothing ends early.
+/// A fault that never fires.
 pub(super) fn no_fault() -> Fault {
     Box::pin(pending())
 }
@@ -68,8 +69,8 @@ pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     timeout.map(Some).ok_or_else(|| invalid(&format!("invalid grpc-timeout: {text}")))
 }
 
-/// The metadata of a call: [`UNPREFIXED`], the headers that begin with `grpc-metadata-`, and what
-/// gRPC requires. Clients cannot set the last.
+/// The metadata of a call: [`UNPREFIXED`], the headers that begin with `grpc-metadata-`, and the
+/// headers that gRPC requires, which clients cannot override.
 pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -135,7 +136,7 @@ fn too_large(bytes: u64, bytes_max: usize) -> Status {
 /// Converts `json` to a message with its gRPC head. Empty JSON gives a message with default values.
 /// Anything after the object is ignored.
 pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    // Those in strings count as well, but strings there have few.
+    // Delimiters inside strings are counted too, but strings in requests contain few.
     let elements = json.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
     if elements > ELEMENTS_MAX {
         let why = format!("the JSON has {elements} elements, and at most {ELEMENTS_MAX} fit");
@@ -190,7 +191,7 @@ pub(super) fn unary(message: Bytes) -> tonic::body::Body {
 }
 
 /// The body of a call with a stream of requests. Each may have `bytes_max` bytes of JSON. An
-/// invalid one ends the call by the fault.
+/// invalid one ends the call through its `Fault`.
 pub(super) fn stream(
     json: Body,
     descriptor: MessageDescriptor,

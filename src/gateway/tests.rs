@@ -22,7 +22,7 @@ use crate::proto::{CLIENT_DESCRIPTORS, etcdserverpb as pb, mvccpb};
 const BYTES_MAX: usize = 1 << 20;
 
 #[test]
-fn every_path_of_etcd_leads_to_a_call() {
+fn every_etcd_path_has_a_route() {
     let listed = include_str!("paths.txt");
     let listed: BTreeSet<&str> = listed.split_whitespace().collect();
     let routes = Routes::from_descriptors();
@@ -47,8 +47,7 @@ fn key_value(value: &str) -> mvccpb::KeyValue {
     }
 }
 
-/// `message` as the writer writes it when its bytes come in pieces, which must be the same for
-/// every size of piece.
+/// Converts `message` to JSON piece by piece, and asserts that the piece size has no effect.
 fn written(name: &str, message: &impl Message, lines: bool) -> String {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name(name).expect("a message");
@@ -68,7 +67,7 @@ fn written(name: &str, message: &impl Message, lines: bool) -> String {
     texts.pop_first().expect("one")
 }
 
-/// `message` as the library writes it.
+/// `message` as `prost_reflect` serializes it.
 fn by_library(name: &str, message: &impl Message) -> serde_json::Value {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name(name).expect("a message");
@@ -143,7 +142,7 @@ fn a_large_value_is_written_while_it_arrives() {
 }
 
 #[test]
-fn bytes_that_are_no_message_are_refused() {
+fn malformed_messages_are_refused() {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name("etcdserverpb.RangeResponse").expect("a message");
     for bytes in [
@@ -415,7 +414,7 @@ async fn unknown_call_is_refused_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn a_fault_in_a_stream_of_requests_ends_the_call() {
+async fn invalid_streamed_request_ends_the_call() {
     let silent = || Scripted { open: true, ..Scripted::of(vec![]) };
     for bad in ["x", "{", r#"{"ID":7}]"#, r#"{"ID":"x"}"#] {
         let (status, _) = posted(silent(), "/v3/lease/keepalive", bad, &[]).await;
@@ -424,7 +423,7 @@ async fn a_fault_in_a_stream_of_requests_ends_the_call() {
 }
 
 #[tokio::test]
-async fn the_time_that_the_client_gives_ends_a_call() {
+async fn client_timeout_ends_a_call() {
     let silent = Scripted { open: true, ..Scripted::of(vec![]) };
     let limit = [("grpc-timeout", "20m")];
     for path in ["/v3/kv/put", "/v3/watch"] {
