@@ -27,7 +27,7 @@ struct Cluster {
     /// The member that sent the event. Ids are strings, because JavaScript has no numbers of 64
     /// bits.
     by: String,
-    /// By its clock, which the times of events are nearer to than the browser's may be.
+    /// The sender's clock. Event times are closer to it than the browser's clock may be.
     now_ms: u64,
     alarms: Vec<&'static str>,
     members: Vec<MemberOfCluster>,
@@ -39,10 +39,10 @@ struct MemberOfCluster {
     name: String,
     client_addrs: Vec<String>,
     learner: bool,
-    /// How long it has not sent a report, and why.
+    /// The time since its last report, and the reason.
     silent_ms: Option<u64>,
     silent_why: Option<String>,
-    /// The earlier times in which it was not reached.
+    /// Earlier periods in which it was unreachable.
     outages: Vec<OutageView>,
     report: Option<Report>,
     /// The load from clients since the last event.
@@ -66,7 +66,7 @@ struct Report {
     applied_index: u64,
     uptime_ms: u64,
     log_bytes: u64,
-    /// Of a leader: up to which index each log matches its own, by member.
+    /// On a leader: the match index of each member.
     match_indexes: BTreeMap<String, u64>,
     revision: i64,
     data_bytes: u64,

@@ -48,7 +48,7 @@ fn read_own_data(server: &Server) {
     assert!(server.revision() >= 1, "an empty store has revision 1");
 }
 
-/// Does what every read with this consistency does.
+/// Runs the steps that every read with this consistency takes.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
     server.wait_for(consistency).await.map_err(|error| match error {
         server::Error::Request(error) => format!("etcdserver: {error}"),
@@ -143,7 +143,7 @@ impl Check {
     async fn run(self, server: &Server) -> Result<(), String> {
         match self {
             Self::EventLoop if server.handle().status().alive => Ok(()),
-            Self::EventLoop => Err("no turn of the event loop or answer of the disk".to_owned()),
+            Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
             Self::DataCorruption => data_corruption(server),
             Self::SerializableRead => {
                 read_own_data(server);

@@ -29,11 +29,11 @@ struct MemberView {
 #[derive(Debug, Serialize)]
 struct PeerView {
     id: u64,
-    /// Whether a connection with it is open, and it was heard lately.
+    /// Whether a connection with it is open, and it has sent something recently.
     reached: bool,
     /// The time since it was last heard. Null if it was not heard since this member started.
     last_contact_seconds: Option<f64>,
-    /// Up to this index, its log is known to match this member's. Null unless this member leads.
+    /// Its match index. Null unless this member leads.
     match_index: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     ([(header::CACHE_CONTROL, NO_STORE)], Json(view)).into_response()
 }
 
-/// The members but this one.
+/// All members except this one.
 fn peers(members: &[Member], contacts: &[PeerContact], status: &Status) -> Vec<PeerView> {
     let others = members.iter().filter(|member| member.id != status.node_id);
     let peer = |member: &Member| {
@@ -167,7 +167,7 @@ mod tests {
     use crate::raft::{Index, NodeId};
 
     #[test]
-    fn a_member_that_was_never_heard_is_among_the_peers() {
+    fn peers_include_a_member_without_contact() {
         let [own, heard, silent] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
         let member = |id| Member {
             id,

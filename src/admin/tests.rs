@@ -1,4 +1,4 @@
-//! The routes as probes, scrapers and browsers meet them.
+//! The routes, as probes, scrapers and browsers use them.
 
 use std::sync::{Arc, RwLock};
 
@@ -26,7 +26,7 @@ fn routes(change: impl FnOnce(&mut node::Status)) -> Router {
     routes_over(Arc::new(RwLock::new(kv::Machine::new())), change)
 }
 
-/// The same, with this store.
+/// Like `routes`, with this store.
 fn routes_over(
     machine: Arc<RwLock<kv::Machine>>,
     change: impl FnOnce(&mut node::Status),
@@ -207,7 +207,7 @@ async fn unknown_checks_are_not_found() {
 }
 
 #[tokio::test]
-async fn every_path_answers_get_alone() {
+async fn every_path_accepts_only_get() {
     let routes = routes(|_| {});
     let paths = [
         "/",

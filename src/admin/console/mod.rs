@@ -78,8 +78,7 @@ fn served(content_type: &'static str, content: &'static str) -> Response {
 }
 
 /// The content security policy of the page. It may run its own files, and cannot turn a string into
-/// markup or code. It may connect to this member, and to the others in order to continue at one
-/// that answers.
+/// markup or code. It may connect to this member, and to the others for failover.
 fn policy(members: &[Member]) -> String {
     let mut policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       require-trusted-types-for 'script'; trusted-types 'none'; \
@@ -113,7 +112,7 @@ mod tests {
             let folder = &name[..name.find('/').map_or(0, |slash| slash + 1)];
             for rest in content.split(" from \"").skip(1) {
                 let relative = rest.split('"').next().expect("a first part");
-                // No folder has another in it.
+                // Folders are not nested.
                 let path = match relative.strip_prefix("./") {
                     Some(beside) => format!("{folder}{beside}"),
                     None => relative.replacen("../", "", 1),
