@@ -32,7 +32,7 @@ impl Advice {
         Self { id: NodeId::from(config.node_id), directory: config.data_dir.clone(), others }
     }
 
-    /// Why the node did not start, and what to do.
+    /// The cause and the remedy for a failed start.
     pub(super) fn on_start(&self, error: &StartError) -> String {
         match error {
             StartError::Storage(error) => self.on_storage(error),
@@ -48,7 +48,7 @@ impl Advice {
         }
     }
 
-    /// Why the state could not be read from the disk, and what to do.
+    /// The cause and the remedy for a failed recovery from disk.
     pub(super) fn on_recovery(&self, error: &recovery::Error) -> String {
         match error {
             recovery::Error::Storage(error) => self.on_storage(error),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn every_failure_of_the_disk_names_a_way_out() {
+    fn every_disk_error_has_a_remedy() {
         let path = || PathBuf::from("/data/wal-0000000001");
         let io = |kind: io::ErrorKind| storage::Error::Io {
             path: path(),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_a_later_release_is_no_damage() {
+    fn snapshot_of_a_later_release_is_not_reported_as_damage() {
         let id = EntryId { index: Index(7), term: Term(2) };
         let told = |source| {
             let error = StartError::Recovery(recovery::Error::Snapshot { id, source });

@@ -184,8 +184,8 @@ impl<D: Disk> Clone for SnapshotFiles<D> {
     }
 }
 
-/// Passes on what was `read` of the snapshot up to `upto`. If that failed, it reports so first: the
-/// driver must not send this file again.
+/// Returns the `read` result for the snapshot up to `upto`. A failure is first reported to the
+/// driver, which must not send this file again.
 async fn report_unreadable<T>(
     events: &mpsc::Sender<Event<ReplyChannels>>,
     upto: Index,
@@ -224,7 +224,7 @@ impl<D: Disk> Snapshots for SnapshotFiles<D> {
     }
 }
 
-/// A snapshot that is being read. While a thread reads, it has the reader.
+/// A snapshot that is being read. The reader moves to the blocking thread during each read.
 pub(super) struct Source<D: Disk> {
     reader: Option<SnapshotReader<D>>,
     /// The rest of the last chunk.
@@ -256,7 +256,7 @@ impl<D: Disk> Drop for Source<D> {
     }
 }
 
-/// A snapshot that is being written. While a thread writes, it has the file.
+/// A snapshot that is being written. The file moves to the blocking thread during each write.
 pub(super) struct Sink<D: Disk> {
     store: SnapshotStore<D>,
     file: Option<Receiving<D>>,
@@ -326,7 +326,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
     use crate::storage::{Identity, Options};
 
-    /// A new member's disk and snapshots, and what one may cover.
+    /// A new member's disk and snapshot store, and the metadata for a snapshot.
     fn new_member() -> (SimDisk, SnapshotStore<SimDisk>, SnapshotMeta) {
         let (disk, node_id) = (SimDisk::new(1), NodeId::new(1).expect("not zero"));
         let identity = Identity { cluster_id: 7, node_id };
@@ -370,7 +370,7 @@ mod tests {
         runtime.expect("the system has room").block_on(async {
             let sink = files.receive(&meta).await.expect("room");
             let (release, held) = thread_channel::channel::<()>();
-            // The only thread beside the loop takes its work in order.
+            // The single blocking thread runs its jobs in order.
             spawn_blocking(move || held.recv());
             drop(sink);
             assert_ne!(disk.names(), before, "the loop removed the file");
@@ -403,7 +403,7 @@ mod tests {
             let mut sink = files.receive(&meta).await.expect("room");
             sink.write(content()).await.expect("it is a state");
             let (release, held) = thread_channel::channel::<()>();
-            // The only thread beside the loop takes its work in order.
+            // The single blocking thread runs its jobs in order.
             spawn_blocking(move || held.recv());
             tokio::select! {
                 biased;

@@ -62,7 +62,7 @@ pub enum StartError {
         /// The cause.
         why: String,
     },
-    /// The system gives no more threads or sockets.
+    /// The system is out of threads or sockets.
     #[error(transparent)]
     System(#[from] SystemError),
 }
@@ -77,7 +77,7 @@ impl From<recovery::Error> for StartError {
 }
 
 impl StartError {
-    /// Whether this member has lost its data, so that the others have to take it back.
+    /// Whether this member has lost its data, and must rejoin the cluster.
     pub fn is_loss(&self) -> bool {
         matches!(
             self,
@@ -110,8 +110,7 @@ impl StartError {
     }
 }
 
-/// Names the variables that have changed since the directory was created, if that is the reason of
-/// `error`.
+/// Names the variables that have changed since the directory was created, if they caused `error`.
 fn changed(error: &storage::Error) -> &'static str {
     let storage::Error::ForeignDirectory { found, expected, .. } = error else {
         return "";
@@ -208,7 +207,7 @@ pub enum NewClusterError {
         revision: i64,
         /// The value of the variable that confirms it.
         confirmed: LastMember,
-        /// The end of that value: the state for which it holds.
+        /// The suffix of that value, which identifies the confirmed state.
         state: u32,
     },
     /// The cluster still has a quorum.
@@ -227,7 +226,7 @@ pub enum NewClusterError {
     },
 }
 
-/// Members, for people.
+/// Formats member ids for a message.
 pub(super) fn list(ids: &[NodeId]) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -17,7 +17,7 @@ pub const PORT_UNAVAILABLE: u8 = 69;
 pub const BUG: u8 = 70;
 /// The disk failed, or its data are damaged or out of date.
 pub const DISK: u8 = 74;
-/// The disk is full. The node can start again when there is room.
+/// The disk is full. The node can start again once space is freed.
 pub const DISK_FULL: u8 = 75;
 /// The configuration is wrong. Nothing was started.
 pub const CONFIGURATION: u8 = 78;

@@ -70,8 +70,8 @@ pub fn flush() {
 pub(super) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
 
 /// Starts a thread with this name that writes lines to `out`. If an earlier node of this process
-/// has started it, that thread continues with its own output. Gives the function that takes the
-/// lines, which never waits: like the log, it drops lines if the buffer is full.
+/// has started it, that thread continues with its own output. Returns a non-blocking sink, which
+/// drops lines if the buffer is full, like the log.
 pub(super) fn lines(
     name: &'static str,
     mut out: impl Write + Send + 'static,
@@ -172,7 +172,7 @@ impl Buffer {
     }
 }
 
-/// Writes `bytes` until `out` fails; gives how many were written.
+/// Writes `bytes` until `out` fails. Returns the number of bytes written.
 fn write_most(out: &mut impl Write, bytes: &[u8]) -> usize {
     let mut written = 0;
     while written < bytes.len() {
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(out.taken, b"one\ntwo");
     }
 
-    /// Passes every write on, and takes none before it may.
+    /// Forwards each write, but blocks until the test allows it.
     struct StandingWriter {
         open: mpsc::Receiver<()>,
         out: mpsc::Sender<Vec<u8>>,
@@ -292,7 +292,7 @@ mod tests {
         while !buffer.lock().writing {
             thread::yield_now();
         }
-        // What waits, and at least one line more.
+        // A full buffer, and at least one more line.
         for _ in 0..=lines_max {
             buffer.push(&line);
         }

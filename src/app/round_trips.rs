@@ -12,11 +12,10 @@ use crate::raft::NodeId;
 use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
 
-/// A round trip is too long if it takes more than the shortest election time-out divided by this. A
-/// leader steps down if it gets no replies within a time-out, so little time would be left for
-/// delays.
+/// A round trip is too long if it exceeds the shortest election timeout divided by this. A leader
+/// steps down after one timeout without replies, so little margin would be left for delays.
 const COMFORT_SHARE: u32 = 2;
-/// How many round trips an election time-out should have.
+/// The recommended election timeout, in round trips.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
 
 /// The round-trip times to all peers.

@@ -52,10 +52,10 @@ use super::tasks::{
 };
 use super::{authentication, exit};
 
-/// Maximum long lists that wait to be sorted or freed.
+/// Maximum number of long lists queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
-/// The consensus thread's means to communicate with the peers.
+/// The consensus thread's links to the peers.
 pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) snapshots: SnapshotStore<RealDisk>,
@@ -202,9 +202,9 @@ fn transport_config(
 
 /// The threads of the client port.
 pub(super) struct Clients {
-    /// Dropping this ends the acceptance of connections.
+    /// Dropping this stops accepting connections.
     drain: Option<oneshot::Sender<()>>,
-    /// Told when the last request is answered, and again when its trace is sent.
+    /// Signalled when the last request is answered, and again when its trace is sent.
     drained: thread_channel::Receiver<()>,
     end: oneshot::Sender<()>,
     thread: JoinHandle<()>,

@@ -30,9 +30,8 @@ pub(super) const REQUESTS_MAX: usize = 16 * 1024;
 /// How long a request waits for its outcome, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// While a connected follower is behind, this many times as much log is kept in memory for it. By
-/// default that is the log of half a minute at full load, in which a snapshot of two gigabytes can
-/// arrive.
+/// The factor by which the in-memory log may grow while a connected follower lags. By default that
+/// covers half a minute at full load, enough to transfer a snapshot of two gigabytes.
 const LOG_LAGGING_FACTOR: usize = 8;
 
 /// No snapshot is made while the log is smaller than this.
@@ -44,9 +43,8 @@ const WRITE_MEMORY_BYTES_MIN: u64 = 2 << 20;
 /// How often the remaining time of a long lease is recorded in the log, as in etcd.
 const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 
-/// After the connection to the leader is lost, each member waits a random part of this before it
-/// campaigns. That is long enough that two of them rarely campaign at the same time, and too short
-/// for clients to notice.
+/// The maximum random delay before a member campaigns after losing its connection to the leader:
+/// long enough to make split votes rare, and too short for clients to notice.
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
 /// All members whose addresses are known without the log, this node included.
@@ -194,7 +192,7 @@ mod tests {
     use crate::raft::Configuration;
 
     #[test]
-    fn heartbeats_come_as_configured_however_long_a_tick_is() {
+    fn heartbeat_interval_is_independent_of_tick_length() {
         let first = Configuration::default();
         let bootstrap = Bootstrap { cluster_id: 1, first, peers: Vec::new(), restore: None };
         for heartbeat_ms in [1, 9, 11, 19, 50, 75, 1000_u64] {

@@ -32,9 +32,9 @@ use super::survey::SurveyParts;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 
-/// Maximum messages of peers that wait for the driver.
+/// Maximum number of peer messages queued for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
-/// Maximum reports of the node's own threads that wait for the driver.
+/// Maximum number of completions from worker threads queued for the driver.
 pub(super) const COMPLETIONS_MAX: usize = 1024;
 
 /// A running node.

@@ -33,8 +33,8 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 type Part = (&'static str, Box<dyn FnOnce() + Send>);
 
 impl Node {
-    /// Stops the node in order, within `grace`. Blocks the thread. What a disk holds up longer ends
-    /// with the process.
+    /// Stops the node gracefully, within `grace`. Blocks the thread. Threads that the disk blocks
+    /// for longer end with the process.
     pub fn stop(self, grace: Duration) {
         let deadline = Instant::now() + grace;
         hand_over(self.handle(), Instant::now() + grace / 2);
@@ -86,7 +86,7 @@ impl Node {
         if !clients.drain(deadline) {
             warn!("some clients were still waiting when the grace period ended");
         }
-        // The other members are asked for their part, by connections that end next.
+        // Traces need the other members' entry times, so flush before the peer connections close.
         clients.flush_traces(deadline);
         (clients, consensus, workers)
     }
@@ -103,7 +103,7 @@ fn end_by(deadline: Instant, parts: [Part; 2]) -> Option<&'static str> {
             let _ = tell.send(());
         }
     });
-    // If the system has no thread for this, nothing is waited for.
+    // If the thread could not be started, nothing is awaited.
     drop(thread);
     names.into_iter().find(|_| {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -144,13 +144,13 @@ fn hand_over(handle: &Handle, deadline: Instant) {
     });
 }
 
-/// Whether another member than `own` can lead. A learner cannot.
+/// Whether a member other than `own` can lead. A learner cannot.
 fn has_successor(members: &[Member], own: NodeId) -> bool {
     members.iter().any(|member| member.id != own && !member.learner)
 }
 
-/// Describes what has become of leadership, after this member does not lead any more. `led` says
-/// whether it did when it was told to stop. `Err` if the cluster may have no leader.
+/// Describes the leadership after this member has stopped leading. `led` is whether it led when it
+/// was told to stop. `Err` if the cluster may have no leader.
 fn parting(led: bool, leader: Option<NodeId>) -> Result<String, String> {
     match (led, leader) {
         (true, Some(next)) => Ok(format!("leadership handed over to member {next}")),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_loop_that_hangs_does_not_hold_up_the_stop() {
+    fn hung_event_loop_does_not_block_the_stop() {
         let (handle, _ends) = Handle::for_tests(Arc::default(), vec![]);
         while handle.requests().try_send(Event::Stop).is_ok() {}
         let (tell, ended) = channel();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_takes_no_leadership() {
+    fn learner_is_not_a_successor() {
         let member = |id, learner| Member {
             id: NodeId::new(id).expect("positive"),
             name: String::new(),

@@ -35,13 +35,13 @@ use super::bridge::SharedDirectories;
 use super::error::list;
 use super::host::Host;
 
-/// Maximum calls, and maximum rejections, that wait for the task.
+/// The capacity of the task's queues for calls and for rejections.
 pub(super) const QUEUE_MAX: usize = 64;
 /// How long a fenced member tries to tell the others why it stops.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member waits before it logs what it waits for.
 const WAIT_NOTICE: Duration = Duration::from_secs(3);
-/// Stands for the commit index, whatever that is.
+/// A sentinel for the current commit index.
 const LATEST: Index = Index(u64::MAX);
 
 /// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
@@ -134,7 +134,7 @@ struct Survey {
     exchanges: FuturesUnordered<BoxFuture<'static, Exchanged>>,
     participation: Participation,
     stored_origin_ms: u64,
-    /// Each is logged once for each process of a member.
+    /// Each warning is logged once per process of a member.
     warned: BTreeMap<(NodeId, Warning), u64>,
 }
 
@@ -200,7 +200,7 @@ impl Survey {
         self.began.elapsed().as_millis() as u64
     }
 
-    /// Begins an exchange with every address whose turn it is.
+    /// Begins an exchange with every address that is due.
     async fn ask_due(&mut self, now: Instant) -> Option<Local> {
         let local = self.member.local(LATEST).await?;
         let addresses = self.startup.addresses(&local.log);
@@ -220,12 +220,12 @@ impl Survey {
         Some(local)
     }
 
-    /// `None` if the log has something else than an address.
+    /// `None` if the address in the log is malformed.
     fn target(&mut self, address: &str, now: Instant) -> Option<&mut Target> {
         if !self.targets.contains_key(address) {
             let transport::Config { dialer, dial_timeout, keepalive_timeout, .. } =
                 &self.member.transport;
-            // Without probes, the connection to a host that has lost its power would never end.
+            // Without keepalives, the connection to a host that has lost power would never end.
             let endpoint = dialer
                 .endpoint(&address.parse().ok()?, *dial_timeout)
                 .http2_keep_alive_interval(*keepalive_timeout)
@@ -249,7 +249,7 @@ impl Survey {
         if let Some(secret) = &self.member.transport.secret {
             secret.sign(&mut metadata);
         }
-        // For the lookup of the name and the connection, and then for the call.
+        // One timeout for the DNS lookup and the connection, and one for the call.
         let timeout = 2 * self.member.transport.dial_timeout;
         Box::pin(
             async move { (address, now, survey::exchange(channel, metadata, own, timeout).await) },

@@ -24,7 +24,7 @@ use super::error::StartError;
 use super::exit;
 use super::host::Host;
 
-/// Maximum removed files that wait to be freed: 2 GiB of log. Each takes a descriptor.
+/// Maximum number of removed files queued for freeing: 2 GiB of log. Each holds a descriptor.
 pub(super) const REMOVED_MAX: usize = 32;
 
 /// Opens the data directory, and starts the thread that frees its removed files. That ends with the
@@ -61,7 +61,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    /// Starts the threads; gives the handles of the two that the driver uses.
+    /// Starts the threads. Returns the handles of the two that the driver uses.
     pub(super) fn start(
         parts: WorkersParts,
     ) -> Result<(Self, WalHandle<RealDisk>, ApplierHandle<RealDisk>), SystemError> {

@@ -17,22 +17,22 @@ use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::sync::MutexExt;
 
-/// The longest that the first logins wait for a member that does not answer.
+/// The maximum time that the first logins wait for an unresponsive member.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
-/// The header counts whole seconds, so less cannot be measured.
+/// The `date` header has a resolution of one second, so a smaller skew is not measurable.
 const SKEW_MIN: Duration = Duration::from_secs(2);
 
-/// A clock that is ahead makes tokens last longer on the other members. This bounds that.
+/// Bounds how much a fast clock can extend the lifetime of tokens on other members.
 const SKEW_MAX: Duration = Duration::from_hours(1);
 
 /// The clocks of the other members.
 pub(super) struct Clocks {
     dialer: Dialer,
     first: OnceCell<()>,
-    /// When they were last asked, and the latest of their times then.
+    /// The time of the last poll, and the latest clock reading that it found.
     last: Mutex<(Instant, Option<SystemTime>)>,
 }
 
@@ -41,7 +41,8 @@ impl Clocks {
         Arc::new(Self { dialer, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
     }
 
-    /// The latest of the times here and at the peer addresses `others`. Only the first calls wait.
+    /// The latest time among the local clock and the members at `others`. Only the first calls
+    /// wait.
     pub(super) async fn latest(self: Arc<Self>, others: Vec<String>) -> SystemTime {
         self.first.get_or_init(|| self.ask(&others)).await;
         let mut last = self.last();

@@ -37,15 +37,16 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
-/// Writes of the renewals file per token lifetime. A restart costs a token at most one such part.
+/// Writes of the renewals file per token lifetime. A restart shortens a token's life by at most one
+/// write interval.
 const SAVES_PER_TTL: u32 = 16;
 
-/// The faults in the root password, and in the files for tokens and the audit log. They are used
-/// when the client port opens, but a node that cannot use them must not have joined a cluster.
+/// Checks the root password and the files for tokens and the audit log. They are needed only when
+/// the client port opens, but a node must not join a cluster if they are unusable.
 pub(super) fn faults(config: &Config) -> Vec<String> {
     let audit_log = match &config.authentication.audit_log {
         Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
-        // The reader of a pipe would take the end of this check for the end of the log.
+        // Opening a pipe for this check would signal EOF to its reader.
         Some(AuditLog::File(_) | AuditLog::StandardOutput) | None => Ok(()),
     };
     let checked = [configured_tokens(config).map(drop), root_password(config).map(drop), audit_log];
@@ -166,8 +167,7 @@ pub(super) fn passwords(config: &Config) -> Result<Passwords, SystemError> {
     Ok(Passwords::new(start_password_threads()?, config.authentication.bcrypt_cost))
 }
 
-/// Starts the threads that hash passwords. There is one for two cores, so that logins do not take
-/// all of them.
+/// Starts the threads that hash passwords: one per two cores, so that logins cannot use all CPUs.
 fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
     let (work, to_do) = sync_channel::<PasswordWork>(PASSWORDS_MAX);
     let to_do = Arc::new(Mutex::new(to_do));

@@ -72,7 +72,7 @@ impl Bootstrap {
         Ok(Self { cluster_id, first, peers, restore })
     }
 
-    /// The cluster that continues one of etcd.
+    /// The successor of an etcd cluster.
     fn imported(outcome: &Outcome) -> Self {
         let first = import::first_members(outcome);
         let peers = first.addresses.clone().into_iter().collect();
@@ -150,7 +150,7 @@ impl Bootstrap {
         }
         let mut others = config.other_members();
         others.retain(|other| !lost.contacts.contains(other));
-        // Those that were just seen come first: the configured ones may be gone.
+        // Recently seen addresses come first: the configured ones may be gone.
         let others = [lost.contacts.clone(), others].concat();
         Self::begin_again(config, security, &others, &new_directory).await
     }
@@ -163,7 +163,7 @@ impl Bootstrap {
     ) -> Result<Self, StartError> {
         let (addr, reply) = ask_in_turn(config, security, others, Some(new_directory)).await?;
         if reply.cluster == 0 || reply.term == 0 || reply.directory_id == 0 {
-            let why = "its release cannot take back a member that lost its disk".to_owned();
+            let why = "its release does not support rejoining after a disk loss".to_owned();
             return Err(StartError::JoinRefused { addr, why });
         }
         // If the cluster has accepted this directory before, its votes count already.
@@ -179,8 +179,8 @@ impl Bootstrap {
         joined(config, addr, reply)
     }
 
-    /// The present cluster of this member, which may not be the one that its data directory began
-    /// with; and the clusters that it has left.
+    /// This member's current cluster, which may differ from the one that its data directory began
+    /// with, and the clusters that it has left.
     pub(super) fn in_force(&self, disk: &RealDisk) -> Result<(Self, Vec<u64>), StartError> {
         let present = self.clone();
         Ok(match storage::new_cluster(disk)? {
@@ -199,7 +199,7 @@ pub(super) async fn identify(config: &Config, security: &Security) -> Result<Con
     })
 }
 
-/// Where the configuration says that members are reached.
+/// The member addresses in the configuration.
 fn configured(peers: &[Peer]) -> Vec<(NodeId, String)> {
     peers.iter().map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
 }
@@ -208,7 +208,7 @@ fn disk(config: &Config) -> Result<RealDisk, StartError> {
     Ok(RealDisk::open(&config.data_dir)?)
 }
 
-/// The cluster that has accepted the directory in place of a lost one, or with which it began.
+/// The cluster that accepted this directory as a replacement, or else its original cluster.
 fn accepted_by(disk: &RealDisk) -> Result<Option<u64>, StartError> {
     Ok(match storage::rejoined(disk)? {
         Some(rejoined) => Some(rejoined.cluster_id),
@@ -243,7 +243,7 @@ struct NewDirectory {
     id: DirectoryId,
     /// The cluster to which the old data belong, if that can be read.
     cluster: Option<u64>,
-    /// The data directories of the members that the lost one had met.
+    /// The members' directory ids that the lost directory had recorded.
     met: BTreeMap<NodeId, DirectoryId>,
 }
 
@@ -291,7 +291,7 @@ fn joined(
     reply: wire::JoinReply,
 ) -> Result<Bootstrap, StartError> {
     if reply.cluster == 0 {
-        let why = "it does not say which cluster it is of".to_owned();
+        let why = "the response has no cluster id".to_owned();
         return Err(StartError::JoinRefused { addr, why });
     }
     let own = NodeId::from(config.node_id);

@@ -26,7 +26,8 @@ use crate::platform::threads::{end_runtime, runtime};
 use crate::raft::{Configuration, DirectoryId, NodeId};
 use crate::storage::{self, NewCluster, PeerDirectories, RealDisk};
 
-/// Whether the operator wants this member of `cluster_id` to continue alone, or to say what it has.
+/// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a
+/// confirmation or as a request to print its state.
 pub(super) fn is_asked_of(config: &Config, cluster_id: u64) -> bool {
     let this = LastMember { node_id: config.node_id, cluster_id };
     config.force_new_cluster.is_some_and(|asked| asked.member().is_none_or(|named| named == this))
@@ -47,8 +48,8 @@ pub(crate) fn check(config: &Config) -> Result<(), StartError> {
     }
 }
 
-/// Makes this member a new cluster if the operator says so, or if an earlier start was interrupted
-/// while it did that. `first_cluster_id` is that with which the data directory began. If true, the
+/// Makes this member a new cluster if the operator says so, or if an earlier attempt was
+/// interrupted. `first_cluster_id` is the data directory's original cluster. Returns true if the
 /// directory has changed and must be read again.
 pub(crate) fn begin(
     config: &Config,
@@ -162,7 +163,7 @@ fn refuse_with_quorum(
     Ok(())
 }
 
-/// The address of a member. What the operator has configured counts before what the log says.
+/// The address of a member. The configuration takes precedence over the log.
 fn address(config: &Config, membership: &Configuration, id: NodeId) -> Option<HostPort> {
     let configured = |peers: &[Peer]| {
         let peer = peers.iter().find(|peer| NodeId::from(peer.id) == id)?;

@@ -21,8 +21,8 @@ pub(crate) struct Opened {
     pub(crate) directories: PeerDirectories<RealDisk>,
 }
 
-/// Reads what the member has on its disk. It reads again after a backup or a new cluster took the
-/// place of what was there.
+/// Reads the data directory, and reads it again if a restore or a new cluster has replaced its
+/// content.
 pub(crate) fn recover(
     config: &Config,
     bootstrap: &Bootstrap,

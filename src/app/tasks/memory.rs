@@ -15,7 +15,8 @@ use crate::config::Config;
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Under a lower limit, the pages that were freed in four seconds can be too large a part of it.
+/// Below this memory limit, pages must be returned sooner: four seconds of freed pages could be too
+/// large a share of it.
 const PATIENT_FROM_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
@@ -40,7 +41,7 @@ pub(crate) fn follow_limit(config: &Config) {
     );
 }
 
-/// Makes the allocator look for such pages once a second. It does not end by itself.
+/// Makes the allocator purge free pages once a second. Never returns.
 pub(crate) async fn give_back() {
     let mut turns = interval(EVERY);
     turns.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -23,7 +23,7 @@ use crate::telemetry::metrics::PortMetrics;
 /// The first segment of the paths that are served: etcd's, and `/version`.
 const SERVED: [&str; 5] = ["metrics", "health", "livez", "readyz", "version"];
 
-/// For each listener. They come from the reserve of descriptors, and the idlest gives way.
+/// The connection limit per listener. Connections use reserved descriptors; the idlest is evicted.
 const CONNECTIONS_MAX: usize = 32;
 const STREAMS_MAX: u32 = 16;
 

@@ -31,13 +31,13 @@ use crate::telemetry::metrics::Metrics;
 /// The lowest priority, as `nice` counts it, so that the log has precedence at the disk.
 const NICE: i32 = 19;
 
-/// How long after damage was found the files are read again, for the first time.
+/// The initial delay before the files are read again after damage was found.
 const REPAIR_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How often it is checked whether the files are still there.
+/// The interval between checks that the files still exist.
 const PRESENCE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The way to the node, while that runs.
+/// A weak sender to the node, valid while it runs.
 type Requests = mpsc::WeakSender<Event<ReplyChannels>>;
 
 /// Starts the thread, unless the operator has turned this off. The thread ends when it notices that
@@ -117,8 +117,8 @@ fn rest_after_damage(rest: Duration, was_damaged: bool, interval: Duration) -> D
     next.min(interval)
 }
 
-/// The damage because of which a start would fail. Files that change while they are read can look
-/// damaged, so only damage that is found twice counts.
+/// The damage that would make a start fail. Files that change while they are read can look damaged,
+/// so only damage that is found twice counts.
 fn damages(disk: &RealDisk) -> Vec<String> {
     let read = || -> Result<Vec<String>, storage::Error> {
         for name in disk.list().unwrap_or_default() {
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn damage_that_stays_costs_less_and_less() {
+    fn scrub_backs_off_while_damage_persists() {
         const DAY: Duration = Duration::from_hours(24);
         let mut rest = DAY;
         let rests = (0..30).map(|times| {

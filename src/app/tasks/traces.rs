@@ -20,10 +20,10 @@ use crate::transport::PeerCalls;
 /// How long the connection to the collector may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often the collector is asked for a sign of life. Without one, it is dialled again.
+/// The keepalive interval for the collector. Without a reply, it is dialled again.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a member may take to say what it did.
+/// The timeout for a member's entry times.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts the exporter, if there is a collector.

@@ -33,7 +33,7 @@ pub(super) fn outcome(config: &Config, etcd: &DataDir) -> Result<Outcome, StartE
         } else {
             member.id.try_into().ok()
         };
-        // Nobody dials a lone etcd, so its peer URL is often a default that does not hold.
+        // A single etcd is never dialled, so its peer URL is often an unusable default.
         let address = match members {
             [_] => Some(config.peer_advertise.clone()),
             _ => member.address().parse::<HostPort>().ok(),
@@ -75,8 +75,8 @@ pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Resul
     let store = machine.store();
     info!(revision = store.revision(), keys = store.live_keys(), "etcd's data are read; saving");
 
-    // Clients that remember the cluster's id and term must not see the term fall. An index above
-    // the first tells the other members that the cluster has data.
+    // Clients that remember the cluster's id and term must not see the term decrease. An index
+    // above the first tells the other members that the cluster has data.
     let index = Index(record.outcome.last.index).max(FIRST_INDEX.next());
     let last = EntryId { term: Term(etcd.term().max(1)), index };
     if last.term.0.max(last.index.0) > NUMBER_MAX / 2 {
@@ -107,8 +107,8 @@ pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Resul
     Ok(())
 }
 
-/// Whether the import that wrote `record` was interrupted before its snapshot counted. Damage is
-/// left to the start of the member, which can have the directory rebuilt.
+/// Whether the import that wrote `record` was interrupted before its snapshot took effect. Damage
+/// is left to the normal start, which can have the directory rebuilt.
 pub(super) fn is_unfinished(config: &Config, record: &Record) -> Result<bool, StartError> {
     let disk = RealDisk::open(&config.data_dir)?;
     Ok(!storage::has_data(&disk) || open(config, &disk, record).is_ok_and(|found| found.is_blank()))

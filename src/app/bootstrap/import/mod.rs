@@ -31,8 +31,8 @@ use crate::storage::{self, RealDisk};
 use offers::{Notice, OfferServer};
 use record::{Record, marker_path, own_path};
 
-/// Imports etcd's data if that is due. Returns the configuration of a member that continues one of
-/// etcd, and none for any other member.
+/// Imports etcd's data if that is due. Returns the configuration of a member that succeeds an etcd
+/// member, and `None` for any other.
 pub(super) async fn prepare(
     config: &Config,
     security: &Security,
@@ -49,7 +49,7 @@ pub(super) fn outcome(config: &Config) -> Option<Outcome> {
     Some(Record::read(&own_path(config)).ok()??.outcome)
 }
 
-/// Tells members that start later of the import.
+/// The service that reports the import to members that start later.
 pub(in crate::app) fn service(config: &Config) -> ImportServer<ImportService> {
     ImportService::server(outcome(config).map(ImportState::Done))
 }
@@ -69,7 +69,7 @@ pub(super) fn first_members(outcome: &Outcome) -> Configuration {
 fn configured(config: &Config, record: &Record) -> Config {
     let mut config = config.clone();
     config.node_id = record.own.id;
-    // Without data it must wait for a member that has them, now and after the loss of its disk.
+    // A member without data must wait for one with data, now and after losing its disk.
     config.bootstrap = BootstrapPolicy::Never;
     let others = record.outcome.members.iter().filter(|member| **member != record.own);
     config.join.extend(others.filter_map(|member| member.address.parse().ok()));

@@ -25,7 +25,7 @@ use crate::raft::NodeId;
 use crate::telemetry::metrics::PortMetrics;
 use crate::transport;
 
-/// For the lookup of a name, the connection and the call, each.
+/// The timeout for each step: DNS lookup, connection and call.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -141,7 +141,7 @@ fn warn_of(missing: &[&Member], failures: &[String]) {
     );
 }
 
-/// Says when a wait is logged: once it is longer than in an ordinary swap, and then regularly.
+/// Decides when a wait is logged: once it exceeds an ordinary migration's, and then at intervals.
 pub(super) struct Notice {
     began: Instant,
     due: Instant,
@@ -165,7 +165,7 @@ impl Notice {
         is_due
     }
 
-    /// The time until the next attempt. A running etcd logs each, so a long wait has fewer.
+    /// The backoff until the next attempt. It grows with the wait, since a running etcd logs each.
     pub(super) fn pause(&self) -> Duration {
         if self.began.elapsed() < Self::INTERVAL { RETRY_PAUSE } else { 10 * RETRY_PAUSE }
     }

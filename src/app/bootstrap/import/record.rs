@@ -1,7 +1,7 @@
 //! The record of an import: a small JSON file, in two places.
 //!
-//! That in the member's own directory says to which cluster the data there belong. The *marker*
-//! beside etcd's files outlasts the loss of that directory, and says that those files are stale.
+//! The copy in the member's own directory names the cluster of the data there. The *marker* beside
+//! etcd's files survives the loss of that directory, and marks those files as stale.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -54,7 +54,7 @@ impl Record {
         Ok(Some(record))
     }
 
-    /// Makes it the content of `path`, atomically and durably.
+    /// Writes the record to `path`, atomically and durably.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         if Self::read(path).is_ok_and(|found| found.as_ref() == Some(self)) {
             return Ok(());

@@ -53,8 +53,8 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// Finds the file: by the record in the data directory, or if that is empty, by the variable.
-    /// Then it is recorded.
+    /// Finds the file from the record in the data directory. For an empty directory, takes it from
+    /// the variable and records it.
     pub(crate) fn find(config: &Config, disk: &RealDisk) -> Result<Option<Self>, StartError> {
         let is_empty = storage::identity(disk)?.is_none();
         let mut hash = storage::restored_from(disk)?;
@@ -74,7 +74,7 @@ impl Restore {
 
     /// The id of the cluster. Without the file it would be `plain`.
     pub(crate) fn cluster_id(self, plain: u64) -> u64 {
-        // Any mixture will do that depends on all bits of both.
+        // Any mixing function works that depends on all bits of both.
         let mixed = plain ^ self.hash.rotate_left(32);
         let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
         (mixed ^ (mixed >> 29)).max(1)

@@ -1,4 +1,4 @@
-//! Prints an inspection for people: first what matters in a disaster, then the files, then damage.
+//! Prints an inspection as text: first the facts for disaster recovery, then files, then damage.
 
 use std::fmt::Write;
 

@@ -20,12 +20,12 @@ use crate::platform::{self, Space};
 
 const EXTENSION: &str = ".db";
 const TEMPORARY: &str = ".tmp";
-/// That of a marker, behind the whole name of its backup.
+/// The extension of a marker, appended to the full name of its backup.
 const KEEP_EXTENSION: &str = "keep";
 
-/// If the data directory is on the same file system, a backup leaves free this part of it,
+/// On the data directory's file system, a backup leaves the total size divided by this free.
 const LEFT_PARTS: u64 = 10;
-/// or this many bytes, if that is less.
+/// The cap on that free space.
 const LEFT_BYTES_MAX: u64 = 4 << 30;
 
 /// Why a backup failed.
@@ -194,7 +194,7 @@ impl Names {
         let mut removed = Ok(());
         for (_, path) in &found[..needless] {
             removed = removed.and(match revision_of(path) {
-                // It may be ahead.
+                // An unreadable backup may be ahead of the store, so it stays.
                 Err(backup::Error::Io(error)) => Err(error).at(path),
                 Ok(_) | Err(_) => fs::remove_file(path).at(path),
             });
@@ -226,8 +226,8 @@ pub(super) struct Written {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
     pub(super) content: Content,
-    /// Whether its name is durable, and needless backups are removed. It counts in any case: the
-    /// next one would meet the same error.
+    /// The result of syncing the name and removing old backups. The backup counts even if that
+    /// failed, since a retry would meet the same error.
     pub(super) cleanup: Result<(), Error>,
 }
 
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_are_kept_and_files_of_others_are_not_touched() {
+    fn retention_keeps_the_latest_and_ignores_foreign_files() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("made/here");
         let names = Names::new("a", 1);

@@ -37,18 +37,17 @@ const PIECE_BYTES: usize = 256 << 10;
 const REST_MAX: Duration = Duration::from_millis(20);
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
-/// The pause after a failure, and the longest time between two looks at the clock, which an
-/// operator may change.
+/// The backoff after a failure, and the longest sleep between clock checks, since an operator may
+/// change the clock.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_mins(1);
-/// If the members have missed a turn, they write its backups one after the other, at most this far
-/// apart.
+/// The maximum spacing between the members' catch-up backups after a missed turn.
 const CATCH_UP_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
 /// The turns of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Turns {
     interval_ms: u64,
-    /// The member's place among all members.
+    /// The member's index among all members.
     rank: u64,
     members: u64,
 }

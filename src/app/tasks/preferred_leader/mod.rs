@@ -15,7 +15,7 @@ mod preference;
 
 use preference::{Observation, Preference};
 
-/// The longest time between two looks at the status.
+/// The maximum interval between status checks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest wait for the leader's reply.
@@ -53,7 +53,7 @@ pub(crate) fn run(
                     Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
                     Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
                 }
-                // That wait was no pause of the process.
+                // The wait for the reply must not count as a pause of the process.
                 looked = Instant::now();
             }
             if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await {

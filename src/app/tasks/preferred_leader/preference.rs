@@ -13,13 +13,13 @@ use crate::raft::Term;
 const STABLE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 8;
 
-/// An election, or a stall of a busy host, is shorter than this and than two election timeouts.
+/// An election, or a stall of a busy host, is shorter than both this and two election timeouts.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 /// The state of the member at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observation {
-    /// Since the previous one. A long time means that the process was paused.
+    /// The time since the previous observation. A long time means that the process was paused.
     pub(super) elapsed: Duration,
     pub(super) term: Term,
     /// It leads, as a quorum confirms.
@@ -55,7 +55,7 @@ pub(super) struct Preference {
 }
 
 impl Preference {
-    /// That of a member that has just started.
+    /// The preference of a member that has just started.
     pub(super) fn new(election_timeout_max: Duration) -> Self {
         Self {
             absence_max: (2 * election_timeout_max).max(ABSENCE_MIN),
@@ -93,8 +93,8 @@ impl Preference {
         is_due
     }
 
-    /// Whether a transfer to this member is to be expected soon. From the third request on
-    /// it is not: the leader may be of a version that does not know them.
+    /// Whether a transfer to this member is expected soon. False from the third request on: the
+    /// leader's version may not support these requests.
     pub(super) fn is_waiting(&self) -> bool {
         matches!(self.state, State::Wanting { requests: 0..=2 })
     }
@@ -111,7 +111,8 @@ mod tests {
     const UNREADY: Observation = Observation { is_ready: false, ..FOLLOWS };
     const MOVED: Observation = Observation { term: Term(2), transfers: 1, ..FOLLOWS };
 
-    /// The steps at which it asks, of so many with the same observation.
+    /// Repeats one observation `steps` times, and returns the steps at which leadership is
+    /// requested.
     fn requests(preference: &mut Preference, seen: Observation, steps: u32) -> Vec<u32> {
         (0..steps).filter(|_| preference.observe(seen)).collect()
     }
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn asks_once_stable_and_then_less_and_less_often() {
+    fn asks_once_stable_and_then_backs_off() {
         let mut preference = started();
         assert_eq!(requests(&mut preference, UNREADY, 100), [0; 0]);
         assert!(preference.is_waiting());
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn moved_leadership_stays_away_through_later_elections() {
+    fn operator_transfer_is_respected_across_elections() {
         let mut preference = yielded();
         requests(&mut preference, Observation { is_ready: false, ..MOVED }, 5);
         assert_eq!(requests(&mut preference, Observation { term: Term(3), ..MOVED }, 100), [0; 0]);
