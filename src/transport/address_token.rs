@@ -34,7 +34,7 @@ impl fmt::Debug for AddressToken {
 }
 
 impl AddressToken {
-    /// The token with this number, which nobody can guess.
+    /// Creates a token from `random`, which must be unguessable.
     pub fn new(random: u128) -> Self {
         Self(random)
     }

@@ -30,7 +30,7 @@ use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
 
-/// How long to wait for a reply before the first repetition; doubles with each one.
+/// The initial retry timeout; doubles with each retry.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the connections stay open after a stop was announced.
@@ -46,7 +46,7 @@ pub struct LeaseReply {
 }
 
 impl LeaseReply {
-    /// For the request `id` of `peer`; none if too many of its requests wait already.
+    /// The reply handle for request `id` of `peer`. None if the peer has too many pending requests.
     fn new(peers: &Peers, peer: &Arc<Peer>, id: u64) -> Option<Self> {
         let place = peer.pending_calls.take_place()?;
         Some(Self { peer: Arc::clone(peer), route: peers.route(peer.id), id, _place: place })

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A peer that was silent for longer counts as unreached. Members hear each other twice a second,
-/// so there is time for frames that are late. A member that dies is unreached within a second.
+/// A peer that is silent for longer counts as unreachable. Members exchange frames twice a second,
+/// which leaves a margin for late ones. A dead member is detected within a second.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
 
 /// A peer whose last message is not older than this needs no additional pings.
@@ -44,7 +44,7 @@ impl Contact {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
     }
 
-    /// Whether messages come so often that pings would show nothing more.
+    /// Whether messages are frequent enough to make pings redundant.
     pub fn has_recent_message(&self, now_us: u64) -> bool {
         age(&self.message_us, now_us).is_some_and(|age| age <= MESSAGE_AGE_MAX)
     }

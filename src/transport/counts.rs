@@ -24,7 +24,7 @@ pub struct Counts {
     pub dials: u64,
     /// Attempts to connect that failed.
     pub dials_failed: u64,
-    /// Breakages reported.
+    /// Peer losses reported.
     pub peers_lost: u64,
     /// Snapshots sent, and stored by the peer.
     pub snapshots_sent: u64,
@@ -51,7 +51,7 @@ pub struct PeerCounts {
     pub received_bytes: u64,
     /// Messages dropped, for any reason.
     pub send_failures: u64,
-    /// Breakages reported.
+    /// Losses of this peer that were reported.
     pub losses: u64,
 }
 

@@ -41,7 +41,7 @@ pub fn endpoint(config: &Config, addr: &str) -> Result<Endpoint, String> {
         .http2_max_local_error_reset_streams(super::ERROR_RESETS_MAX))
 }
 
-/// Describes a status in one line, with the cause that its message does not name.
+/// Describes a status in one line, including the underlying cause.
 pub fn explain(status: &Status) -> String {
     let (code, message) = (status.code(), status.message());
     match std::error::Error::source(status) {

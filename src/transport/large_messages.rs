@@ -34,13 +34,14 @@ pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 /// A connection that this member has dialled.
 pub type PeerChannel = MapResponse<Channel, OnResponse>;
 
-/// Applies this to the requests of `server`.
+/// Splits the heads off large messages in the requests to `server`.
 pub fn to_server<S>(server: S) -> PeerServer<S> {
     let on_request: OnRequest = |request| request.map(head_first);
     MapRequestLayer::new(on_request).named_layer(server)
 }
 
-/// Applies this to the responses of `channel`, which may contain forwarded proposals.
+/// Splits the heads off large messages in the responses of `channel`, which may contain forwarded
+/// proposals.
 pub fn from_channel(channel: Channel) -> PeerChannel {
     let on_response: OnResponse = |response| response.map(head_first);
     MapResponse::new(channel, on_response)

@@ -92,7 +92,7 @@ fn read_directory_id(metadata: &MetadataMap, key: &str) -> Option<DirectoryId> {
     u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(DirectoryId)
 }
 
-/// A status that rejects the caller for good.
+/// A status that rejects the caller permanently.
 pub fn rejection_status(why: PeerRejection, text: String) -> Status {
     let word = match why {
         PeerRejection::Removed => "removed",
@@ -105,7 +105,7 @@ pub fn rejection_status(why: PeerRejection, text: String) -> Status {
     Status::with_metadata(Code::PermissionDenied, text, metadata)
 }
 
-/// The reason, if `status` rejects this member for good.
+/// The reason, if `status` rejects this member permanently.
 pub fn rejected(status: &Status) -> Option<PeerRejection> {
     match status.metadata().get(REJECTED)?.to_str().ok()? {
         "removed" => Some(PeerRejection::Removed),

@@ -116,15 +116,16 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Large frames need fewer headers.
 const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// The largest frame: an entry with the largest request that can be configured (16 MiB), and what
-/// surrounds it. An entry that fits no frame is never replicated, and nothing after it either.
+/// The largest frame: an entry with the largest configurable request (16 MiB), plus its envelope.
+/// An entry that fits no frame is never replicated, and blocks all entries after it.
 const FRAME_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 /// A connection is closed after this many streams were reset for errors of the peer.
 const ERROR_RESETS_MAX: usize = 1024;
 /// Maximum number of streams that the peer has reset and this side has not accepted yet. Cancelled
 /// calls cause them, which are allowed; this limits the memory that they take.
 const PENDING_RESETS_MAX: usize = 4096;
-/// The time limit for dials, votes and probes, in longest election time-outs, and its maximum.
+/// The timeout for dials, votes and keepalives, as a multiple of the longest election timeout, and
+/// its cap.
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
@@ -151,7 +152,7 @@ pub enum Delivery {
         /// Its attributes.
         introduction: Introduction,
     },
-    /// A peer rejects this member for good.
+    /// A peer rejects this member permanently.
     Rejected {
         /// The peer.
         by: NodeId,
@@ -191,8 +192,7 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     /// Takes a measured round-trip time to `peer`.
     fn round_trip(&self, _peer: NodeId, _took: Duration) {}
 
-    /// Takes a lease request of a peer: how long leases still live, and which are to be kept alive.
-    /// Only a leader replies.
+    /// Takes a peer's lease request: TTL queries and keep-alives. Only a leader replies.
     fn lease_times(&self, _questions: Vec<LeaseQuestion>, _reply: LeaseReply) {}
 
     /// Verifies the identity of the other side of a connection. The first data directory of a
@@ -275,10 +275,9 @@ pub struct Config {
     pub bulk: Bounds,
     /// The largest frame, in both directions.
     pub frame_bytes_max: usize,
-    /// The wait before the first redial. It doubles up to `redial_max`, and varies randomly by
-    /// half.
+    /// The initial redial backoff. It doubles up to `redial_max`, with a jitter of 50%.
     pub redial_min: Duration,
-    /// The longest wait between dials.
+    /// The maximum redial backoff.
     pub redial_max: Duration,
     /// The time limit for each step of a dial: the lookup of the name, the connection, and the
     /// greeting.
@@ -335,8 +334,9 @@ impl Config {
         self.scale_timeouts(election_timeout);
     }
 
-    /// Raises the time limits for dials, votes and probes if the longest election time-out,
-    /// `election_timeout`, is long: then round trips are long, and each of these takes several.
+    /// Raises the timeouts for dials, votes and keepalives in line with the longest election
+    /// timeout. A long `election_timeout` implies long round trips, and each of these takes
+    /// several.
     pub fn scale_timeouts(&mut self, election_timeout: Duration) {
         let patience = (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX);
         self.dial_timeout = self.dial_timeout.max(patience);

@@ -51,7 +51,7 @@ pub struct Peers {
     pub counters: Counters,
     /// The limits for log lines.
     pub log: Log,
-    /// Has one permit: one snapshot is received at a time.
+    /// Limits incoming snapshots to one at a time.
     pub receiving: Semaphore,
     by_id: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Members that were removed for good.
@@ -251,7 +251,7 @@ pub struct Peer {
     armed: AtomicBool,
     /// A host has called under its id, without proof so far.
     unproven: AtomicBool,
-    /// The hash of its token, as a response from its address contained it.
+    /// The hash of its token, from a response from its address.
     token_hash: Mutex<Option<TokenHash>>,
     removed: AtomicBool,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -377,7 +377,7 @@ impl Peer {
         self.unproven.store(true, Ordering::Relaxed);
     }
 
-    /// Whether that has happened since we last connected to it.
+    /// Whether an unproven call under its id came since we last connected to it.
     pub fn is_unproven(&self) -> bool {
         self.unproven.load(Ordering::Relaxed)
     }
@@ -398,7 +398,7 @@ impl Peer {
             self.led.store(term.0, Ordering::Relaxed);
         }
         let frame = match encode::encode(cluster, message) {
-            // Without another path it waits for a connection.
+            // Without another path, the call is queued until there is a connection.
             Frame::Call(call) if self.is_connected() || !self.beat_replies.is_open() => {
                 return self.calls.try_send(call).map_err(|_| Dropped::Full);
             }

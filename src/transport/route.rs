@@ -57,19 +57,19 @@ pub enum Kind {
     /// A vote request, or the order to campaign. If this member's connection is open, it is a
     /// separate call there.
     Call,
-    /// Its answer.
+    /// The reply to a vote request.
     Vote,
     /// A heartbeat.
     Heartbeat,
-    /// Its answer.
+    /// The reply to a heartbeat.
     HeartbeatReply,
     /// Entries.
     Entries,
-    /// Their answer.
+    /// The reply to entries.
     EntriesReply,
     /// A forwarded request to the leader, a lease request, or one for the list of members.
     Request,
-    /// Its answer.
+    /// The reply to a request.
     Answer,
 }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_delay_no_heartbeats_even_on_a_detour() {
+    fn entries_do_not_delay_heartbeats_on_a_detour() {
         for kind in [Kind::Entries, Kind::Request, Kind::Answer] {
             let paths = kind.paths(Dialled::There);
             assert!(paths.iter().all(|path| path.stream != Stream::Beats), "{kind:?}: {paths:?}");

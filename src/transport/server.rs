@@ -321,7 +321,7 @@ impl<I: Inbox> Reader<I> {
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);
-                // Lost if the stream is full: the next ping measures as well.
+                // Dropped if the stream is full; the next ping measures again.
                 let _ = self.peer.beat_replies.push(pong, 0);
                 continue;
             }
@@ -377,7 +377,7 @@ struct Guard {
     peer: Arc<Peer>,
     stream: Inbound,
     generation: u64,
-    /// Protects the connection from being closed to make room for another one.
+    /// Protects the connection from eviction.
     _stream: MemberStream,
 }
 

@@ -43,9 +43,9 @@ const CALLS_UNDER_WAY_MAX: usize = 16;
 /// How long the bulk lane waits after its connection broke, to see whether the control connection
 /// breaks too.
 const BULK_GRACE: Duration = Duration::from_millis(50);
-/// For this long, a peer that has not reached this member yet is not worth a warning.
+/// The grace period before warning of a peer that has not reached this member yet.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// For this long, an unreachable peer that has stopped gracefully is not worth a warning.
+/// The grace period before warning of an unreachable peer that stopped gracefully.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
 /// The reason when the peer has closed a stream gracefully, as it does when it stops.
@@ -77,7 +77,7 @@ pub fn lanes<I: Inbox, S: Snapshots>(
 
 /// How a session ended.
 enum End {
-    /// It did not begin.
+    /// The connection failed.
     NotReached(String),
     /// The peer refused it, since it has not reached this member yet. It dials this member now.
     NotMet(String),
@@ -106,7 +106,7 @@ struct Control {
     forward_replies: Streaming<wire::ForwardReply>,
 }
 
-/// A call that waits for a connection, and since when.
+/// A call that waits for a connection, and the time when it was queued.
 type Waiting = Option<(Instant, Call)>;
 
 impl<I: Inbox> Outbound<I> {
@@ -227,8 +227,8 @@ impl<I: Inbox> Outbound<I> {
         }
     }
 
-    /// Reads the metadata of a response, and checks that the peer has the data directory that is
-    /// known for its id. The call named `known`.
+    /// Reads the metadata of a response, and checks that the peer has the data directory recorded
+    /// for its id. `known` is the directory id that the call sent.
     fn check_directory(
         &self,
         metadata: &MetadataMap,
@@ -295,7 +295,7 @@ impl<I: Inbox> Outbound<I> {
     }
 
     fn ping(&self) {
-        // Lost if the stream is full: the next ping measures as well.
+        // Dropped if the stream is full; the next ping measures again.
         let _ = self.peer.beats.push(encode::ping(self.peers.now_us()), 0);
     }
 

@@ -26,7 +26,7 @@ use crate::raft::types::{Index, Term};
 
 /// Maximum number of pieces that wait for the socket.
 const PIECES_WAITING_MAX: usize = 2;
-/// The time limit for making a snapshot durable, in time limits for a piece.
+/// The timeout for making a snapshot durable, as a multiple of the timeout for a piece.
 const FINISH_STALLS: u32 = 6;
 
 /// The work of the snapshot lane to `peer`: sends the newest snapshot at each request. It does not

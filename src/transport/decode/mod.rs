@@ -521,7 +521,7 @@ fn live_term(raw: u64) -> Result<Term, Error> {
     if raw == 0 { Err(Error::OutOfBounds { what: "term", value: 0 }) } else { any_term(raw) }
 }
 
-/// Decodes the id of an entry, or that of the place before the first one.
+/// Decodes the id of an entry, or of the position before the first entry.
 fn entry_id(what: &'static str, frame: Option<wire::EntryId>) -> Result<EntryId, Error> {
     let frame = frame.ok_or(Error::Missing(what))?;
     let id = EntryId { term: any_term(frame.term)?, index: index(what, frame.index)? };

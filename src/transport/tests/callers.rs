@@ -14,7 +14,7 @@ fn two_listeners() -> ([TcpListener; 2], Vec<(NodeId, String)>) {
     (both, peers)
 }
 
-/// A member that has met member 2, which was killed; and the address of that one.
+/// A member that has met member 2, which was then killed, and the address of member 2.
 fn survivor() -> (Member, SocketAddr) {
     let (mut one, two) = pair([Store::default(), Store::default()]);
     let addr = two.kill();

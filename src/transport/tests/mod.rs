@@ -297,7 +297,7 @@ fn entries(first: u64, count: u64, bytes: usize) -> Body {
     Body::Append { prev, entries: (first..first + count).map(entry).collect(), commit: Index(0) }
 }
 
-/// Two members who hear each other on both lanes.
+/// Two members that are connected on both lanes.
 fn pair(stores: [Store; 2]) -> (Member, Member) {
     let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[one.try_clone().unwrap(), two.try_clone().unwrap()]);
@@ -316,7 +316,7 @@ fn acquaint(one: &mut Member, two: &mut Member) {
 }
 
 #[test]
-fn every_kind_of_message_arrives_and_so_do_the_replies() {
+fn every_kind_of_message_and_reply_arrives() {
     let (mut one, mut two) = pair([Store::default(), Store::default()]);
     assert!(one.transport.connected(node(2)) && two.transport.connected(node(1)));
     let asks = |origin| RequestId { origin: node(origin), sequence: 5 };
