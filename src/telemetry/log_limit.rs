@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Events that are told apart at once.
+/// Maximum number of distinct events tracked at a time.
 const KEYS_MAX: usize = 64;
 
 /// Lets each kind of event, told apart by `K`, be logged `burst` times in a period.
@@ -29,13 +29,13 @@ struct Seen {
 }
 
 impl<K: Ord> LogLimit<K> {
-    /// Nothing was logged yet.
+    /// Allows `burst` lines of each kind per `period`.
     pub const fn new(burst: u32, period: Duration) -> Self {
         Self { burst, period, seen: BTreeMap::new() }
     }
 
-    /// Whether this event is to be logged: then how many of its kind were not since the last that
-    /// was.
+    /// `Some` if this event is to be logged, with the number of its kind suppressed since the last
+    /// line.
     pub fn admit(&mut self, key: K, now: Instant) -> Option<u64> {
         let period = self.period;
         let is_over = |seen: &Seen| now.saturating_duration_since(seen.since) >= period;
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_vary_take_no_memory_and_gain_no_lines() {
+    fn varying_keys_cannot_grow_memory_or_evade_the_limit() {
         let mut limit = LogLimit::new(1, PERIOD);
         let start = Instant::now();
         let admitted = (0..10_000).filter(|key| limit.admit(*key, start).is_some()).count();

@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 /// The present stage of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Its message, as the client sends it.
+    /// Receiving the request from the client.
     Arrival,
     /// Waiting for write admission.
     Admission,
-    /// A read index, and that everything up to it is applied here.
+    /// Waiting for a read index, and for this member to apply up to it.
     ReadIndex,
-    /// Replication, and its turn to be applied.
+    /// Waiting for replication, and in the apply queue.
     Commit,
-    /// The state machine, which applies its batch.
+    /// The state machine is applying the request's batch.
     Apply,
     /// Anything else: a password's hash, the store, memory for a large response, encoding.
     Other,
@@ -30,13 +30,13 @@ pub enum Stage {
 
 const COUNT: usize = Stage::Other as usize + 1;
 
-/// Spans in one path. The last one lasts until the end of the request: some requests try again
-/// and again.
+/// Maximum number of spans in a path, since some requests retry repeatedly. The last span lasts
+/// until the request ends.
 const SPANS_MAX: usize = 64;
 
 tokio::task_local! {
     static CURRENT: Cell<Stages>;
-    /// There is one where `Stages::is_traced`.
+    /// Set only if `Stages::is_traced`.
     static PATH: RefCell<Path>;
 }
 
@@ -51,13 +51,13 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// Of a request that begins to arrive.
+    /// Starts measuring a request that begins to arrive.
     pub fn begin(at: Instant) -> Self {
         let spent_us = [0; COUNT];
         Self { stage: Stage::Arrival, since: at, spent_us, received_bytes: 0, is_traced: false }
     }
 
-    /// Does a part of the request's work, whose stages count here.
+    /// Runs `work` for the request, and records its stages here.
     pub fn during<R>(&mut self, work: impl FnOnce() -> R) -> R {
         let noted = || (work(), CURRENT.with(Cell::get));
         let (done, stages) = CURRENT.sync_scope(Cell::new(*self), noted);
@@ -82,7 +82,7 @@ impl Stages {
         self.entering(stage, at)
     }
 
-    /// How long it has been in `stage`, without the time since it last passed to another.
+    /// The time spent in `stage`, up to the last stage change.
     pub fn spent(&self, stage: Stage) -> Duration {
         Duration::from_micros(self.spent_us[stage as usize].into())
     }
@@ -96,11 +96,11 @@ impl Stages {
 /// A request in one of its stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StageSpan {
-    /// Which one.
+    /// The stage.
     pub stage: Stage,
     /// When it began.
     pub began: Instant,
-    /// When the next one did, or the request ended.
+    /// When the next stage began, or the request ended.
     pub ended: Instant,
     /// The index of the entry for which the request waited.
     pub entry: Option<u64>,
@@ -111,14 +111,14 @@ pub struct StageSpan {
 pub struct Path(Vec<StageSpan>);
 
 impl Path {
-    /// Of a request that begins to arrive.
+    /// Starts the path of a request that begins to arrive.
     pub fn begin(at: Instant) -> Self {
         let mut path = Self::default();
         path.enter(Stage::Arrival, at);
         path
     }
 
-    /// Does a part of the request's work, which counts here and in `stages`.
+    /// Runs `work` for the request, and records its stages here and in `stages`.
     pub fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
         stages.is_traced = true;
         let noted = || (stages.during(work), PATH.with(RefCell::take));
@@ -127,7 +127,7 @@ impl Path {
         done
     }
 
-    /// All of them, of a request that ended `at` this time.
+    /// Ends the request at the time `at`, and returns its spans.
     pub fn end(mut self, at: Instant) -> Vec<StageSpan> {
         self.leave(at);
         self.0
@@ -140,7 +140,7 @@ impl Path {
         }
     }
 
-    /// Ends the last span, at the earliest when it began.
+    /// Ends the last span, but not before its start.
     fn leave(&mut self, at: Instant) -> Instant {
         let Some(last) = self.0.last_mut() else { return at };
         last.ended = at.max(last.began);
@@ -172,7 +172,7 @@ pub fn committed_at(index: u64) {
     });
 }
 
-/// So much more of the body has arrived.
+/// Records that `bytes` more of the body have arrived.
 pub fn received(bytes: usize) {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     change(|stages| Stages {
@@ -182,7 +182,7 @@ pub fn received(bytes: usize) {
 }
 
 fn change(by: impl FnOnce(Stages) -> Stages) {
-    // An error: no request is noted in this task.
+    // An error means that this task has no request.
     let _ = CURRENT.try_with(|current| current.set(by(current.get())));
 }
 

@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 /// The outcomes of scheduled backups.
 #[derive(Clone, Debug, Default)]
 pub struct BackupMetrics {
-    /// The time between two, in seconds; 0 if none are made.
+    /// The backup interval in seconds; 0 if backups are off.
     pub interval_seconds: Gauge<f64, AtomicU64>,
     /// When the last one was written and verified, in seconds of Unix time; 0 if none was.
     pub last_success_timestamp_seconds: Gauge,

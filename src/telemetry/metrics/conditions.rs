@@ -29,7 +29,7 @@ impl ConditionMetrics {
         self.alarms.get_or_create(&vec![("alarm", alarm.to_owned())]).set(count);
     }
 
-    /// The certificate of `port` expires then.
+    /// Sets the expiry time of the certificate of `port`.
     pub fn set_certificate_expiry(&self, port: &'static str, since_1970_s: i64) {
         self.certificates.get_or_create(&vec![("port", port.to_owned())]).set(since_1970_s);
     }

@@ -15,7 +15,7 @@ const BOUNDS_US: [u64; 38] = [
     10_000_000,
 ];
 
-/// Upper bounds in milliseconds of the buckets of Go's client library, when none are set.
+/// The default bucket bounds of Prometheus's Go client, in milliseconds.
 const GO_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
 /// One more than there are bounds: the last bucket has none.
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_buckets_of_go_are_sums_of_whole_buckets() {
+    fn go_buckets_are_sums_of_whole_buckets() {
         for bound_ms in GO_BOUNDS_MS {
             assert!(BOUNDS_US.contains(&(bound_ms * 1000)), "{bound_ms} ms");
         }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_close_to_those_of_the_calls() {
+    fn quantiles_approximate_the_exact_values() {
         let durations = of_us((1..=1000).map(|at| at * 100));
         for (share, exact_us) in [(0.01, 1000.0), (0.5, 50_000.0), (0.99, 99_000.0)] {
             let us = durations.quantile(share).as_secs_f64() * 1e6;

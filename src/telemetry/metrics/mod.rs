@@ -45,8 +45,8 @@ pub use text::Format;
 pub use traces::TraceMetrics;
 pub use watches::WatchMetrics;
 
-/// Log lines that were dropped or could not be written. Of the process, as its log is: there may be
-/// losses before there is a node.
+/// Log lines that were dropped or could not be written. Process-wide, like the log: lines may be
+/// lost before a node exists.
 pub static LOG_LINES_LOST: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 /// A batch that takes longer to apply is a slow one, as in etcd.
@@ -82,8 +82,8 @@ impl Collector for Constants {
     }
 }
 
-/// A number whose name in etcd does not fit its type: a gauge called `_total`, or a counter that is
-/// not. It has no stated type, since tools would take it for a mistake.
+/// A metric whose name in etcd does not fit its type: a gauge with the suffix `_total`, or a
+/// counter without it. It is exported untyped, since tools would flag the mismatch.
 #[derive(Debug)]
 struct Untyped {
     name: &'static str,
@@ -108,7 +108,7 @@ pub fn mirror(counter: &Counter, count: u64) {
 pub struct RequestMetrics {
     /// Their memory; for requests, their headers and arriving messages included.
     pub memory_bytes: Gauge,
-    /// Refused for want of room, or for the size of their headers.
+    /// Refused for lack of memory, or for oversized headers.
     pub refused: Counter,
 }
 
@@ -122,23 +122,23 @@ impl RequestMetrics {
 /// The connections that come in at one port.
 #[derive(Clone, Debug, Default)]
 pub struct PortMetrics {
-    /// Connections now.
+    /// Open connections.
     pub open: Gauge,
-    /// Closed, the idlest, to make room for others.
+    /// Idle connections evicted for new ones.
     pub evicted: Counter,
-    /// Closed at once, for want of room.
+    /// Connections refused because the port was full.
     pub refused: Counter,
-    /// Closed at once, since their address had as many as it may have.
+    /// Connections refused by the limit per address.
     pub refused_per_address: Counter,
-    /// Closed since their client exceeded a time limit.
+    /// Connections closed because their client timed out.
     pub timed_out: Counter,
-    /// Closed for headers that no client needs to send.
+    /// Connections closed for abusive headers.
     pub headers_refused: Counter,
     /// Attempts to accept that failed.
     pub failed: Counter,
-    /// Pauses in accepting, since too many came.
+    /// Pauses in accepting, caused by the connection rate limit.
     pub held_back: Counter,
-    /// Pauses in reading those that send floods of frames.
+    /// Pauses in reading connections that flood the port with frames.
     pub paused: Counter,
 }
 
@@ -191,7 +191,7 @@ pub struct Metrics {
     pub has_leader: Gauge,
     /// 1 while this member leads.
     pub is_leader: Gauge,
-    /// 1 while this member only receives.
+    /// 1 while this member is a learner.
     pub is_learner: Gauge,
     /// Leaders seen, the first included.
     pub leader_changes: Counter,
@@ -207,11 +207,11 @@ pub struct Metrics {
     pub term: Gauge,
     /// The shortest election timeout in force.
     pub election_timeout_seconds: Gauge<f64, AtomicU64>,
-    /// How long no leader could commit, as of each change of the leader to this member.
+    /// The time without a leader that could commit, observed whenever this member becomes leader.
     pub write_gap_seconds: Histogram,
     /// How long `fdatasync` of the log took.
     pub wal_fsync_seconds: Histogram,
-    /// The same, for the console.
+    /// The same durations, in finer buckets for the console.
     pub wal_fsyncs: DurationCounts,
     /// How long applying a batch took.
     pub apply_seconds: Histogram,
@@ -229,13 +229,13 @@ pub struct Metrics {
     pub compact_revision: Gauge,
     /// Keys that exist; as of the scrape.
     pub keys: Gauge,
-    /// Room left on the disk of the data directory, in bytes.
+    /// Free space on the disk of the data directory, in bytes.
     pub disk_free_bytes: Gauge<u64, AtomicU64>,
-    /// 1 while what adds data is refused for want of room on the disk.
+    /// 1 while writes that add data are refused because the disk is full.
     pub disk_full: Gauge,
-    /// Places in the data directory that a start would not accept, as of the last scrub.
+    /// Damaged places in the data directory that would fail a start, as of the last scrub.
     pub disk_damages: Gauge,
-    /// Whether apply stands still in front of an entry that is not understood.
+    /// 1 while apply is halted at an entry that this release does not understand.
     pub apply_halted: Gauge,
     /// Snapshots of its own state that this member wrote.
     pub snapshots_saved: Counter,
@@ -243,15 +243,15 @@ pub struct Metrics {
     pub snapshot_save_seconds: Histogram,
     /// The client port.
     pub clients: PortMetrics,
-    /// Its requests that are one message.
+    /// Unary requests on the client port.
     pub calls: RequestMetrics,
-    /// Its streams of requests.
+    /// Request streams on the client port.
     pub streams: RequestMetrics,
-    /// Its large responses; as of the scrape.
+    /// Large responses on the client port; as of the scrape.
     pub responses: RequestMetrics,
     /// The peer port.
     pub peers: PortMetrics,
-    /// The way to each peer and back.
+    /// The round-trip time to each peer.
     round_trip_seconds: Family<Labels, Histogram, fn() -> Histogram>,
 }
 
@@ -265,7 +265,7 @@ fn pause_buckets() -> impl Iterator<Item = f64> {
     prometheus_client::metrics::histogram::exponential_buckets(0.001, 2.0, 16)
 }
 
-/// Of a family.
+/// The label set of a metric family.
 type Labels = Vec<(&'static str, String)>;
 
 fn latency_histogram() -> Histogram {
@@ -273,12 +273,12 @@ fn latency_histogram() -> Histogram {
 }
 
 impl Metrics {
-    /// All at zero, for a member of which nothing is known.
+    /// Zeroed metrics, without constant labels or RPC methods.
     pub fn new() -> Self {
         Self::of(Constants::default(), [])
     }
 
-    /// All at zero, for a member that serves these calls.
+    /// Zeroed metrics for a member that serves `rpcs`.
     pub fn of(constants: Constants, rpcs: impl IntoIterator<Item = RpcName>) -> Self {
         let mut metrics = Self {
             registry: Registry::default(),
@@ -477,7 +477,7 @@ impl Metrics {
         );
     }
 
-    /// As text, in one of the formats that scrapers read.
+    /// Renders all metrics in `format`.
     pub fn render(&self, format: Format) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -488,19 +488,19 @@ impl Metrics {
         }
     }
 
-    /// One `fdatasync` of the log took this long.
+    /// Records the duration of one `fdatasync` of the log.
     pub fn observe_wal_fsync(&self, took: Duration) {
         self.wal_fsync_seconds.observe(took.as_secs_f64());
         self.wal_fsyncs.observe(took.as_nanos() as u64);
     }
 
-    /// The way to the member `peer` and back took this long.
+    /// Records a round-trip time to `peer`.
     pub fn observe_round_trip(&self, peer: u64, took: Duration) {
         let labels = vec![("To", format!("{peer:x}"))];
         self.round_trip_seconds.get_or_create(&labels).observe(took.as_secs_f64());
     }
 
-    /// Applying one batch took this long.
+    /// Records the duration of applying one batch.
     pub fn observe_apply(&self, took: Duration) {
         self.apply_seconds.observe(took.as_secs_f64());
         if took > SLOW_APPLY {

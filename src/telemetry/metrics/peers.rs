@@ -32,7 +32,7 @@ pub struct PeerTraffic {
     pub send_failures: u64,
 }
 
-/// All of them, as of the scrape.
+/// The traffic of all peers, as of the scrape.
 #[derive(Debug, Default)]
 pub struct Peers {
     own: String,
@@ -44,7 +44,7 @@ impl Peers {
         Self { own, traffic: Mutex::default() }
     }
 
-    /// This went to them so far.
+    /// Replaces the traffic totals of all peers.
     pub fn set(&self, traffic: Vec<PeerTraffic>) {
         *self.traffic.locked() = traffic;
     }

@@ -15,7 +15,7 @@ use rustix::param::{clock_ticks_per_second, page_size};
 #[derive(Debug)]
 pub(super) struct Process;
 
-/// The part of `/proc/self/stat` that is told.
+/// The exported fields of `/proc/self/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     cpu_ticks: u64,
@@ -29,7 +29,7 @@ impl Stat {
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-        // Numbered from 1 in proc(5), the state, which is the first here, being the third.
+        // proc(5) numbers fields from 1. `fields` begins with the third, the state.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         Some(Self {
             cpu_ticks: field(14)? + field(15)?,
@@ -45,7 +45,7 @@ fn boot_time_s(stat: &str) -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// The soft limit of this name in `/proc/self/limits`; one that is unlimited is the highest number.
+/// The soft limit of this name in `/proc/self/limits`. Unlimited maps to the maximum value.
 fn soft_limit(limits: &str, name: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     match line.split_ascii_whitespace().next()? {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_is_read_whatever_the_program_is_called() {
+    fn proc_files_are_parsed_for_any_program_name() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 5 0 9000 4096000 250 1";
         let read = Stat {
             cpu_ticks: 200,

@@ -20,11 +20,11 @@ use super::durations::{DurationCounts, Durations};
 /// Which sides of a call are streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RpcKind {
-    /// Neither.
+    /// Neither side streams.
     Unary,
-    /// The server's.
+    /// The server streams.
     ServerStream,
-    /// Both.
+    /// Both sides stream.
     BidiStream,
 }
 
@@ -73,8 +73,8 @@ const CODES: [&str; 17] = [
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// The codes of calls that a member in good health would have served. A client that runs out of
-/// time cancels its call.
+/// The codes of calls that a healthy member would have served. A client cancels its call when it
+/// times out.
 const FAILURES: [&str; 7] = [
     "Canceled",
     "Unknown",
@@ -106,7 +106,7 @@ impl fmt::Debug for Rpcs {
 }
 
 impl Rpcs {
-    /// All at zero. A method is known by its place in `names` from now on.
+    /// Zeroed counters. Methods are identified by their index in `names`.
     pub fn new(names: impl IntoIterator<Item = RpcName>) -> Self {
         let counts = |name| Counts {
             name,
@@ -125,7 +125,7 @@ impl Rpcs {
         self.1.count(minor, kind);
     }
 
-    /// A call of the method at this place begins.
+    /// Begins a call of the method at index `at`.
     pub fn begin(self: &Arc<Self>, at: usize) -> RpcCall {
         self.0[at].started.fetch_add(1, Ordering::Relaxed);
         RpcCall { rpcs: Arc::clone(self), at, began: Instant::now(), ended: false }
@@ -190,7 +190,7 @@ impl RpcCall {
         self.began
     }
 
-    /// It ended with this status code, after the time that is returned. Only the first end counts.
+    /// Ends the call with this status code, and returns its duration. Only the first end counts.
     pub fn end(&mut self, code: usize) -> Duration {
         let took = self.began.elapsed();
         if std::mem::replace(&mut self.ended, true) {
@@ -238,8 +238,8 @@ impl Rpcs {
         Ok(())
     }
 
-    /// Every code of every method, as in Go: the first failure of a kind is then a step from zero,
-    /// which a rate sees, and not a series that begins at one, which it does not.
+    /// Exports every code of every method, as Go does. The first failure is then a step from zero,
+    /// which `rate()` sees; it would miss a new series that starts at one.
     fn encode_handled(&self, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         let (name, help) = ("grpc_server_handled", "Calls ended, whatever their outcome");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;

@@ -1,7 +1,7 @@
-//! The two text formats of scrapers. The library writes `OpenMetrics`; the older Prometheus format,
-//! which is the default, differs in the lines around the samples.
+//! The two exposition formats. `prometheus_client` writes `OpenMetrics`; the older Prometheus
+//! format, which is the default, differs only in its metadata lines.
 
-/// A format, as it is announced.
+/// An exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// The text format of Prometheus, 0.0.4.
@@ -31,7 +31,7 @@ impl Format {
     }
 }
 
-/// How much `accept` wants this media type: the highest of its weights there, 0 if it is not named.
+/// The highest quality value of this media type in `accept`; 0 if it is not listed.
 fn quality(accept: &str, media_type: &str) -> f32 {
     let weight = |range: &str| {
         let mut parts = range.split(';').map(str::trim);

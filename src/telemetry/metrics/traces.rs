@@ -3,12 +3,12 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// How many traces the collector took, and how many were lost.
+/// Counts of exported and lost traces.
 #[derive(Clone, Debug, Default)]
 pub struct TraceMetrics {
-    /// Taken by the collector.
+    /// Traces that the collector accepted.
     pub sent: Counter,
-    /// Not taken by it, or dropped since too many waited.
+    /// Traces that it did not accept, or that were dropped from a full queue.
     pub lost: Counter,
 }
 

@@ -17,14 +17,14 @@ const SAMPLED: u128 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) trace: NonZeroU128,
-    /// The caller's own span, below which the call is.
+    /// The caller's span, which is the parent of the call's.
     pub(super) span: NonZeroU64,
     /// Whether the caller records the trace.
     pub(super) is_sampled: bool,
 }
 
 impl Caller {
-    /// None if the headers do not say it, or in a wrong form.
+    /// Parses the `traceparent` header. None if it is missing or malformed.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }

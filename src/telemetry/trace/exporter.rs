@@ -16,19 +16,19 @@ use crate::telemetry::metrics::TraceMetrics;
 
 use super::{Job, Traced, Tracer, spans};
 
-/// How long the first of a batch waits for others. Meanwhile the other members apply its entries.
+/// The batching delay. It also lets the other members apply the entries.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Calls in a batch, at most: well below the 4 MiB that a collector takes at once.
+/// Maximum number of calls per batch: well below a collector's message limit of 4 MiB.
 const BATCH_MAX: usize = 512;
 
-/// How long the collector may take. Meanwhile the queue fills.
+/// The timeout of an export. The queue fills meanwhile.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often it is logged that traces are lost.
+/// The minimum interval between log lines about lost traces.
 const LOG_PERIOD: Duration = Duration::from_mins(10);
 
-/// Asks all members, this one included, what they did with the entries at these places of the log.
+/// Asks all members, including this one, when they wrote and applied the entries at these indexes.
 pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
 
 /// The entry times that one member reports.
@@ -59,8 +59,8 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// An exporter, and the tracer whose calls it exports. Of a million calls whose callers say
-    /// nothing of a trace, this ratio is traced.
+    /// Creates an exporter and its tracer. The sampling ratio, in parts per million, applies to
+    /// calls without a trace context.
     pub fn with_tracer(
         samples_per_million: u32,
         origin: Origin,
@@ -72,7 +72,7 @@ impl Exporter {
         (Self { jobs, origin, ask, metrics, failures }, tracer)
     }
 
-    /// Sends by way of `collector` until there is no tracer; to be spawned.
+    /// Exports to `collector` until all tracers are dropped. To be spawned.
     pub async fn run(mut self, collector: Channel) {
         let mut collector = TraceServiceClient::new(collector);
         while let Some((batch, flushed)) = self.next_batch().await {

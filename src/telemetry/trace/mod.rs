@@ -27,7 +27,7 @@ use context::Caller;
 
 pub use exporter::{AskMembers, Exporter, MemberTimes, Origin};
 
-/// Calls that have ended and wait for the exporter.
+/// Maximum number of finished calls queued for the exporter.
 const QUEUE_MAX: usize = 1024;
 
 /// The longest that [`Tracer::flush`] waits.
@@ -60,7 +60,7 @@ pub struct Call {
     pub method: &'static str,
     /// When it came.
     pub began: Instant,
-    /// When it was answered, or given up.
+    /// When it was answered or cancelled.
     pub ended: Instant,
     /// How it ended.
     pub code: Code,
@@ -95,7 +95,7 @@ impl Tracer {
         (Self { samples_per_million, queue, metrics }, jobs)
     }
 
-    /// Begins the trace of a call that came with these headers `at` this time, if it gets one.
+    /// Begins the trace of a call that arrived with `headers` at the time `at`, if it is sampled.
     pub fn begin(&self, headers: &HeaderMap, at: Instant) -> Option<Trace> {
         let (id, parent) = match Caller::of(headers) {
             Some(caller) if caller.is_sampled => (caller.trace, Some(caller.span)),
@@ -121,12 +121,12 @@ impl Tracer {
 }
 
 impl Trace {
-    /// Does a part of the call's work, whose stages are noted here and in `stages`.
+    /// Runs `work` for the call, and records its stages here and in `stages`.
     pub fn during<R>(&mut self, stages: &mut Stages, work: impl FnOnce() -> R) -> R {
         self.path.during(stages, work)
     }
 
-    /// The call has ended.
+    /// Ends the trace, and queues it for export.
     pub fn end(self, call: Call) {
         let Self { tracer, id, parent, path } = self;
         let stages = path.end(call.ended);

@@ -50,7 +50,7 @@ pub(super) fn export(
     ExportTraceServiceRequest { resource_spans: spans.into_iter().map(of_member).collect() }
 }
 
-/// Adds the spans of one call, each to those of its member.
+/// Adds the spans of one call, grouped by member.
 fn add<'a>(
     spans: &mut BTreeMap<&'a str, Vec<Span>>,
     traced: &Traced,
@@ -113,7 +113,7 @@ fn name(stage: Stage) -> &'static str {
     }
 }
 
-/// Where a span is in a trace.
+/// The position of a span in its trace.
 #[derive(Clone, Copy)]
 struct Place {
     trace: NonZeroU128,
@@ -122,7 +122,7 @@ struct Place {
 }
 
 impl Place {
-    /// A new one below this.
+    /// The position of a new child span.
     fn below(self) -> Self {
         Self { id: rand::random(), parent: Some(self.id), ..self }
     }
