@@ -18,10 +18,10 @@ use crate::testpoints::mutate;
 const TAG: u8 = 15 << 3 | 5;
 /// The tag and the checksum.
 const SEAL_BYTES: usize = 5;
-/// A buffer larger than that is not kept for the next message.
+/// A larger buffer is not reused for the next message.
 const SCRATCH_BYTES_MAX: usize = 512 << 10;
 
-/// Puts a message and its checksum behind what `bytes` holds.
+/// Appends a message and its checksum to `bytes`.
 pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
     let from = bytes.len();
     bytes.reserve(message.encoded_len() + SEAL_BYTES);
@@ -31,7 +31,7 @@ pub fn seal(message: &impl Message, bytes: &mut Vec<u8>) {
     bytes.put_u32_le(sum);
 }
 
-/// The message that `bytes` hold, if they are as they left.
+/// Verifies the checksum in `bytes`, and decodes the message.
 pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
     let length = bytes.len().checked_sub(SEAL_BYTES).ok_or("a message without its checksum")?;
     let mut seal = bytes.split_off(length);
@@ -43,7 +43,7 @@ pub fn open<M: Message + Default>(mut bytes: Bytes) -> Result<M, String> {
         return Err("a message without its checksum".to_owned());
     }
     if !is_intact {
-        return Err("a message that was damaged on its way".to_owned());
+        return Err("a message with a wrong checksum".to_owned());
     }
     M::decode(bytes).map_err(|error| error.to_string())
 }

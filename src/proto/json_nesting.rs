@@ -12,7 +12,7 @@ pub struct Nesting {
 }
 
 impl Nesting {
-    /// Follows the next byte. A closing one that closes nothing changes nothing.
+    /// Consumes the next byte. An unmatched closing bracket is ignored.
     pub fn follow(&mut self, byte: u8) {
         match byte {
             _ if self.escaped => self.escaped = false,

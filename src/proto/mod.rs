@@ -15,7 +15,7 @@ pub mod node {
     tonic::include_proto!("proto");
 }
 
-/// `raft.v1.Raft`: what members say to each other.
+/// `raft.v1.Raft`: the peer protocol.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod raft {
     tonic::include_proto!("raft.v1");
