@@ -61,8 +61,8 @@ impl Space {
     /// The largest number that a gauge can hold.
     const BYTES_MAX: u64 = i64::MAX as u64;
 
-    /// That of ramfs, of tmpfs with `size=0`, and of FUSE without `statfs`. Only a failed write
-    /// shows that one of them is full.
+    /// For file systems that report no size: ramfs, tmpfs with `size=0`, and FUSE without `statfs`.
+    /// Only a failed write shows that they are full.
     const UNREPORTED: Self = Self { total_bytes: Self::BYTES_MAX, free_bytes: Self::BYTES_MAX };
 
     /// The file system that contains `path`.

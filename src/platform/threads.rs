@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 /// How long the end of a runtime waits for threads that are blocked by a disk or a name server.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The system gives no more threads or sockets.
+/// The system is out of threads or sockets.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {what}: {source}")]
 pub struct SystemError {
@@ -29,9 +29,9 @@ pub(crate) fn start_thread(
     spawned.map_err(|source| SystemError { what: "start a thread", source })
 }
 
-/// After this number of tasks, a thread polls for events from the network and from other
-/// threads. A large response is sent by tasks that are always ready, each for some 0.1 ms: with the
-/// runtime's own number, 61, a small request beside it would wait for 6 ms.
+/// tokio's `event_interval`: a thread polls for I/O and for wake-ups from other threads after this
+/// many tasks. A large response is sent by tasks that are always ready, each for about 0.1 ms. With
+/// the default of 61, a concurrent small request would wait 6 ms.
 const TASKS_BETWEEN_EVENTS: u32 = 8;
 
 /// Starts a runtime with timers and sockets.
