@@ -44,13 +44,14 @@ impl Member {
         self.end(Shutdown::Graceful)
     }
 
-    /// Ends at once, as in a crash: requests in progress get no response, and the others elect.
+    /// Ends at once, as in a crash: requests in progress get no response, and the other members
+    /// elect a leader if necessary.
     pub fn kill(&mut self) -> Result<(), Error> {
         self.end(Shutdown::Abrupt)
     }
 
-    /// Starts it again from its data directory, after a stop if it runs. It may not serve yet:
-    /// [`Cluster::leader`](super::Cluster::leader) waits for that.
+    /// Starts the member again from its data directory, stopping it first if it runs. It may not
+    /// serve yet: [`Cluster::leader`](super::Cluster::leader) waits for that.
     pub fn restart(&mut self) -> Result<(), Error> {
         self.stop()?;
         self.running = Some(Supervisor::start(self.config.clone())?);

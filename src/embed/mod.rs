@@ -36,7 +36,7 @@ pub use member::Member;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Short timeouts elect the first leader soon, and tests need no search for damage on the disk.
+/// Short timeouts speed up the first election, and tests need no disk scrub.
 const DEFAULTS: [(&str, &str); 5] = [
     ("RAFT_BOOTSTRAP", "all"),
     ("RAFT_HEARTBEAT_INTERVAL_MS", "20"),
@@ -55,7 +55,7 @@ pub enum Error {
     /// A cluster of no members was requested.
     #[error("a cluster needs at least one member")]
     NoMembers,
-    /// The system gives no temporary directory, or no port.
+    /// A temporary directory or a port could not be obtained.
     #[error("no temporary directory or no port for the cluster: {0}")]
     Io(#[from] io::Error),
     /// A member could not open its ports or its data directory.
@@ -143,8 +143,9 @@ impl Builder {
     }
 }
 
-/// A free port, and on Linux a socket that keeps it for a member that is stopped. That socket does
-/// not listen, so the member can bind the port too, and connections are refused without it.
+/// A free port, and on Linux a socket that reserves it while the member is stopped. That socket
+/// does not listen, so the member can also bind the port, and connections are refused while it is
+/// down.
 fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -156,7 +157,7 @@ fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
 /// their threads and deletes the directory.
 #[derive(Debug)]
 pub struct Cluster {
-    // The members end before their ports and their directory are given up.
+    // The members are dropped before their ports and their directory.
     members: Vec<Member>,
     _ports: Vec<Option<TcpSocket>>,
     data: TempDir,
