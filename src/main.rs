@@ -8,10 +8,10 @@ use raft_node::app::{self, exit, log};
 use raft_node::compat::{self, Launch};
 use raft_node::config::{self, Config};
 
-/// glibc's own allocator keeps what it once had: a member whose data shrank would stay as large as
-/// it ever was. This one gives whole free pages back within seconds. It is built without
-/// transparent huge pages: the kernel clears 2 MiB at the first touch of each, which took up to a
-/// quarter of the processor time of a put.
+/// glibc's allocator retains freed memory, so a member whose data shrank would stay at its peak
+/// size. mimalloc returns free pages within seconds. It is built without transparent huge pages:
+/// the kernel zeroes 2 MiB at the first touch of each, which costs up to a quarter of a put's CPU
+/// time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -327,7 +327,7 @@ pub fn mark(mark: Mark) {
     let _ = mark;
 }
 
-/// Whether this bug is on, here and now. Constant in every build that ships.
+/// Whether this bug is enabled on this thread. Always false in production builds.
 #[inline]
 pub fn mutant(mutant: Mutant) -> bool {
     #[cfg(feature = "sim")]
