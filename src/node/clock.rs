@@ -28,8 +28,8 @@ impl Ticker {
         self.tick
     }
 
-    /// How many of the next `ticks` the driver may sleep through. After that it has to show that it
-    /// still runs.
+    /// How many of the next `ticks` the driver may sleep through. After that it must feed the
+    /// watchdog.
     pub fn sleepable(&self, ticks: u32) -> u32 {
         let most = WATCHDOG_TIMEOUT.as_nanos() / 2 / self.tick.as_nanos().max(1);
         ticks.min(u32::try_from(most).unwrap_or(u32::MAX))
@@ -71,7 +71,7 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// A watchdog of a driver that begins now.
+    /// A watchdog for a driver that starts now.
     pub fn new() -> Self {
         Self { start: Instant::now(), beat_ms: Arc::new(AtomicU64::new(0)) }
     }

@@ -37,7 +37,7 @@ use super::status::{MatchIndexes, Status};
 use super::workers::disk_space::DiskSpace;
 use super::workers::{applier, persister};
 
-/// Maximum number of events from one source in one iteration. Bounds how long the others wait.
+/// Maximum number of events from one source per iteration, so that no source starves the others.
 const BURST_MAX: usize = 256;
 
 /// Sends messages to the peers.
@@ -93,7 +93,7 @@ pub struct Identity {
 pub struct DriverParts<D: Disk> {
     /// The identity of this member.
     pub identity: Identity,
-    /// The member.
+    /// The replica that the loop drives.
     pub replica: Replica<ReplyChannels>,
     /// Its inputs.
     pub inboxes: Inboxes,
@@ -181,8 +181,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         loop {
             let Inboxes { completions, peers, clients } = &mut self.inboxes;
             let idle_ticks = self.ticker.sleepable(self.replica.idle_ticks());
-            // An earlier deadline costs a system call. So a timer for the next tick stays, even if
-            // the member is idle between two requests of a single client.
+            // Moving the timer earlier costs a system call. So a timer set for the next tick is
+            // kept, even if the member is idle between two requests of a single client.
             let (next_tick, wake) = (self.ticker.after(0), self.ticker.after(idle_ticks));
             if ![next_tick, wake].contains(&timer.deadline().into()) {
                 timer.set(sleep_until(wake.into()));
@@ -228,7 +228,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Polls the state that no event reports. Ticks that were slept through lead here too: a
+    /// Polls the state that no event reports. Also called for ticks that were slept through: a
     /// follower that receives entries all the time may have no others.
     fn check_periodically(&mut self) {
         let (least, longest) = self.replica.election_ticks();
@@ -302,7 +302,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match effect {
             Effect::Send(message) => self.peer_sender.send(message),
             Effect::Persist(persist) => {
-                // The followers of a leader would wait while it writes.
+                // A leader must not block on the write: its followers would wait.
                 let may_wait = self.replica.seen().role != Role::Leader;
                 self.entry_times.writing(&persist);
                 if let Some(seq) = self.persister.submit(persist, may_wait) {
@@ -404,7 +404,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             return;
         }
         match (self.status.borrow().disk_stalled, next.disk_stalled) {
-            (false, true) => warn!("the disk has stalled: a write takes longer than elections do"),
+            (false, true) => warn!("the disk has stalled: a write takes longer than an election"),
             (true, false) => info!("the disk has recovered from its stall"),
             (false, false) | (true, true) => {}
         }
@@ -466,8 +466,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 }
 
-/// How long one tick lasts: fine enough for the short delay after a lost connection, coarse
-/// enough to cost nothing.
+/// The tick length: fine enough for the short delay after a lost connection, and coarse enough for
+/// negligible overhead.
 pub fn tick_length(heartbeat_interval: Duration) -> Duration {
     (heartbeat_interval / 10).max(Duration::from_millis(1))
 }

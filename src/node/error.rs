@@ -18,7 +18,7 @@ pub enum RequestError {
     /// No reply within the request timeout.
     #[error("request timed out")]
     Timeout,
-    /// The connection to the leader broke while the request was under way.
+    /// The connection to the leader broke while the request was in flight.
     #[error("request timed out, possibly due to connection lost")]
     ConnectionLost,
     /// A queue is full: too many requests wait already.

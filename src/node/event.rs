@@ -23,7 +23,7 @@ use super::startup::{LogView, Participation};
 pub enum Event<T: Replies> {
     /// One tick of the clock passed.
     Tick,
-    /// A tick passed while this member did not run, so it could receive no message in it.
+    /// A tick passed while this member was not running, and so could not receive messages.
     LateTick,
     /// A message of a peer arrived.
     Message(Message),
@@ -82,7 +82,7 @@ pub enum Event<T: Replies> {
         /// Its size now.
         data_bytes: u64,
     },
-    /// The free space on the disk has become short, or is enough again.
+    /// Whether free disk space is now low. Sent when that changes.
     DiskSpaceShort(bool),
     /// A snapshot of this member's own state is durable, and the log names it.
     SnapshotSaved {
@@ -123,7 +123,7 @@ pub enum Event<T: Replies> {
     },
     /// The member is about to stop: it transfers leadership.
     Stop,
-    /// How far the member takes part in Raft from now on.
+    /// Sets the extent to which the member takes part in Raft.
     Participate(Participation),
     /// Requests [`Replica::view`](super::Replica::view).
     View {
@@ -134,7 +134,7 @@ pub enum Event<T: Replies> {
     },
 }
 
-/// Takes the view of a replica to another task.
+/// A callback that passes a replica's view to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
 
 impl fmt::Debug for ViewReply {
@@ -157,9 +157,8 @@ pub struct LeaseRequest {
 pub struct PeerTable {
     /// The configuration in force.
     pub configuration: Configuration,
-    /// The address of each peer that is dialled: the other members of every configuration that
-    /// still counts, and those just removed, for a while, so that they get the entry which removed
-    /// them.
+    /// The address of each peer to dial: the other members of every configuration still in use and,
+    /// for a while, newly removed members, so that they receive the entry that removed them.
     pub peers: BTreeMap<NodeId, String>,
     /// Removed members that are no longer dialled. Their connections are refused.
     pub removed: BTreeSet<NodeId>,
@@ -184,7 +183,7 @@ pub enum Effect<T: Replies> {
     ReadReady(Vec<T::Done>),
     /// The remaining times of leases, in the order of the request. `None`: there is no such lease.
     LeaseTimes(T::LeaseTimes, Vec<Option<LeaseTime>>),
-    /// Write a snapshot of what is applied, in the background.
+    /// Write a snapshot of the applied state, in the background.
     SaveSnapshot,
     /// Stream the latest snapshot to this peer, then report [`Event::SnapshotSent`].
     SendSnapshot {

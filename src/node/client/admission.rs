@@ -35,7 +35,7 @@ pub struct Admission {
     patience: Duration,
 }
 
-/// An admitted command. Dropping this frees its bytes.
+/// An admitted command. Dropping this frees its share of the budget.
 #[derive(Debug)]
 pub struct Admitted {
     _permit: OwnedSemaphorePermit,

@@ -175,7 +175,8 @@ impl Handle {
             return Err(RequestError::TooLarge);
         }
         if self.lacks_space(more_bytes) {
-            // This member may not have applied yet what cleared the alarm or freed the space.
+            // This member may not yet have applied the entries that cleared the alarm or freed the
+            // space.
             if !self.disk_space.is_short() {
                 self.read_index().await?;
             }
@@ -262,7 +263,7 @@ impl Handle {
         })
     }
 
-    /// The last entry that the store is known to hold. No command that was answered comes after it.
+    /// The last entry that the store is known to hold. It covers every acknowledged command.
     pub fn applied_index(&self) -> Index {
         let machine = self.machine.read_locked();
         self.status.borrow().applied.max(Index(machine.applied()))
@@ -319,7 +320,7 @@ impl Handle {
         self.admission.large_writes()
     }
 
-    /// The members now.
+    /// The current members.
     pub fn members(&self) -> Vec<Member> {
         self.members.list()
     }

@@ -1,9 +1,9 @@
 //! Paces large writes, so that they do not delay small requests.
 //!
-//! The log has one order. A small write or a linearizable read waits for all entries before it, so
-//! 64 clients that write a megabyte each delay it by half a second. Therefore large writes wait
-//! outside of the log while the cluster serves small requests. Each needs a permit, its *turn*. A
-//! pause follows each turn, so that small requests also find the disks idle.
+//! The log is totally ordered. A small write or a linearizable read waits for all entries before
+//! it, so 64 clients that write a megabyte each delay it by half a second. Therefore large writes
+//! wait outside of the log while the cluster serves small requests. Each needs a permit, its
+//! *turn*. A pause follows each turn, so that small requests also find the disks idle.
 //!
 //! A write that has waited for [`WAIT_MAX`] proceeds without a turn. Without small requests, or
 //! with one large write at a time, nothing waits.

@@ -1,8 +1,8 @@
-//! One event for the commands that clients sent together.
+//! Batches concurrent commands into one driver event.
 //!
-//! If each caller woke the driver, that would send and write the first command of a burst while the
-//! others are still being decoded. A task of the callers' runtime runs after all of them. It waits
-//! for nothing else, so a single command is not delayed.
+//! If each caller woke the driver, the driver would send and write the first command of a burst
+//! while the others are still being decoded. A task of the callers' runtime runs after all of them.
+//! It waits for nothing else, so a single command is not delayed.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -17,7 +17,7 @@ pub type Waiting = (Bytes, ProposalReply);
 /// Maximum number of commands in one event.
 const BATCH_MAX: usize = 128;
 
-/// Passes commands on to the driver until that is gone, or every sender of commands is dropped.
+/// Forwards commands to the driver until the driver exits or all command senders are dropped.
 pub async fn run(
     mut commands: mpsc::Receiver<Waiting>,
     driver: mpsc::Sender<Event<ReplyChannels>>,

@@ -1,4 +1,4 @@
-//! One event for the linearizable reads that clients sent together.
+//! Batches concurrent linearizable reads into one driver event.
 //!
 //! The driver gets one event instead of hundreds, and a task of the callers' runtime wakes them
 //! instead of the driver's thread. The replica paces the read index requests (`pending_reads`).

@@ -1,7 +1,7 @@
-//! Reply channels: where the one reply to a request goes.
+//! Reply channels, each of which carries the single reply to a request.
 //!
 //! Each kind of request has its own type of channel, so that a reply cannot go to the caller of
-//! another kind. In the simulation, a number of the request takes the place of the channel.
+//! another kind. In the simulation, a request number replaces the channel.
 
 use std::fmt::Debug;
 use std::time::Instant;
@@ -86,7 +86,7 @@ impl Replies for u32 {
 }
 
 impl<T: Replies<Proposal = T, Done = T, LeaseTimes = T>> Reply<T> {
-    /// The channel, where all kinds are of one type.
+    /// The channel, if all kinds have the same type.
     pub fn into_inner(self) -> T {
         match self {
             Self::Proposal(reply) | Self::Done(reply) | Self::LeaseTimes(reply) => reply,

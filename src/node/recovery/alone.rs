@@ -1,4 +1,4 @@
-//! Recovery from the loss of a majority: one member continues alone with what it has.
+//! Recovery from the loss of a majority: one member continues alone with its own data.
 //!
 //! Every entry of its log counts as committed from then on. etcd discards the entries that were not
 //! known to be committed, but any of them may have been acknowledged: the leader that knew is lost.

@@ -2,8 +2,8 @@
 //!
 //! The log is read as a stream. Committed entries are applied on the way, and only as much log is
 //! kept as the core keeps in memory anyway, so a start needs no more memory than normal operation.
-//! Replaying stops before a command that this version does not understand, and keeps what follows:
-//! the applier gets that entry next, and reports it.
+//! Replaying stops before a command that this version does not understand, and keeps the remaining
+//! entries: the applier gets that entry next, and reports it.
 
 use std::collections::VecDeque;
 
@@ -41,9 +41,9 @@ pub struct Recovered<D: Disk> {
     pub snapshots: SnapshotStore<D>,
     /// The last index of the newest snapshot.
     pub latest_snapshot: Index,
-    /// The log since that snapshot.
+    /// The size of the log since that snapshot, in bytes.
     pub log_bytes: u64,
-    /// Which opening of the directory this is.
+    /// The restart counter of the directory.
     pub restarts: u64,
 }
 

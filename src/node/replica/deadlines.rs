@@ -10,7 +10,7 @@ use super::pending::Tick;
 use super::reads::ReadWaiter;
 
 impl<T: Replies> Replica<T> {
-    /// When a request that arrives now expires.
+    /// The deadline for a request that arrives now.
     pub(super) fn deadline(&self) -> Tick {
         self.now + Tick::from(self.config.request_ticks)
     }

@@ -14,7 +14,7 @@ use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::mutate;
 
-/// The stall limit grows by that of a small batch for every this many bytes: by default 3.5 MB/s.
+/// Each multiple of this size adds a small batch's stall limit: by default 3.5 MB/s.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// A batch may wait for the sync before it, and then for its own, which may be slower.
@@ -28,11 +28,11 @@ const SLOW_FACTOR_MAX: u64 = 12;
 pub struct AfterSync {
     /// The state machine restores this snapshot, at which the log restarts.
     pub restore: Option<SnapshotMeta>,
-    /// These messages leave.
+    /// The messages to send.
     pub messages: Vec<Message>,
 }
 
-/// The batches on their way to the disk, in order.
+/// The batches in flight to the disk, in order.
 #[derive(Debug, Default)]
 pub struct InFlightBatches {
     batches: VecDeque<Batch>,
@@ -49,7 +49,7 @@ struct Batch {
     seq: PersistSeq,
     after: AfterSync,
     bytes: u64,
-    /// Bytes on their way to the disk when it was added, its own included.
+    /// Bytes in flight when this batch was added, including its own.
     bytes_before: u64,
     since: u64,
 }
@@ -74,7 +74,7 @@ impl InFlightBatches {
         Some(batch.after)
     }
 
-    /// Whether nothing is on its way to the disk.
+    /// Whether no batch is in flight.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }

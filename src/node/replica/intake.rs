@@ -1,6 +1,6 @@
 //! Validation of proposals that other members forward.
 //!
-//! Every member applies what is in the log, and does so again after a restart. So the leader
+//! Every member applies every entry of the log, and does so again after a restart. So the leader
 //! validates forwarded commands like those of its own clients.
 
 use bytes::Bytes;

@@ -24,7 +24,7 @@ use super::lessor::{Due, LeaseTime, Lessor, LessorConfig, Renewal};
 use super::pending::{Pending, Tick};
 use super::reads::{PendingLeaseRequest, ReadWaiter};
 
-/// Checkpoints in one command.
+/// Maximum number of checkpoints per command.
 const CHECKPOINTS_MAX: usize = 256;
 
 /// A request for leases, some of which wait until a checkpoint is applied.
@@ -94,7 +94,8 @@ impl<T: Replies> LeaseWork<T> {
         self.changes.extend(changes);
     }
 
-    /// This member led after the request had arrived, and has applied the read index.
+    /// Records a request whose read index is applied, which confirms that this member led after the
+    /// request arrived.
     pub(super) fn confirmed(&mut self, pending: PendingLeaseRequest<T>) {
         self.confirmed.push(pending);
     }
@@ -119,7 +120,7 @@ impl<T: Replies> Replica<T> {
         self
     }
 
-    /// Leases that were kept alive so far.
+    /// The number of lease renewals so far.
     pub fn leases_renewed(&self) -> u64 {
         self.leases.lessor.renewed()
     }

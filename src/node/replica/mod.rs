@@ -50,7 +50,7 @@ use pending_proposals::PendingProposals;
 use pending_reads::{Reads, Repeats};
 
 /// The minimum spacing of overlapping read index requests, as a fraction of the heartbeat interval:
-/// 10 ms by default, and on a local network the reply comes much sooner.
+/// 10 ms by default. On a local network the reply arrives much sooner.
 const READ_SPACING_PART: u32 = 5;
 
 /// The settings of a replica.
@@ -88,7 +88,7 @@ pub struct ReplicaConfig {
 enum CatchUp {
     /// A read index is needed, to learn that commit index.
     Wanted,
-    /// It is requested, first at this tick.
+    /// The read index was first requested at this tick.
     Requested(RequestId, Tick, Repeats),
     /// It is known, and not applied yet.
     Until(Index),
@@ -181,7 +181,7 @@ impl<T: Replies> Replica<T> {
         replica
     }
 
-    /// The consensus core, to read.
+    /// Read-only access to the consensus core.
     pub fn raft(&self) -> &RaftNode {
         &self.raft
     }
@@ -221,12 +221,12 @@ impl<T: Replies> Replica<T> {
         self.pending_proposals.count()
     }
 
-    /// Whether [`Event::Stop`] came.
+    /// Whether [`Event::Stop`] was received.
     pub fn stopping(&self) -> bool {
         self.stopping
     }
 
-    /// Whether [`Event::Stop`] is done: another member may lead.
+    /// Whether [`Event::Stop`] is complete, so that another member may lead.
     pub fn stopped(&self) -> bool {
         self.stopping && self.seen.role != Role::Leader
     }
@@ -291,7 +291,8 @@ impl<T: Replies> Replica<T> {
 
     fn tick(&mut self, late: bool) {
         self.now += 1;
-        // No election is overdue while none may begin, so the first requests wait for it.
+        // Time in which no election may begin does not count as leaderless, so the first requests
+        // wait for the election.
         if self.is_waiting() {
             self.leaderless_since = self.now;
         }
@@ -328,7 +329,7 @@ impl<T: Replies> Replica<T> {
     }
 
     fn leaderless_too_long(&self) -> bool {
-        // Where elections take longer, so does the wait for their outcome.
+        // The wait for a leader grows with the election timeout.
         let longer =
             u64::from(self.raft.election_ticks_max() - self.config.raft.election_ticks_max);
         self.now - self.leaderless_since >= u64::from(self.config.queue_ticks) + 2 * longer

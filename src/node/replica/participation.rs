@@ -132,8 +132,8 @@ impl<T: Replies> Replica<T> {
         self.gate.acknowledged.extend(held.map(|(id, held)| (id, (named, held))));
     }
 
-    /// Of a leader: the latest committed entry that each peer has acknowledged. Term zero stands
-    /// for that of a compacted entry.
+    /// On a leader: the latest committed entry that each peer has acknowledged. The term is 0 if
+    /// the entry is compacted.
     fn acknowledged(&self) -> impl Iterator<Item = (NodeId, EntryId)> {
         let matched = self.raft.match_indexes().filter(|(_, matched)| *matched > Index(0));
         matched.map(|(id, matched)| {

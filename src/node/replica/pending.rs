@@ -25,7 +25,7 @@ impl<R, T> Default for Pending<R, T> {
 }
 
 impl<R, T> Pending<R, T> {
-    /// Their number.
+    /// The number of pending requests.
     pub fn count(&self) -> usize {
         self.0.len()
     }

@@ -8,8 +8,8 @@
 //! certainly has no effect, and is submitted again instead of being failed.
 //!
 //! Flow control: at most a window of bytes is submitted and unresolved; the rest stays queued, in
-//! order of arrival. The windows of all members together fit into what a leader accepts, so clients
-//! that write faster than the cluster are slowed down, not refused. A proposal that a leader still
+//! order of arrival. The windows of all members together fit into the leader's limit, so clients
+//! that write faster than the cluster get backpressure, not errors. A proposal that a leader still
 //! refuses had no effect, and is queued again at its old place.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -33,7 +33,7 @@ const OVERHEAD_BYTES: usize = 64;
 struct Waiter<T> {
     reply: T,
     data: Bytes,
-    /// Its place among all arrivals.
+    /// Its position in the order of arrival.
     arrival: u64,
     /// When the caller stops waiting.
     gives_up: Tick,
@@ -94,17 +94,17 @@ impl<T> PendingProposals<T> {
         RequestId { origin: self.origin, sequence }
     }
 
-    /// How many wait.
+    /// The number of pending proposals.
     pub fn count(&self) -> usize {
         self.queued.len() + self.submitted.len()
     }
 
-    /// Whether any waits to be submitted.
+    /// Whether any proposal waits to be submitted.
     pub fn has_queued(&self) -> bool {
         !self.queued.is_empty()
     }
 
-    /// Adds a proposal, unless too much waits already.
+    /// Adds a proposal, unless the count or byte limit is reached.
     ///
     /// # Errors
     ///
@@ -218,14 +218,14 @@ impl<T> PendingProposals<T> {
         }
     }
 
-    /// There is no leader: returns everything that is queued.
+    /// Removes and returns all queued proposals, for when there is no leader.
     pub fn give_up_queued(&mut self) -> Vec<T> {
         let queued = std::mem::take(&mut self.queued);
         self.bytes -= queued.iter().map(|waiter| waiter.data.len()).sum::<usize>();
         queued.into_iter().map(|waiter| waiter.reply).collect()
     }
 
-    /// Nothing more is applied here: returns everything.
+    /// Removes and returns all proposals, for when this member stops applying entries.
     pub fn give_up(&mut self) -> Vec<T> {
         let mut all = self.give_up_queued();
         let submitted = std::mem::take(&mut self.submitted);

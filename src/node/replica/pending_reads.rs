@@ -1,4 +1,4 @@
-//! The linearizable reads of this member's clients, and how far each has come.
+//! The pending linearizable reads of this member's clients.
 //!
 //! All reads that have arrived since the last request for a read index (thesis §6.4) share the
 //! next one, so the cluster pays one round of heartbeats for all of them. A read has no effect, so
@@ -17,15 +17,15 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::pending::{Pending, Tick};
 
 /// Maximum number of requests in flight. On a fast network there is one: a second would halve the
-/// reads that share each, and double the cost. Where a reply takes long, a read that has just
-/// missed a request does not wait for its reply.
+/// batch size and double the cost. On a slow network, a read that has just missed a request need
+/// not wait for its reply.
 const REQUESTS_MAX: usize = 32;
 /// The retry timeout, as a multiple of the usual reply time.
 const RETRY_REPLY_TIMES: Tick = 2;
 /// The retry timeout doubles, up to this multiple of the first.
 const RETRY_GROWTH_MAX: Tick = 8;
 
-/// How far a read has come.
+/// The progress of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// It shares the next request for a read index.
@@ -87,7 +87,7 @@ pub struct Reads<T> {
 
 impl<T> Reads<T> {
     /// An empty table for at most `count_max` reads. A request is not repeated within
-    /// `patience_min`, and the next does not follow one that has no reply within `spacing`.
+    /// `patience_min`, and overlapping requests are at least `spacing` apart.
     pub fn new(count_max: usize, patience_min: Tick, spacing: Tick) -> Self {
         Self {
             pending: Pending::default(),
@@ -101,7 +101,7 @@ impl<T> Reads<T> {
         }
     }
 
-    /// How many reads wait, and requests that may be repeated.
+    /// The number of waiting reads plus that of requests that may be retried.
     pub fn count(&self) -> usize {
         self.pending.count() + self.requests.len()
     }
@@ -211,7 +211,7 @@ impl<T> Reads<T> {
         self.take(|stage| stage == Stage::Queued)
     }
 
-    /// Nothing more is applied here: returns all reads.
+    /// Removes and returns all reads, for when this member stops applying entries.
     pub fn give_up(&mut self) -> Vec<T> {
         self.requests.clear();
         self.take(|_| true)
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_request_is_followed_by_the_next_which_may_overtake_it() {
+    fn later_request_may_overtake_a_slow_one() {
         let mut reads = Reads::new(100, 15, 5);
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 10);

@@ -72,8 +72,8 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Repeats requests that have no reply: they may be lost. Their ids stay the same, so that a
-    /// late reply is valid.
+    /// Retries unanswered requests, which may be lost. Their ids stay the same, so that a late
+    /// reply is valid.
     pub(super) fn repeat_read_index(&mut self) {
         for id in self.reads.overdue(self.now) {
             self.raft.read_index(id);

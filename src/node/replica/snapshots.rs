@@ -80,7 +80,8 @@ impl<T: Replies> Replica<T> {
         self.save_snapshot();
     }
 
-    /// The latest snapshot would fail at every peer, at the same place: a new one is made at once.
+    /// Starts a new snapshot at once: sending the unreadable one would fail at the same offset for
+    /// every peer.
     pub(super) fn snapshot_unreadable(&mut self, upto: Index) {
         if upto == self.snapshots.latest {
             self.snapshots.latest = Index(0);
@@ -88,8 +89,8 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// The core ignores a snapshot that arrives when another member leads, or when the log has come
-    /// as far. Its file may be as large as all data, and the next one needs the space.
+    /// The core ignores a snapshot that arrives when another member leads, or when the log already
+    /// reaches its index. Its file may be as large as all data, and the next one needs the space.
     pub(super) fn remove_ignored_snapshots(&mut self) {
         let ignored = self.snapshots.received.drain(..);
         self.effects.extend(ignored.map(Effect::RemoveReceived));
@@ -128,7 +129,7 @@ impl<T: Replies> Replica<T> {
     pub(super) fn save_snapshot(&mut self) {
         let known = !self.raft.membership_at(self.applied).voters.is_empty();
         let rested = self.now >= self.snapshots.retry_at;
-        // While the state machine is halted, one is enough.
+        // While the state machine is halted, one snapshot is enough.
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
         if known && rested && !same && self.snapshots.saving.is_none() {
             self.snapshots.saving = Some(self.snapshots.log_bytes);
@@ -136,7 +137,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// On a full disk each attempt fills it up, so the delay between attempts grows.
+    /// Retries with backoff, because each attempt fills up a nearly full disk.
     pub(super) fn snapshot_failed(&mut self) {
         let work = &mut self.snapshots;
         work.saving = None;

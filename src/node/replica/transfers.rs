@@ -19,7 +19,7 @@ impl<T: Replies> Replica<T> {
         }
         match self.raft.transfer_leadership(to) {
             Ok(()) => {
-                // The core has given up by then.
+                // The core has aborted the transfer by this deadline.
                 let deadline = self.now + 2 * u64::from(self.config.raft.election_ticks_max);
                 self.transfers.add((), reply, deadline);
             }

@@ -1,4 +1,4 @@
-//! What two reports show about the histories of their senders.
+//! Compares the histories of two members by their reports.
 //!
 //! A history has one directory for each member and generation: the generation rises when the
 //! cluster rebuilds the member. So two directories of one generation prove two histories.
@@ -12,18 +12,18 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// How this member stands to another.
+/// The relation between this member's history and another member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// The report decides nothing here.
+    /// The report allows no conclusion.
     Unrelated,
-    /// Nothing shows two histories.
+    /// There is no evidence of two histories.
     Same,
     /// The other member has to stop.
     TheyYield,
-    /// This member has to stop, for the history of this origin.
+    /// This member has to stop and yield to the history that began at `origin_ms`.
     Yield { reason: FenceReason, origin_ms: u64 },
-    /// This member was removed, and has nothing of clients.
+    /// This member was removed, and holds no client data.
     Removed,
 }
 
@@ -68,8 +68,8 @@ pub(super) fn relation(own: &Report, theirs: &Report) -> Relation {
     }
 }
 
-/// Whether both are meant to be of one cluster. Another token makes another family, and a host that
-/// has only inherited a member's IP address has another name.
+/// Whether both are meant to be in the same cluster. A different cluster token gives a different
+/// family, and a host that has only inherited a member's IP address has a different name.
 fn are_related(own: &Report, theirs: &Report) -> bool {
     let is_family = match (own.family, theirs.family) {
         (Some(own), Some(theirs)) => own == theirs,
@@ -81,8 +81,8 @@ fn are_related(own: &Report, theirs: &Report) -> bool {
     (is_cluster && own.knows(theirs)) || ((is_cluster || is_family) && is_addressed)
 }
 
-/// Whether the history of `witness` has `member` with another directory, which the present one
-/// has not replaced by a rebuild.
+/// Whether the history of `witness` records a different directory for `member`, and no rebuild
+/// explains the difference.
 fn contests(witness: &Report, member: &Report) -> bool {
     mutate!(ContestIgnored => return false);
     if member.has_history() && !witness.has_history() {

@@ -5,8 +5,8 @@
 //! 2. The running member *surveys* every address that it knows: both sides send a [`Report`] of
 //!    their directory. It takes no part in Raft before the first round is over, and goes on
 //!    surveying, because histories can meet at any time.
-//! 3. `compare` says what two reports show. [`Startup`] collects that, and yields the member's
-//!    [`Participation`], and finally perhaps a [`Verdict`] that ends it.
+//! 3. `compare` evaluates each pair of reports. [`Startup`] collects the results, and derives the
+//!    member's [`Participation`] and possibly a [`Verdict`] that stops it.
 
 mod compare;
 mod rejections;
@@ -31,7 +31,7 @@ pub use route::{Directory, Route, route};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
-/// The same for an address that does not.
+/// The time between two surveys of an address that does not answer.
 pub const SURVEY_RETRY_MS: u64 = 250;
 /// How long an empty initial member listens before it forms a cluster. The members of an existing
 /// cluster survey it within this time, even if it knows none of them.
@@ -53,7 +53,7 @@ pub enum Formation {
     Never,
 }
 
-/// How far a member takes part in Raft.
+/// The extent to which a member takes part in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Participation {
     /// Not yet: it ignores messages, and does not campaign.
@@ -66,7 +66,7 @@ pub enum Participation {
     Stopped,
 }
 
-/// Why a member ends.
+/// The reason why a member exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It was removed from the cluster.
@@ -75,7 +75,7 @@ pub enum Verdict {
     Fenced(Fence),
 }
 
-/// What a report shows about its sender, for the log.
+/// A problem with the sender of a report, to be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Warning {
     /// It serves a copy of this member's directory.
@@ -91,13 +91,13 @@ pub enum Warning {
 /// How a report arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
-    /// As the answer from this address.
+    /// In response to a survey of this address.
     Asked(&'a str),
-    /// With a call of its sender.
+    /// In a survey request from its sender.
     Called,
 }
 
-/// What a process knows of itself at its start.
+/// The settings of this process, fixed at startup.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// This member.
@@ -129,20 +129,20 @@ pub struct Settings {
 pub struct Local {
     /// Its log and membership.
     pub log: LogView,
-    /// The first directory that it met of each peer.
+    /// The first directory seen for each peer.
     pub met: BTreeMap<NodeId, DirectoryId>,
     /// Whether no client has ever changed its store.
     pub is_store_unused: bool,
 }
 
 impl Local {
-    /// Whether the directory holds nothing of clients. Entries that are not applied may be theirs.
+    /// Whether the directory holds no client data. Unapplied entries may contain some.
     fn is_unused(&self) -> bool {
         !self.log.has_history() || (self.log.is_applied && self.is_store_unused)
     }
 }
 
-/// The findings of one process.
+/// The survey results of this process.
 #[derive(Debug)]
 pub struct Startup {
     settings: Settings,
@@ -157,8 +157,8 @@ pub struct Startup {
     /// For each peer process, the first sign that it reaches another process of this directory.
     rivals: BTreeMap<NodeId, (u64, Answers)>,
     rejections: Rejections,
-    /// This directory lacks what the member acknowledged. So does that of a clone, which must not
-    /// be rebuilt in place of the original.
+    /// This directory lacks entries that the member acknowledged. A clone's directory does too, and
+    /// a clone must not be rebuilt in place of the original.
     is_behind: bool,
     /// The origin of the history to which this member has yielded.
     superseded_by: Option<u64>,
@@ -166,7 +166,7 @@ pub struct Startup {
 }
 
 impl Startup {
-    /// The findings of a process that has asked nobody yet.
+    /// The state before the first survey.
     pub fn new(settings: Settings, log: &LogView) -> Self {
         let mut startup = Self {
             pending: BTreeSet::new(),
@@ -200,7 +200,7 @@ impl Startup {
         self.settings.origin_ms
     }
 
-    /// Why the member ends, once that is decided.
+    /// Why the member exits, once that is decided.
     pub fn verdict(&self) -> Option<&Verdict> {
         self.verdict.as_ref()
     }
@@ -296,7 +296,7 @@ impl Startup {
         self.rejections.set(by, why, now_ms)
     }
 
-    /// Decides what follows from the member's own state, and from the refusals of its peers.
+    /// Updates the verdict from the member's own state and its peers' rejections.
     pub fn check(&mut self, local: &Local) {
         if self.verdict.is_some() {
             return;
@@ -371,7 +371,8 @@ impl Startup {
         None
     }
 
-    /// Notes who answers at `address`, and whom that peer reaches at this member's address.
+    /// Records which process answers at `address`, and which process that peer reaches at this
+    /// member's address.
     fn on_answer(&mut self, log: &LogView, own: &Report, address: &str, theirs: &Report) {
         let is_peer = log.peers.get(&theirs.id).is_some_and(|known| known == address);
         if !is_peer || theirs.cluster_id != own.cluster_id {
@@ -390,8 +391,8 @@ impl Startup {
         let rival = theirs.answers.get(&own.id).filter(|one| one.process != own.process);
         let Some(rival) = rival.filter(|_| theirs.knows(own)) else { return };
         match self.rivals.get(&theirs.id) {
-            // The second answer since is to a question that was asked while this process ran. One
-            // alone may be the last word of this member's previous process.
+            // Only the second answer since then is certainly to a survey sent while this process
+            // ran. The first may come from this member's previous process.
             Some((peer, first)) if (*peer, first.process) == (theirs.process, rival.process) => {
                 mutate!(RivalIgnored => return);
                 if rival.count.saturating_sub(first.count) >= 2 {

@@ -1,9 +1,9 @@
-//! Decides when a member ends because peers refuse its connections. This covers peers that answer
+//! Decides when a member exits because peers refuse its connections. This covers peers that answer
 //! no survey, and members that were removed while they were down.
 //!
-//! A refusal does not say which side is out of date. So a member with data ends only if it could be
-//! in no quorum without those that refuse it. A member without data loses nothing, so one refusal
-//! is enough.
+//! A refusal does not say which side is out of date. So a member with data exits only if it cannot
+//! form a quorum without the peers that refuse it. A member without data loses nothing, so one
+//! refusal is enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,13 +13,14 @@ use crate::raft::{Configuration, NodeId, is_quorum};
 
 use super::SURVEY_INTERVAL_MS;
 
-/// A directory with data must be refused for so long before that counts: a survey may overrule it.
+/// How long a member with data must be refused before that counts, so that a survey can overrule
+/// the refusal.
 const SURVEY_PRECEDENCE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
 
 /// The peers that refuse this member.
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    /// Why, and from when to when.
+    /// The reason and the time span of each peer's refusal.
     current: BTreeMap<NodeId, (PeerRejection, Range<u64>)>,
     /// Peers whose history has to yield to this member's.
     overruled: BTreeSet<NodeId>,
@@ -44,7 +45,7 @@ impl Rejections {
         self.overruled.insert(peer);
     }
 
-    /// The reason for which the member ends, if there is one. `is_unused`: it has no data.
+    /// The reason why the member must exit, if any. `is_unused`: it has no data.
     pub(super) fn reason_to_end(
         &self,
         membership: &Configuration,
@@ -79,7 +80,8 @@ mod tests {
         raw.iter().map(|id| NodeId::new(*id).expect("positive")).collect()
     }
 
-    /// What the members `by` reach with `why`, if `voters` and `outgoing` are the voters.
+    /// The reason to exit if the members `by` refuse with `why`, given the current `voters` and the
+    /// `outgoing` ones.
     fn reason(
         [voters, outgoing]: [&[u64]; 2],
         by: &[u64],
@@ -97,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_data_goes_on_while_the_others_are_a_quorum_with_it() {
+    fn member_with_data_continues_while_a_quorum_accepts_it() {
         type Row<'a> = ([&'a [u64]; 2], &'a [u64], bool);
         let table: [Row<'_>; 8] = [
             ([&[1, 2, 3], &[]], &[3], false),
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_is_enough_if_there_is_no_data_or_no_other_can_know() {
+    fn one_rejection_stops_an_empty_member_or_an_abandoned_cluster() {
         let voters: [&[u64]; 2] = [&[1, 2, 3], &[]];
         let table = [
             (OtherDirectory, true, true),

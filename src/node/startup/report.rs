@@ -1,11 +1,11 @@
-//! What a member knows and tells of its data directory.
+//! The report in which a member describes its data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
 
-/// The entry of the first leader, or the backup with which a cluster begins. Empty directories can
-/// produce that much by themselves.
+/// The index of the first leader's entry, or of the backup with which a cluster begins. Empty
+/// directories can reach this index by themselves.
 pub(crate) const FIRST_INDEX: Index = Index(1);
 
 /// The log and the membership of a replica at one moment.
@@ -34,7 +34,7 @@ pub struct LogView {
 }
 
 impl LogView {
-    /// Whether the log goes beyond what every new cluster begins with.
+    /// Whether the log goes beyond the initial entry of a new cluster.
     pub fn has_history(&self) -> bool {
         self.last.index > FIRST_INDEX
     }
@@ -59,7 +59,8 @@ pub struct Answers {
     pub count: u64,
 }
 
-/// What one process tells another in a survey. Directory ids are [digests](DirectoryId::digest).
+/// The report that processes exchange in a survey. Directory ids are
+/// [digests](DirectoryId::digest).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The member.
@@ -83,7 +84,7 @@ pub struct Report {
     pub superseded_by: Option<u64>,
     /// It has found that it lacks entries which it acknowledged.
     pub is_rolled_back: bool,
-    /// Whether its directory holds nothing of clients.
+    /// Whether its directory holds no client data.
     pub is_unused: bool,
     /// See [`LogView::leads`].
     pub leads: bool,
@@ -97,13 +98,13 @@ pub struct Report {
     pub addresses: BTreeSet<String>,
     /// The directory by which it knows each other member, removed ones included.
     pub directories: BTreeMap<NodeId, DirectoryId>,
-    /// The members that have published their names, so have been running.
+    /// The members that have published their names, and so have run before.
     pub started: BTreeSet<NodeId>,
     /// The members that were removed.
     pub removed: BTreeSet<NodeId>,
     /// See [`LogView::acknowledged`].
     pub acknowledged: BTreeMap<NodeId, EntryId>,
-    /// Who answers at the addresses of its peers.
+    /// The process that answers at each peer's address.
     pub answers: BTreeMap<NodeId, Answers>,
 }
 
@@ -113,7 +114,7 @@ impl Report {
         self.last.index > FIRST_INDEX
     }
 
-    /// Whether this member knows `other` by the directory that it has.
+    /// Whether the directory that this member has recorded for `other` is its current one.
     pub(super) fn knows(&self, other: &Self) -> bool {
         self.directories.get(&other.id) == Some(&other.directory)
     }

@@ -1,9 +1,9 @@
-//! The first decision of a start, from the data directory alone.
+//! Chooses how a member starts, from its data directory alone.
 
 use crate::storage::{self, Disk, Fence};
 use crate::testpoints::mutate;
 
-/// What a data directory says before it is opened.
+/// The state of a data directory before it is opened.
 #[derive(Clone, Debug)]
 pub struct Directory {
     /// Why it must not be served.
@@ -12,17 +12,17 @@ pub struct Directory {
     pub is_formed: bool,
     /// Whether a cluster has accepted it in place of a lost one.
     pub is_rejoined: bool,
-    /// Whether its log goes beyond what every new cluster begins with.
+    /// Whether its log goes beyond the initial entry of a new cluster.
     pub has_history: bool,
 }
 
 impl Directory {
-    /// Reads it, without a lock and without a change.
+    /// Reads the state without locking or changing the directory.
     pub fn read<D: Disk>(disk: &D) -> Result<Self, storage::Error> {
         let fence = Fence::read(disk)?;
         mutate!(FenceForgotten => let fence = None);
         if fence.is_some() {
-            // Damage must not lead around the fence, to a rebuild.
+            // A damaged directory must not bypass the fence by being rebuilt.
             return Ok(Self { fence, is_formed: true, is_rejoined: false, has_history: true });
         }
         Ok(Self {
@@ -34,7 +34,7 @@ impl Directory {
     }
 }
 
-/// How a start goes on.
+/// The next step of startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// The member does not start.

@@ -56,7 +56,7 @@ fn exactly_one_of_two_histories_yields() {
 }
 
 #[test]
-fn a_rebuilt_member_and_a_stale_record_split_nothing() {
+fn rebuilt_member_and_stale_record_are_not_a_split() {
     let away = report(3, 100, [11, 12, 13]);
     let rebuilt = report(1, 200, [DirectoryId::new(1, 21).0, 12, 0]);
     let met_another = report(2, 150, [21, 12, 13]);
@@ -66,7 +66,7 @@ fn a_rebuilt_member_and_a_stale_record_split_nothing() {
 }
 
 #[test]
-fn another_token_or_an_inherited_address_fences_nobody() {
+fn other_token_or_inherited_address_does_not_fence() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
     let with_token = Report { cluster_id: 8, family: Some(8), ..new.clone() };
     let address = "elsewhere:5001".to_owned();

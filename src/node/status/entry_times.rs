@@ -10,11 +10,11 @@ use crate::node::clock::UnixClock;
 use crate::raft::{Entry, Index, Persist, PersistSeq};
 use crate::sync::MutexExt;
 
-/// Batches of each kind that are remembered: more than a member makes until it is asked for them, a
-/// second or two later.
+/// Maximum number of batches kept of each kind: more than a member produces in the second or two
+/// before they are queried.
 const BATCHES_MAX: usize = 8192;
 
-/// From when to when something took, in nanoseconds since 1970 by the clock of the member.
+/// A time span, in nanoseconds since 1970 by the member's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interval {
     /// The beginning.
@@ -23,18 +23,18 @@ pub struct Interval {
     pub to_ns: u64,
 }
 
-/// What a member did with one entry, as far as it has come and still remembers it.
+/// The write and apply times of one entry, if they are known and still kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryTime {
-    /// Its place in the log.
+    /// Its log index.
     pub index: u64,
-    /// From when it was in the log until it was durable.
+    /// From the append until the entry was durable.
     pub written: Option<Interval>,
-    /// From when it was known to be committed until the state machine had it.
+    /// From the known commit until the entry was applied.
     pub applied: Option<Interval>,
 }
 
-/// The latest batches. Clones share everything. By default nothing is noted.
+/// The times of the latest batches. Clones share them. By default nothing is recorded.
 #[derive(Clone, Debug, Default)]
 pub struct EntryTimes(Option<Arc<Mutex<Recent>>>);
 
@@ -50,7 +50,7 @@ impl EntryTimes {
         Self(wanted.then(Arc::default))
     }
 
-    /// `batch` is on its way to the disk.
+    /// Records that the write of `batch` begins.
     pub fn writing(&self, batch: &Persist) {
         let Some(mut recent) = self.lock() else { return };
         if let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) {
@@ -65,7 +65,7 @@ impl EntryTimes {
         }
     }
 
-    /// `entries` are on their way into the state machine.
+    /// Records that `entries` are handed to the state machine.
     pub fn applying<T>(&self, entries: &[(Entry, Option<T>)]) {
         let Some(mut recent) = self.lock() else { return };
         if let (Some((first, _)), Some((last, _))) = (entries.first(), entries.last()) {
@@ -81,7 +81,7 @@ impl EntryTimes {
         }
     }
 
-    /// What is known of the entries at `indexes`, in that order.
+    /// The known times of the entries at `indexes`, in that order.
     pub fn of(&self, indexes: &[u64]) -> Vec<EntryTime> {
         let Some(recent) = self.lock() else { return Vec::new() };
         let clock = UnixClock::read();
@@ -110,7 +110,7 @@ struct Batch {
     ended: Option<Instant>,
 }
 
-/// In the order of their entries, of which each is in one batch at the most.
+/// Batches in log order. Each entry is in at most one batch.
 #[derive(Debug, Default)]
 struct Batches(VecDeque<Batch>);
 

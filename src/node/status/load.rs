@@ -17,7 +17,7 @@ const SAMPLES_MAX: usize = 180;
 /// The calls of one kind that ended in an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallSample {
-    /// How many.
+    /// The number of calls.
     pub calls: u64,
     /// The median of their durations in microseconds; 0 without calls.
     pub p50_us: u64,
@@ -25,7 +25,7 @@ pub struct CallSample {
     pub p99_us: u64,
 }
 
-/// What clients asked of one member in one interval.
+/// The client load on one member in one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LoadSample {
     /// The end of the interval, by this member's clock, in milliseconds since 1970: a multiple of
@@ -65,7 +65,7 @@ impl LoadHistory {
     pub(crate) fn add_counted(&self, later: impl IntoIterator<Item = CountedSample>) {
         let mut samples = self.0.locked();
         for sample in later {
-            // The clock was set back, and these times come again.
+            // The clock was set back, so these timestamps will recur.
             while samples.back().is_some_and(|last| last.load.at_ms >= sample.load.at_ms) {
                 samples.pop_back();
             }

@@ -1,7 +1,7 @@
 //! The list of members, with the names and addresses that clients and operators see.
 //!
 //! Each member tells its peers its name and its client address when it connects. They are shown
-//! until the log contains attributes of that member, which count from then on.
+//! until the log contains attributes of that member, which then take precedence.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
@@ -24,8 +24,8 @@ pub struct Member {
     pub learner: bool,
 }
 
-/// Members in no configuration whose attributes are kept, since these can arrive before the
-/// configuration does. Bounds the memory that callers of the peer port can use.
+/// Maximum number of members in no configuration whose attributes are kept: attributes can arrive
+/// before the configuration. Bounds the memory that callers of the peer port can use.
 const UNKNOWN_MAX: usize = 64;
 
 /// The members with their names and addresses. Clones share one list.
@@ -49,7 +49,7 @@ impl Members {
         Self(Arc::new(RwLock::new(Registry { members, configuration, unknown })))
     }
 
-    /// All of them, in order of id.
+    /// All members, in order of id.
     pub fn list(&self) -> Vec<Member> {
         self.0.read_locked().members.clone()
     }
@@ -107,7 +107,7 @@ impl Members {
     }
 }
 
-/// The addresses in the list that a member publishes, which has commas between them.
+/// Splits the comma-separated list of addresses that a member publishes.
 fn client_addrs(list: &str) -> Vec<String> {
     list.split(',').map(str::to_owned).collect()
 }

@@ -42,24 +42,25 @@ pub struct Status {
     pub last_index: Index,
     /// The size of the log since the latest snapshot, in bytes.
     pub log_bytes: u64,
-    /// How far the followers are, as of the latest tick. Empty unless this member leads.
+    /// The followers' match indexes, as of the latest tick. Empty unless this member leads.
     pub match_indexes: MatchIndexes,
     /// Proposals of this member's clients that wait for their outcome.
     pub proposals_pending: usize,
     /// Its event loop and its disk make progress.
     pub alive: bool,
-    /// It is a voter, knows a leader, has applied what was committed when it started, and neither
-    /// its state machine has halted nor is it stopping.
+    /// It is a voter, knows a leader, has applied all entries committed before it started, and is
+    /// neither halted nor stopping.
     pub ready: bool,
     /// It leads, and has heard from a quorum within an election timeout.
     pub leader_confirmed: bool,
-    /// All that was committed when it started has been applied.
+    /// It has applied all entries committed before it started.
     pub applied_at_start: bool,
     /// Its store is not the cluster's: it began empty and has not caught up, or has to stop.
     pub lacks_data: bool,
     /// A write has waited for the disk for too long.
     pub disk_stalled: bool,
-    /// The entry before which its state machine has halted, since it does not understand that.
+    /// The entry before which its state machine has halted, because this version does not
+    /// understand it.
     pub halted_before: Option<Index>,
     /// It is stopping.
     pub shutting_down: bool,
@@ -80,13 +81,13 @@ pub struct TimelineEvent {
     pub text: String,
 }
 
-/// What a member shows of itself to the others, for the console.
+/// The status that a member reports to its peers, for the console.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "as in `Status`")]
 pub struct MemberReport {
     /// The version of its program.
     pub version: String,
-    /// Its role: a word, since another version may have others.
+    /// Its role, as a string, since other versions may have other roles.
     pub role: String,
     /// Its term.
     pub term: Term,
@@ -94,17 +95,17 @@ pub struct MemberReport {
     pub commit_index: Index,
     /// The last index that it has applied.
     pub applied_index: Index,
-    /// The time since its start; zero if it does not say.
+    /// The time since its start; zero if not reported.
     pub uptime: Duration,
-    /// The size of its log since its latest snapshot, in bytes; 0 if it does not say.
+    /// The size of its log since its latest snapshot, in bytes; 0 if not reported.
     pub log_bytes: u64,
-    /// How far its followers are. Empty unless it leads.
+    /// Its followers' match indexes. Empty unless it leads.
     pub match_indexes: MatchIndexes,
     /// The revision of its store.
     pub revision: i64,
     /// The size of its data.
     pub data_bytes: u64,
-    /// The size past which it refuses writes; 0 if it does not say.
+    /// The size past which it refuses writes; 0 if not reported.
     pub quota_bytes: u64,
     /// Its event loop and its disk make progress.
     pub alive: bool,
@@ -146,7 +147,7 @@ impl Status {
 
 #[cfg(any(test, feature = "sim"))]
 impl Status {
-    /// That of a member which leads and serves, for tests.
+    /// The status of a ready leader, for tests.
     pub fn leading(node_id: NodeId) -> Self {
         Self {
             node_id,

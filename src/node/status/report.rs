@@ -3,8 +3,8 @@
 //! The core does no I/O, so its [`Notice`]s and changes of role are logged here, under the target
 //! `raft_node::raft`. `RAFT_LOG=warn,raft_node::raft=debug` shows only these, and warnings. Every
 //! line has the terms before and after the event: with only one of them, two members could seem to
-//! lead in the same term. Lines that can repeat quickly are limited. Changes of leader also go to
-//! the [`Timeline`], in sentences that the console parses: `admin/console/cluster/history.js`.
+//! lead in the same term. Lines that can repeat quickly are rate-limited. Changes of leader also go
+//! to the [`Timeline`], in sentences that the console parses: `admin/console/cluster/history.js`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,12 +23,12 @@ const RAFT: &str = "raft_node::raft";
 const BURST: u32 = 3;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// An election takes a fraction of this: longer, and something is wrong.
+/// The time without a leader after which a warning is logged. An election takes a fraction of it.
 const LEADERLESS_WORTH_A_WARNING: Duration = Duration::from_secs(5);
 /// The warning is repeated after this.
 const LEADERLESS_REPEATED_EVERY: Duration = Duration::from_mins(1);
 
-/// Lines that are limited, each by itself.
+/// The kinds of log lines, each with its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Line {
     RoleChanged(&'static str, &'static str),
@@ -200,7 +200,7 @@ impl Reporter {
         }
     }
 
-    /// The leader was heard `ticks` ago; of a leader: a quorum was.
+    /// Records that the leader (on a leader: a quorum) was last heard `ticks` ago.
     pub fn leader_heard(&mut self, ticks: u32, now: Instant) {
         self.leader_contact = now.checked_sub(self.tick * ticks);
     }
@@ -264,7 +264,7 @@ impl Reporter {
     }
 }
 
-/// A count that is worth a field.
+/// The count of suppressed lines as a log field, omitted if 0.
 fn shown(suppressed: u64) -> Option<u64> {
     (suppressed > 0).then_some(suppressed)
 }

@@ -12,7 +12,7 @@ use crate::sync::MutexExt;
 
 use super::TimelineEvent;
 
-/// Events kept.
+/// Maximum number of events kept.
 const EVENTS_MAX: usize = 64;
 
 /// The events, oldest first. Clones share them.
@@ -41,7 +41,7 @@ impl Timeline {
         self.0.added.notified().await;
     }
 
-    /// All that are kept.
+    /// All retained events.
     pub fn events(&self) -> Vec<TimelineEvent> {
         self.0.events.locked().iter().cloned().collect()
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-/// The class of the stretch.
+/// How far the timeouts exceed the configured ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Configured,
@@ -21,19 +21,18 @@ enum Class {
 #[derive(Debug)]
 pub struct TimeoutReport {
     tick: Duration,
-    /// The shortest, when nothing is stretched; known from the first report, which precedes any
-    /// message.
+    /// The configured minimum timeout, taken from the first report, which precedes any message.
     configured_ticks: Option<u32>,
     class: Class,
-    /// For so many reports, the timeouts have been in a lower class.
+    /// The number of consecutive reports in a lower class.
     below: u32,
 }
 
-/// A lower class is logged when it has lasted for so many ticks: ten seconds by default.
+/// A lower class is logged when it has lasted for this many ticks: ten seconds by default.
 const CALM_REPORTS: u32 = 2000;
 
 impl TimeoutReport {
-    /// Ticks last that long.
+    /// `tick` is the length of a tick.
     pub fn new(tick: Duration) -> Self {
         Self { tick, configured_ticks: None, class: Class::Configured, below: 0 }
     }
@@ -64,7 +63,7 @@ impl TimeoutReport {
             info!(
                 min_ms = least.as_millis() as u64,
                 max_ms = longest.as_millis() as u64,
-                "heartbeats are punctual again: election timeouts are shorter"
+                "heartbeats are on time again: election timeouts are shorter"
             );
         }
         least.as_secs_f64()

@@ -3,10 +3,10 @@
 use super::*;
 use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseRevokeRequest, LeaseState};
 
-/// Of the lessor, in these tests.
+/// The lessor's tick rate in these tests.
 const TICKS_PER_SECOND: u32 = 100;
 
-/// The size of a client's command, for which 64 bytes more count.
+/// The size of a client's command, without the 64 bytes of overhead that are counted for it.
 const COMMAND_BYTES: usize = 100;
 
 /// The leader's limit: exactly three such commands of each member.
@@ -29,7 +29,7 @@ fn cluster() -> (Cluster, u64) {
     (cluster, leader)
 }
 
-/// The leader applies the first entry of its term, with what it and those before it change.
+/// The leader applies the first entry of its term, with the lease changes up to that entry.
 fn apply(cluster: &mut Cluster, leader: u64, leases: Vec<LeaseChange>) {
     cluster.give(leader, Event::Applied { index: Index(1), data_bytes: 0, leases });
     cluster.settle();

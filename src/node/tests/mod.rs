@@ -360,7 +360,8 @@ fn command_arriving_with_a_new_term_is_submitted_once() {
         .give(1, says(3, 2, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.propose(1, 1);
     cluster.perform(id(1));
-    // The first entry of that term is applied. It says nothing of what was submitted in it.
+    // The first entry of that term is applied. That does not settle proposals submitted in the same
+    // term.
     let noop_id = EntryId { term: Term(2), index: Index(1) };
     let noop = raft::Entry { id: noop_id, payload: Payload::Noop };
     let (prev, entries, commit) = (EntryId::default(), vec![noop], Index(1));

@@ -3,16 +3,16 @@
 //! While it is short, this member refuses requests of clients that add data. Deletions, compactions
 //! and consensus continue, and free space again; no manual reset is needed.
 //!
-//! Space is short while the system reports little, and while the log's next segment could not be
-//! made. The latter matters since a quota may apply to this process that the system does not
-//! report. The segment in use still has space for the writes under way.
+//! Space is short while the system reports little free space, or while the next log segment cannot
+//! be created. The latter matters because the process may have a quota that the system does not
+//! report. The current segment still has space for the writes in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tracing::{info, warn};
 
-/// Less free space than this is low: the next snapshot, which follows deletions, needs some.
+/// The threshold for low free space: the snapshot that follows deletions needs some.
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// The state of the free space, shared between threads. It counts as sufficient until the first

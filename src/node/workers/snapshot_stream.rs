@@ -29,7 +29,7 @@ pub fn next_chunk(
     cursor.next_chunk(machine.store(), CHUNK_BYTES)
 }
 
-/// The length in front of `chunk`.
+/// The length prefix of `chunk`.
 pub fn head(chunk: &Bytes) -> [u8; 4] {
     u32::try_from(chunk.len()).expect("a chunk is far smaller than 4 GiB").to_le_bytes()
 }

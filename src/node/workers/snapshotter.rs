@@ -5,7 +5,7 @@
 //!
 //! The store is multi-version, so its state at a revision stays readable while that revision is
 //! pinned: the export holds the store's lock for one chunk at a time, and no write waits for the
-//! disk. The file counts once the log refers to it, so the last step is the log writer's.
+//! disk. The file takes effect once the log refers to it, so the log writer performs the last step.
 
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, RwLock};
@@ -81,13 +81,13 @@ pub struct Snapshotter<D: Disk> {
     pub persister: Sender<persister::Job<D>>,
     /// The driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
-    /// For the count and the duration of snapshots.
+    /// Records the count and the duration of snapshots.
     pub metrics: Arc<Metrics>,
 }
 
 impl<D: Disk> Snapshotter<D> {
     /// Runs until the senders of `jobs` are dropped. A snapshot that cannot be written is reported:
-    /// the log still holds everything, and the disk may have room again later.
+    /// the log still holds everything, and the disk may have free space again later.
     pub fn run(self, jobs: &Receiver<Job>) {
         while let Ok(job) = jobs.recv() {
             let (meta, began) = (job.meta.clone(), Instant::now());

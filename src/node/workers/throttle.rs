@@ -1,6 +1,5 @@
-//! Slows down background work, so that processors and disk remain available for requests. On a
-//! machine with two cores, a snapshot at full speed triples the 99th percentile of the write
-//! latency.
+//! Throttles background work, so that CPU and disk remain available for requests. On a machine with
+//! two cores, a snapshot at full speed triples the 99th percentile of the write latency.
 //!
 //! A low thread priority does not help: it has no effect between containers, and the thread could
 //! be preempted while it holds a lock that requests need (priority inversion).

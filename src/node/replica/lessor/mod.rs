@@ -1,4 +1,4 @@
-//! When leases expire (etcd's `lessor`).
+//! Lease expiry (etcd's `lessor`).
 //!
 //! The log contains all leases, but no deadlines: those exist on the leader only. They begin to
 //! count when the member leads and has applied everything that earlier leaders committed. A new
@@ -6,19 +6,19 @@
 //! leader may still have replied to a keep-alive. Time is counted in ticks, and a paused member has
 //! none, so a lease may live longer than its time, and never shorter.
 //!
-//! # What it costs
+//! # Cost
 //!
 //! An ordered set holds the next tick at which each lease may need work, and each tick looks at its
 //! front only. A keep-alive changes the deadline and leaves the set as it is: at the old time the
 //! lease is queued again. Many leases that are due at once are handled over several ticks.
 //!
-//! # What reaches the log
+//! # Log entries
 //!
 //! - *An expiry*. Once is enough, since a leader's entry is committed unless its term ends. It is
 //!   proposed again only if the core refuses it (it is full, or transfers leadership), or the state
 //!   machine does (under an alarm).
 //! - *A checkpoint*: the remaining time of a lease that was neither granted nor kept alive for a
-//!   while, so that a later leader does not start with the whole time. A keep-alive of such a lease
+//!   while, so that a later leader does not start with the full TTL. A keep-alive of such a lease
 //!   first resets the checkpoint through the log, and gets its reply when that is applied.
 //!   Otherwise the next leader would end the lease too early.
 //!
@@ -59,7 +59,7 @@ impl LessorConfig {
     }
 }
 
-/// How long a lease lives.
+/// The granted and the remaining TTL of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
     /// The time to live that was granted.
@@ -91,7 +91,7 @@ pub struct Due {
 #[derive(Debug)]
 struct Lease {
     ttl_s: i64,
-    /// The remaining time in the log; 0: the whole time.
+    /// The remaining time in the log; 0 means the full TTL.
     checkpoint_s: i64,
     /// Only valid while this member leads, like the fields below.
     expires: Tick,

@@ -84,9 +84,9 @@ pub struct Applier<D: Disk> {
     pub config: Configuration,
     /// The store of received snapshots.
     pub snapshots: SnapshotStore<D>,
-    /// For the time that applying takes.
+    /// Records the apply duration.
     pub metrics: Arc<Metrics>,
-    /// Where the revision of the state is announced, after each change of it.
+    /// Announces each new revision of the store.
     pub revisions: watch::Sender<i64>,
     /// The entry after `applied`, if this version does not understand it.
     pub halted: Option<UnknownCommand>,
@@ -294,7 +294,7 @@ fn count(metrics: &Metrics, changes: &[LeaseChange]) {
     }
 }
 
-/// The driver's end, which the simulator uses too: with its own reply channels.
+/// The driver's handle to the applier. The simulator uses it too, with its own reply channels.
 pub struct ApplierHandle<D: Disk, T: Replies = ReplyChannels> {
     applier: Arc<Mutex<Applier<D>>>,
     jobs: Sender<Job<T::Proposal>>,
@@ -414,8 +414,8 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
                     let data_bytes = lock(applier).data_bytes();
                     let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
                 }
-                // A reader blocks the rest. No job signals its end, and at the quota there may be
-                // no job at all.
+                // A reader blocks the remaining compaction. No job signals when the reader is done,
+                // and at the quota there may be no jobs at all.
                 let is_held = lock(applier).is_compacting();
                 match channels.jobs.recv_timeout(if is_held { HELD_PAUSE } else { Duration::MAX }) {
                     Ok(job) => job,

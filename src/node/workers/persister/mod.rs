@@ -47,7 +47,7 @@ pub enum Job<D: Disk> {
     LogIdle,
     /// Free space is short: delete files that are kept for reuse, and try the held batches again.
     DiskSpaceShort,
-    /// Ends the thread. This thread and the one that makes segments hold each other's senders, so
+    /// Ends the thread. This thread and the preallocation thread hold each other's senders, so
     /// neither would end by itself.
     End,
 }
@@ -59,7 +59,7 @@ pub const GROUP_MAX: usize = 256;
 /// batch, perhaps a vote, for as long as an election takes.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;
 
-/// The delay after a blank segment could not be made.
+/// The retry delay after a failed segment preallocation.
 const SPARE_RETRY: Duration = Duration::from_secs(2);
 
 /// How often the free space on the disk is checked.
@@ -69,7 +69,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// group has the same effect, and the marker would cost time.
 const MARK_AFTER: Duration = Duration::from_millis(2);
 
-/// The largest batch that the driver writes inline.
+/// Maximum number of entries, and of bytes, in a batch that the driver writes inline.
 const AT_ONCE_MAX: usize = 128;
 const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
@@ -310,7 +310,7 @@ impl<D: Disk> Persister<D> {
     }
 }
 
-/// The driver's side, which the simulator uses too.
+/// The driver's handle to the log writer. The simulator uses it too.
 pub struct WalHandle<D: Disk> {
     persister: Arc<Mutex<Persister<D>>>,
     jobs: Sender<Job<D>>,
@@ -408,9 +408,9 @@ pub struct Channels<D: Disk> {
     pub jobs: Receiver<Job<D>>,
     /// The driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
-    /// The thread that makes blank segments. It replies with [`Job::Spare`].
+    /// The thread that preallocates segments. It replies with [`Job::Spare`].
     pub spares: Sender<SpareJob<D>>,
-    /// For the time that a sync takes.
+    /// Records the sync duration.
     pub metrics: Arc<Metrics>,
 }
 
@@ -470,7 +470,7 @@ fn lock<D: Disk>(persister: &Mutex<Persister<D>>) -> MutexGuard<'_, Persister<D>
     persister.locked()
 }
 
-/// Makes blank segments, on a thread of its own, since zeroing one takes longer than an append may
+/// Preallocates segments on a dedicated thread, since zeroing one takes longer than an append may
 /// wait. Also checks the free space on the disk, which may take a while. Runs until the log writer
 /// has ended.
 pub fn make_spares<D: Disk>(
