@@ -15,7 +15,7 @@ use super::{Caller, Error, Server};
 
 /// The longest time between two compactions by age. It is shorter if the retention period is.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
-/// How many times the revision is recorded in this time.
+/// The number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The time between two compactions by number of revisions.
 const REVISIONS_INTERVAL: Duration = Duration::from_mins(5);
@@ -155,7 +155,7 @@ impl Server {
 mod tests {
     use super::*;
 
-    /// Which revision is compacted after how many minutes, if one is written each minute.
+    /// The compactions (minute and revision), if one revision is written per minute.
     fn compactions(retention: Retention, minutes: u64) -> Vec<(u64, i64)> {
         let mut schedule = Schedule::new(retention);
         let mut compactions = Vec::new();

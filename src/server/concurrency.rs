@@ -6,11 +6,11 @@
 //! owner is gone. It also watches its own key, so it notices at once if its lease ends. The
 //! creation revision of its key is a fencing token.
 //!
-//! A call that ends while it waits has its key deleted, at any later time. By then its client may
-//! have repeated the call at another member, with the same lease and so the same key, and may own
-//! the lock. Two rules keep that key. A repeated call writes the key again, and a deletion applies
-//! only if no call has written it since. And since the repeated call may be the one that has ended,
-//! it never has the key of an owner deleted.
+//! A call that is cancelled while it waits has its key deleted at some later time. By then its
+//! client may have retried at another member, with the same lease and so the same key, and may own
+//! the lock. Two rules protect that key. First, a retry writes the key again, and a deletion
+//! applies only if no call has written it since. Second, a cancelled retry never deletes the key of
+//! an owner.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -53,7 +53,7 @@ pub(super) struct Place {
     pub(super) created: i64,
 }
 
-/// A place, as one call has written it.
+/// A place, and the revision at which one call wrote it.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) place: Place,

@@ -1,4 +1,4 @@
-//! The regular comparison of all members' data, and the exit of a member that differs.
+//! The periodic corruption check: compares all members' data, and stops a member that differs.
 //!
 //! The leader starts a check (see [`HashCheckRequest`]). Every member hashes its store as of that
 //! entry in the log, slowly, and reports the hash. Unlike in etcd this is on by default, and a
@@ -87,7 +87,7 @@ impl Server {
         }
     }
 
-    /// Rejects a request between the alarm that names this member and its exit.
+    /// Rejects requests from the time an alarm names this member until it exits.
     pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
         if self.differs() { Err(RequestError::Stopped.into()) } else { Ok(()) }
     }

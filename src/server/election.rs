@@ -67,8 +67,8 @@ impl Server {
         Ok(Won { revision, leader })
     }
 
-    /// Changes the value of the leader. If `leader` names no lease, its key keeps the one that it
-    /// has: without any, a client that is gone would lead for ever.
+    /// Changes the value of the leader. If `leader` names no lease, its key keeps its current
+    /// lease: without one, a dead client would lead forever.
     ///
     /// # Errors
     ///
@@ -319,7 +319,7 @@ mod tests {
         }
     }
 
-    /// Lease 1 leads. Lease 2 campaigns twice, and gives up the calls `given_up`. Their clean-up
+    /// Lease 1 leads. Lease 2 campaigns twice, and cancels the calls `given_up`. Their clean-up
     /// runs after lease 1 has resigned if `is_late`. Returns whether the key of lease 2 is left.
     async fn key_survives(given_up: &[usize], is_late: bool) -> bool {
         let mut member = Member::new();

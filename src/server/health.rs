@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// election timeouts.
 const NO_LEADER_MAX: Duration = Duration::from_secs(3);
 
-/// Follows the health of one member. Clones are the same monitor.
+/// Follows the health of one member. Clones share the state.
 #[derive(Clone)]
 pub struct HealthMonitor(Arc<Shared>);
 
@@ -52,7 +52,7 @@ impl HealthMonitor {
         }
     }
 
-    /// The status now, and each time that a health check has another result.
+    /// The current status, updated whenever the result of a health check changes.
     pub fn changes(&self) -> watch::Receiver<Arc<Status>> {
         self.look();
         self.0.health.subscribe()
@@ -63,8 +63,8 @@ impl HealthMonitor {
         self.0.stopping.subscribe()
     }
 
-    /// Becomes true when the member has known no leader for so long that a stream that requires one
-    /// ends.
+    /// Becomes true when the member has had no leader for long enough to end streams that require
+    /// one.
     pub fn leaderless(&self) -> watch::Receiver<bool> {
         self.0.leaderless.subscribe()
     }

@@ -15,7 +15,8 @@ use crate::node::Applied;
 use super::read::Reader;
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// How often, and how many times, a physical compaction checks whether the memory is free.
+/// The interval and the number of polls while a physical compaction waits for the memory to be
+/// freed.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SWEEP_POLLS_MAX: usize = 1000;
 
@@ -82,7 +83,7 @@ impl Server {
     }
 
     /// Compacts the history. If `physical`, also waits until this member has freed its memory. A
-    /// reader may still need some history, so the wait is bounded, and its end is no error.
+    /// reader may still need some history, so the wait is bounded, and a timeout is not an error.
     pub async fn compact(
         &self,
         caller: &Caller,

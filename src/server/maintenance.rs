@@ -34,7 +34,7 @@ pub struct MemberStatus {
     pub is_learner: bool,
 }
 
-/// How many hashes a member keeps, as in etcd.
+/// Maximum number of cached hashes, as in etcd.
 const HASHES_KEPT_MAX: usize = 10;
 
 /// The latest hashes that clients requested by revision. A compaction to such a revision discards

@@ -19,7 +19,7 @@ use super::Error;
 /// The maximum number of learners that are not promoted automatically, as in etcd.
 const LEARNERS_MAX: usize = 1;
 
-/// How often a new id is chosen: another member may have assigned the same one at the same time.
+/// Maximum number of attempts to choose an id: another member may assign the same one concurrently.
 const ID_TRIES: usize = 4;
 
 /// If two callers register the same member at once, the second one finds it registered on its next
@@ -40,7 +40,7 @@ pub struct Membership {
     known_directory: KnownDirectory,
 }
 
-/// The readable remains of a lost data directory. Both fields are empty if it had no data.
+/// The data that can still be read from a lost directory. Both fields are empty if it had no data.
 #[derive(Clone, Debug, Default)]
 pub struct LostDirectory {
     /// The cluster of its data.
@@ -293,8 +293,8 @@ fn too_few_started(
     voters.iter().filter(is_there).count() < voters.len() / 2 + 1
 }
 
-/// The members of `config` that have another data directory than in `met`, although the cluster has
-/// not accepted them again with it: it counts the directories that a member has lost.
+/// The members of `config` whose data directory differs from that in `met`, although they never
+/// rejoined: the cluster counts the directories that each member has lost.
 fn emptied_since(
     met: &BTreeMap<NodeId, DirectoryId>,
     config: &Configuration,

@@ -65,7 +65,7 @@ const TOKEN_TTL: Duration = Duration::from_mins(5);
 /// The shortest time to live of a lease in seconds. It is etcd's at its default election timeout.
 pub const LEASE_TTL_MIN_S: i64 = 2;
 
-/// The operations of one node. Clones are the same server.
+/// The operations of one node. Clones share the state.
 #[derive(Clone)]
 pub struct Server {
     handle: Handle,
@@ -206,8 +206,8 @@ impl Server {
         }
     }
 
-    /// Rejects a request that is answered from this member's store alone, if that is not the
-    /// cluster's. Clients take the error as a reason to try another member.
+    /// Rejects a request that is answered from this member's store alone, if the store lacks the
+    /// cluster's data. Clients take the error as a reason to try another member.
     pub(crate) fn refuse_without_data(&self) -> Result<(), Error> {
         if self.handle.status().lacks_data { Err(RequestError::NoLeader.into()) } else { Ok(()) }
     }

@@ -1,7 +1,8 @@
 //! The status of the whole cluster as this member sees it, for the console.
 //!
-//! Other members are called often while there are subscribers, and seldom without. So the events
-//! and last values of a member outlive it, even if the console is opened only after its death.
+//! Other members are polled often while there are subscribers, and less often without. So the
+//! events and last values of a member outlive it, even if the console is opened only after its
+//! death.
 //!
 //! Each member has at most one call in progress, so one that does not respond delays no other. It
 //! is shown as silent after [`REPORT_TIMEOUT`].
@@ -131,7 +132,7 @@ impl Heard {
     }
 }
 
-/// Collects the views. Clones are the same.
+/// Collects the views. Clones share the state.
 #[derive(Clone)]
 pub struct Overview(Arc<Shared>);
 
@@ -215,7 +216,7 @@ impl Overview {
 
     async fn call(&self, id: NodeId) {
         let lost = || self.contacts().into_iter().find(|peer| peer.id == id && !peer.reached);
-        // A call would dial, only to learn an error that nobody reads.
+        // The call would only fail to connect, and no subscriber would read the error.
         let result = if self.0.views.receiver_count() == 0 && lost().is_some() {
             Err("not connected".to_owned())
         } else {
@@ -377,7 +378,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_dies_is_silent_within_a_second() {
-        /// Which of two timers that end together is seen first is random.
+        /// Two timers that expire together fire in random order, so the test is repeated.
         const DEATHS: usize = 16;
         let (own, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
         let others = Others { own: own.clone(), second_lives: Arc::clone(&second_lives) };

@@ -101,7 +101,7 @@ impl RangeStream {
         }
         let (mut response, reservation) = loop {
             match self.read().await {
-                // The values are longer than those before.
+                // The values are larger than those of earlier chunks.
                 Err(Error::ResponseTooLarge) if self.chunk_keys > 1 => self.chunk_keys /= 2,
                 read => break read?,
             }

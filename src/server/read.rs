@@ -29,7 +29,7 @@ trait Scan: Sized + Send + 'static {
     /// Begins to measure the final size of the results.
     fn estimate(&self) -> Estimate;
 
-    /// Whether `collect` takes long, since it has to sort.
+    /// Whether `collect` is slow because it has to sort.
     fn is_long_to_sort(&self) -> bool;
 
     /// The result, sorted.
@@ -232,7 +232,7 @@ impl Reader<'_> {
         self.memory.reserve(self.client, held_bytes).await.map(Some)
     }
 
-    /// Runs a scan to its end, unless it finds more than a response may hold.
+    /// Runs a scan to its end, unless its results exceed the limit of a response.
     async fn run<S: Scan>(
         &self,
         scan: S,

@@ -43,13 +43,13 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A response is cancelled if its client reads nothing of it for this long.
 ///
-/// That a client reads is seen in steps of up to half a MiB: the HTTP library may write so much
-/// before it asks for more, and sockets and clients make room in such steps. At 50 kB a second that
-/// takes 10 s. The limit is below [`RESERVE_TIMEOUT`], so a response that waits for the memory
-/// still gets it.
+/// A client's progress is visible only in steps of up to half a MiB: hyper may write that much
+/// before it polls for more, and sockets and clients free their buffers in similar steps. At 50
+/// kB/s a step takes 10 s. The limit is below [`RESERVE_TIMEOUT`], so a response that waits for the
+/// memory still gets it.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often stalled responses are looked for.
+/// The interval between checks for stalled responses.
 const STALL_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work that would delay other requests, such as sorting or freeing a long list.
@@ -62,7 +62,7 @@ pub trait Outgoing: Send + Sync {
     fn cancel_if_stalled(&self) -> bool;
 }
 
-/// The memory that the responses of one member share. Clones are the same memory.
+/// The memory that the responses of one member share. Clones share the budgets.
 #[derive(Clone)]
 pub struct ResponseMemory {
     shared: Arc<Shared>,
@@ -70,13 +70,13 @@ pub struct ResponseMemory {
 
 struct Shared {
     memory_bytes: u64,
-    /// How many responses found no memory in time.
+    /// The number of responses that timed out waiting for memory.
     refused: AtomicU64,
     bytes_max: u64,
     medium_bytes_max: u64,
-    /// Of all connections together.
+    /// The budget of all connections together.
     total: Budget,
-    /// Of each connection that has a response.
+    /// The budget of each connection that has a response in progress.
     connections: PerConnection<Budget>,
     in_progress: Mutex<Vec<Weak<dyn Outgoing>>>,
     work: SyncSender<Work>,
@@ -236,7 +236,7 @@ impl ResponseMemory {
         self.shared.memory_bytes.saturating_sub(free as u64)
     }
 
-    /// How many responses found no memory in time since the start.
+    /// The number of responses that timed out waiting for memory since the start.
     pub fn refused(&self) -> u64 {
         self.shared.refused.load(Ordering::Relaxed)
     }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_responses_wait_for_each_other_and_medium_ones_for_none_of_them() {
+    async fn large_responses_block_each_other_but_not_medium_ones() {
         let memory = memory();
         let most = memory.bytes_max();
         let first = memory.reserve(Some(client(1)), most).await.expect("there is room");
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_response_that_finds_no_memory_in_time_is_refused_and_counted() {
+    async fn reservation_timeout_is_refused_and_counted() {
         let memory = memory();
         let _first = memory.reserve(Some(client(1)), memory.bytes_max()).await;
         let second = memory.reserve(Some(client(2)), memory.bytes_max()).await;
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_response_turns_out_not_to_need_is_for_others() {
+    async fn shrinking_a_reservation_frees_memory_for_others() {
         let memory = memory();
         let most = memory.bytes_max();
         let mut first = memory.reserve(Some(client(1)), most).await.expect("there is room");
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_connection_has_its_share_only() {
+    async fn connection_is_limited_to_its_share() {
         let memory = memory();
         let most = memory.bytes_max();
         let first = memory.reserve(Some(client(1)), 1 << 20).await.expect("there is room");
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_of_a_reservation_is_released_by_itself() {
+    async fn split_reservation_is_released_independently() {
         let memory = memory();
         let (all, whole) = (memory.available_bytes(), memory.bytes_max());
         let mut reservation = memory.reserve(Some(client(1)), whole).await.expect("there is room");

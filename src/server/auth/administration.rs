@@ -14,7 +14,7 @@ use super::{Caller, passwords};
 /// a new one.
 const SECRET_BYTES: usize = 32;
 
-/// How often a login starts again because the user has changed in the meantime.
+/// Maximum number of login attempts while the user keeps changing concurrently.
 const LOGIN_TRIES: usize = 8;
 
 /// A login under a longer name fails at once unless that user exists. Thousands may wait, and each

@@ -55,8 +55,8 @@ impl Passwords {
         Ok(hash.expect("the cost is in range, and there is randomness").into())
     }
 
-    /// Whether the `password` that `client` has sent matches `hash`. Without a hash it takes as
-    /// long, so that the time does not reveal which users exist.
+    /// Whether the `password` that `client` has sent matches `hash`. Without a hash it takes
+    /// equally long, so that timing does not reveal which users exist.
     pub(super) async fn verify(
         &self,
         client: Option<IpAddr>,

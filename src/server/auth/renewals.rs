@@ -1,4 +1,4 @@
-//! The later expiry times of tokens that were used on this member.
+//! The extended expiry times of tokens that were used on this member.
 //!
 //! The number of tokens is bounded. Expired ones are evicted through an index by time, so no call
 //! searches all tokens.

@@ -22,7 +22,7 @@ const CLIENT_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Server {
-    /// Holds clients back until [`create_root`](Self::create_root) has returned.
+    /// Blocks clients until [`create_root`](Self::create_root) has returned.
     #[must_use]
     pub(crate) fn awaiting_root(self) -> Self {
         Self { root_created: Some(Arc::new(SetOnce::new())), ..self }
@@ -79,7 +79,7 @@ impl Server {
     }
 }
 
-/// Whether the store has nothing but the steps that lead to authentication.
+/// Whether the store contains only the setup steps for authentication.
 fn is_new(store: &Store) -> bool {
     let auth = store.auth();
     let is_empty = store.revision() == 1 && store.lease_count() == 0;

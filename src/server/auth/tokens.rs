@@ -29,8 +29,9 @@ impl Tokens {
         Jwt::new(options).map(|jwt| Self::Jwt(Box::new(jwt)))
     }
 
-    /// Dates the cluster's own tokens by `clock`, which gets the peer addresses of the other
-    /// members. JSON Web Tokens are also read by other services, and keep the time of this host.
+    /// Takes the timestamps of the cluster's own tokens from `clock`, which gets the peer addresses
+    /// of the other members. JSON Web Tokens are also read by other services, and keep the time of
+    /// this host.
     pub(crate) fn dated_by(
         mut self,
         clock: impl Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync + 'static,
@@ -49,7 +50,7 @@ impl Tokens {
         }
     }
 
-    /// Takes over the renewals that an earlier process has `saved`. Returns a function that yields
+    /// Restores the renewals that an earlier process has `saved`. Returns a function that yields
     /// the bytes to save, or none once the tokens are dropped. None for JSON Web Tokens.
     pub(crate) fn resume(&self, saved: &[u8]) -> Option<impl Fn() -> Option<Vec<u8>> + use<>> {
         let Self::Signed(tokens) = self else { return None };

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 /// A round-robin queue of clients' work.
 pub(super) struct Turns<W> {
-    /// The turn of the work that was taken last.
+    /// The turn of the work that was dequeued last.
     now: u64,
     /// In the order of arrival.
     waiting: Vec<Waiting<W>>,

@@ -3,7 +3,7 @@
 //! The requests of a batch share one read index and, from a follower, one message to the leader.
 //! If the leader changes, the batch is sent to the next one: a repeated keep-alive is harmless.
 //!
-//! A batch leaves when it has as many requests as were in progress at the last reply, or after
+//! A batch is sent when it has as many requests as were in progress at the last reply, or after
 //! [`GATHER_TIME`]. So a single request is not delayed, and neither are clients that send one after
 //! the other. With many independent clients the batches grow: a hundred thousand leases need about
 //! a hundred of them per second.
@@ -39,13 +39,13 @@ const BATCHES_MAX: usize = 64;
 /// The maximum number of requests that wait for a batch. Callers with more requests wait.
 const QUEUE_MAX: usize = 16 * BATCH_MAX;
 
-/// How soon a batch is sent again when no change of the leader is known.
+/// The delay before a batch is sent again if no leader change is known.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The replies to a batch.
 type Times = Result<Vec<Option<LeaseTime>>, RequestError>;
 
-/// Calls a leader that is another member.
+/// Calls to the leader, when that is another member.
 pub trait LeaderCalls: Send + Sync {
     /// Sends the requests to `leader`, which handles them like its own [`Handle::lease_times`].
     fn lease_times(&self, leader: NodeId, requests: Vec<LeaseRequest>)
@@ -76,7 +76,7 @@ impl LeaseAnswer {
     }
 }
 
-/// Collects the requests of one member and sends them to the leader. Clones are the same batcher.
+/// Collects the requests of one member and sends them to the leader. Clones share the state.
 #[derive(Clone)]
 pub struct LeaseBatcher {
     queue: mpsc::Sender<Waiting>,
@@ -151,8 +151,8 @@ async fn gather<T, F: Future<Output = ()>>(
     }
 }
 
-/// Sends a batch to the leader, and again until it replies or the time is up. Then replies to the
-/// callers.
+/// Sends a batch to the leader, retrying until it replies or the request times out. Then replies to
+/// the callers.
 async fn send(shared: Arc<Shared>, batch: Vec<Waiting>) {
     let deadline = Instant::now() + shared.handle.limits().request_timeout;
     // A caller that has given up needs no reply.

@@ -28,7 +28,7 @@ const ID_TRIES: usize = 8;
 /// The memory that a lease takes in a list of leases and in its message.
 const LISTED_LEASE_BYTES: u64 = 64;
 
-/// A step reads no further key of a lease after this many bytes: a key may be as long as a request.
+/// A step stops reading a lease's keys after this many bytes: a key may be as long as a request.
 const STEP_BYTES: usize = 64 << 10;
 
 /// The remaining time of a lease, and its keys.
@@ -45,8 +45,7 @@ pub struct LeaseDetails {
 }
 
 impl Server {
-    /// Sets the shortest time to live of a lease in seconds, and how other members are called if
-    /// they lead.
+    /// Sets the minimum TTL of a lease in seconds, and the client for calls to a remote leader.
     #[must_use]
     pub fn with_leases(self, ttl_min_s: i64, calls: Arc<dyn LeaderCalls>) -> Self {
         let leases = LeaseBatcher::new(self.handle.clone(), Some(calls));
@@ -192,8 +191,8 @@ impl Server {
         }
     }
 
-    /// The size of the keys of `lease` that are greater than `after`, unless that is more than a
-    /// response may hold.
+    /// The size of the keys of `lease` that are greater than `after`, unless it exceeds the limit
+    /// of a response.
     async fn measure_lease_keys(
         &self,
         reader: &Reader<'_>,

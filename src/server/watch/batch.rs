@@ -1,11 +1,11 @@
-//! Which watches receive which events of a new revision.
+//! Matches the events of a new revision to watches.
 
 use std::sync::Arc;
 
 use super::watcher::Watcher;
 use super::{Kinds, SharedEvent};
 
-/// A watch, and the place of an event that contains one of its keys among all events.
+/// A watch, and the index of an event that matches its keys.
 pub(super) type Match<'a> = (&'a Arc<Watcher>, usize);
 
 /// The events of a revision that a watch receives.

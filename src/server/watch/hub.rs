@@ -33,7 +33,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a response in parts pins its history.
 const HISTORY_HELD_MAX: Duration = Duration::from_secs(30);
 
-/// Delivers new events to the synced watches of one member. Clones are the same hub.
+/// Delivers new events to the synced watches of one member. Clones share the state.
 #[derive(Clone)]
 pub struct Hub {
     shared: Arc<Shared>,
@@ -182,7 +182,7 @@ impl Hub {
         state.synced.end_denied(self.handle());
         state.stopped |= status.shutting_down;
         if !(status.shutting_down || status.halted_before.is_some() || leaderless) {
-            // There may be very many streams, and none ends.
+            // Skips the scan: there may be very many streams, and none has to end.
             return;
         }
         state.synced.streams.retain(|_, stream| match end(stream) {

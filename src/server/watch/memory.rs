@@ -19,8 +19,8 @@ use crate::server::per_connection::PerConnection;
 /// The maximum common part of the budget for waiting events.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
 
-/// The memory of a watch without its keys. Half of it is the watch and its places in the maps of
-/// its stream and of the hub; the rest is for what may wait in the queue for it.
+/// The memory of a watch without its keys. Half is for the watch and its entries in the maps of its
+/// stream and the hub; the rest is for items that may be queued for it.
 const WATCH_BYTES: usize = 512;
 
 /// The memory of the id of a watch that the member has ended. The id stays in use until the client
@@ -30,7 +30,7 @@ const ENDED_BYTES: u32 = 64;
 /// Waiting events are not counted up to this size, which is about that of their stream.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 
-/// The memory of all watches of a member. Clones are the same memory.
+/// The memory of all watches of a member. Clones share the budgets.
 #[derive(Clone, Debug)]
 pub(super) struct WatchMemory(Arc<Shared>);
 
@@ -73,7 +73,8 @@ impl WatchMemory {
         }))
     }
 
-    /// The share of the connection `client`. Without a connection, it is a share of its own.
+    /// The share of the connection `client`. Without a connection, the caller gets a separate
+    /// share.
     pub(super) fn share(&self, client: Option<ConnectionId>) -> Arc<Share> {
         let (watches, waiting) = Default::default();
         self.0.connections.get_or(client, || Share { memory: self.clone(), watches, waiting })
@@ -101,26 +102,27 @@ impl Share {
         Some(Held { share: Arc::clone(self), bytes, is_watch: true })
     }
 
-    /// Reserves memory for the id of a watch that the member ends. The watch took more, so there is
-    /// room.
+    /// Reserves memory for the id of a watch that the member ends. This always fits, since the
+    /// watch reserved more.
     pub(super) fn hold_id(self: &Arc<Self>) -> Held {
         self.memory.0.watches.take_unchecked(&self.watches, ENDED_BYTES as usize);
         Held { share: Arc::clone(self), bytes: ENDED_BYTES, is_watch: false }
     }
 
-    /// How much more may wait for a client of this connection: `bytes`, or little if the connection
-    /// has used up its share.
+    /// How many more bytes may be queued for a client of this connection: `bytes`, or a small
+    /// amount if the connection has used up its share.
     pub(super) fn limit(&self, bytes: usize) -> usize {
         let has_room = self.memory.0.waiting.has_room(&self.waiting, bytes);
         if has_room { bytes } else { bytes.min(SMALL_BYTES) }
     }
 
-    /// Counts `bytes` that wait for a client. False if there is no room, so they are not counted.
+    /// Charges `bytes` that are queued for a client. Returns false, and charges nothing, if the
+    /// budget is exhausted.
     pub(super) fn take_waiting(&self, bytes: usize) -> bool {
         self.memory.0.waiting.take(&self.waiting, bytes).is_ok()
     }
 
-    /// Ends the count of bytes for which [`take_waiting`](Self::take_waiting) returned true.
+    /// Releases bytes for which [`take_waiting`](Self::take_waiting) returned true.
     pub(super) fn release_waiting(&self, bytes: usize) {
         self.memory.0.waiting.release(&self.waiting, bytes);
     }
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn less_memory_is_for_fewer_watches() {
+    fn smaller_budget_admits_fewer_watches() {
         let memory = WatchMemory::new(64 << 20);
         let (share, long) = (memory.share(None), keys(1 << 20));
         let all: Vec<Held> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();

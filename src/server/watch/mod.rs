@@ -14,7 +14,7 @@
 //! cancelled with the revision of the compaction. While clients write, history is read more slowly
 //! (`pace`).
 //!
-//! A revision with more events than a queue takes is always read from history, in parts. So no
+//! A revision with more events than fit in a queue is always read from history, in parts. So no
 //! response is in memory as a whole, however much one command deletes. All queues together have a
 //! limit, of which each connection has a share (`memory`).
 //!
@@ -68,7 +68,7 @@ pub struct WatchLimits {
     pub step_bytes: usize,
     /// The length of the pauses in reading history while clients write (`pace`).
     pub pause: Duration,
-    /// The memory of all watches that any connection may use. Beyond that, each has a share.
+    /// The watch memory that any connection may use. Beyond that, each connection has a share.
     pub memory_bytes: usize,
 }
 

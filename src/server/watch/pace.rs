@@ -1,10 +1,10 @@
 //! The pace at which a watch reads history while clients write.
 //!
 //! Writes wait for the store while history is read. And on the same machine, a client that receives
-//! a long history can need more processor time than the members. So while clients write, a watch
-//! reads in smaller steps, and its stream pauses now and then. But it must read at least twice as
-//! fast as clients write, since otherwise it would never catch up. If necessary, it reads with full
-//! steps and without pauses. Without writes, it reads as fast as its client.
+//! a long history can need more CPU time than the members. So while clients write, a watch reads in
+//! smaller steps, and its stream pauses now and then. But it must read at least twice as fast as
+//! clients write, since otherwise it would never catch up. If necessary, it reads with full steps
+//! and without pauses. Without writes, it reads as fast as its client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Pace {
         let before = std::mem::replace(&mut self.revision, revision);
         let written = if before == 0 { 0 } else { revision - before };
         self.busy_steps = if written > 0 { IDLE_STEPS } else { self.busy_steps.saturating_sub(1) };
-        // The next step reads at least twice what is written, also if it is halved.
+        // The next step reads at least twice as much as is written, even if it is halved.
         self.halvings = if self.busy_steps == 0 {
             0
         } else if read >= 4 * written {

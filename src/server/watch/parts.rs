@@ -1,5 +1,5 @@
-//! A revision with more events than a queue takes, on its way to one watch. It is read from history
-//! part by part, so that no more than one part is in memory.
+//! Delivers a revision that is too large for a queue to one watch. It is read from history part by
+//! part, so that no more than one part is in memory.
 
 use std::sync::Arc;
 

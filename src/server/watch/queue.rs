@@ -14,7 +14,7 @@ use super::memory::{SMALL_BYTES, Share};
 use super::readers::HeldReader;
 use super::{SharedEvent, WatchLimits, WatchResponse};
 
-/// The size in which memory is reserved.
+/// The granularity of memory reservations.
 const RESERVED_STEP_BYTES: usize = 64 << 10;
 
 /// The size of a response without events.
@@ -40,7 +40,7 @@ pub(super) enum Item {
     End(Error),
 }
 
-/// Why a queue does not take the events of a revision.
+/// Why a queue rejects the events of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoRoom {
     /// The queue is full.
@@ -220,7 +220,8 @@ impl State {
         }
     }
 
-    /// The stream takes the next response, so it has sent the one before.
+    /// Called when the stream takes the next response, which means that it has sent the previous
+    /// one.
     fn settle(&mut self) {
         self.bytes -= std::mem::take(&mut self.taken_bytes);
         if self.bytes <= SMALL_BYTES {
@@ -274,8 +275,8 @@ fn shares_events(response: &WatchResponse, neighbour: Option<&Item>) -> bool {
     Arc::ptr_eq(events, others)
 }
 
-/// The size that a response adds to the queue beside `neighbour`, and that it takes away when only
-/// `neighbour` is left. Events that both share count once.
+/// The size that a response adds to the queue next to `neighbour`, and frees when it is removed.
+/// Shared events count once.
 fn size_beside(response: &WatchResponse, neighbour: Option<&Item>) -> (usize, usize) {
     if shares_events(response, neighbour) { (0, RESPONSE_BYTES) } else { size(response) }
 }

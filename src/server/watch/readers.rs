@@ -1,5 +1,5 @@
-//! The readers of revisions that are too large for a queue. Each keeps its history from being
-//! compacted, but not for ever: its client may never read the events.
+//! The readers of revisions that are too large for a queue. Each pins its history against
+//! compaction, but only for a limited time: its client may never read the events.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use crate::kv::RevisionReader;
 use crate::sync::MutexExt;
 
-/// A reader that loses its history after a while.
+/// A reader whose pin on history expires.
 pub(super) type HeldReader = Arc<Mutex<RevisionReader>>;
 
-/// All such readers, each with the time of its beginning.
+/// All such readers, each with its start time.
 #[derive(Debug, Default)]
 pub(super) struct HeldReaders(Mutex<Vec<(Instant, Weak<Mutex<RevisionReader>>)>>);
 

@@ -83,7 +83,7 @@ impl Stream {
 struct NewRevision {
     revision: i64,
     events: Vec<Event>,
-    /// The watches for which it has more events than a queue takes.
+    /// The watches for which it has more events than fit in a queue.
     overrun: Vec<Arc<Watcher>>,
 }
 
@@ -100,8 +100,8 @@ struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    /// Notes a response in the queue of a stream. If the stream was woken at once, it would often
-    /// send this one alone, with a system call for each.
+    /// Notes a response in the queue of a stream. Wake-ups are batched: a stream that is woken at
+    /// once would often need a system call for each response.
     fn note(&mut self, waker: Option<Waker>) {
         self.wakers.extend(waker);
         self.responses += 1;
@@ -302,7 +302,7 @@ impl Synced {
     }
 
     /// Adds the events of a revision to the queues of the watches that want them. Returns the
-    /// number of events, and the watches whose queues have no room.
+    /// number of events, and the watches whose queues cannot hold them.
     fn distribute(
         &self,
         revision: i64,
@@ -350,8 +350,8 @@ impl Synced {
         (sent, refused)
     }
 
-    /// Makes a synced watch read history from `revision` on, of which it wants more events than a
-    /// queue takes. The revision stays pinned for the watch.
+    /// Makes a synced watch read history from `revision` on, because its events in that revision do
+    /// not fit in a queue. The revision stays pinned for the watch.
     fn leave_to_history(&mut self, watcher: &Arc<Watcher>, revision: i64, delivery: &Delivery<'_>) {
         if watcher.next() > revision || !self.index.contains(&watcher.keys, watcher) {
             return;

@@ -1,9 +1,9 @@
-//! Revisions with more events than a queue takes, and queues whose connection has used up its share
-//! of the memory.
+//! Revisions that are too large for a queue, and queues whose connection has used up its share of
+//! the memory.
 
 use super::*;
 
-/// More than a queue takes. With their values, they are three steps of history.
+/// More keys than fit in a queue. With their values, they are three steps of history.
 const KEYS: usize = 1500;
 
 impl Member {
