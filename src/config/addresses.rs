@@ -15,7 +15,7 @@ const CLIENT_LISTEN: &str = "RAFT_CLIENT_LISTEN";
 const CLIENT_ADVERTISE: &str = "RAFT_CLIENT_ADVERTISE";
 const METRICS_LISTEN: &str = "RAFT_METRICS_LISTEN";
 
-/// The log has this much room for the client addresses of a member.
+/// Maximum length of a member's client addresses in the log.
 const PUBLISHED_BYTES_MAX: usize = 512;
 
 /// An address, and how it is served.

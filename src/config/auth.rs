@@ -27,7 +27,8 @@ pub struct Authentication {
     pub token_ttl_ms: u64,
     /// The kind of tokens (`RAFT_AUTH_TOKEN`).
     pub token: TokenKind,
-    /// Where a line goes for each administrative call (`RAFT_AUDIT_LOG`).
+    /// The destination of the audit log, which has a line for each administrative call
+    /// (`RAFT_AUDIT_LOG`).
     pub audit_log: Option<AuditLog>,
 }
 
@@ -105,7 +106,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Authentication> {
     })
 }
 
-/// `simple`, or as etcd's `--auth-token` has it.
+/// Parses `simple`, or the syntax of etcd's `--auth-token`.
 fn token_kind(raw: &str) -> Result<TokenKind, String> {
     let expected = "simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m";
     let mut parts = raw.strip_suffix(',').unwrap_or(raw).split(',').map(str::trim);
@@ -134,7 +135,7 @@ fn token_kind(raw: &str) -> Result<TokenKind, String> {
     Ok(TokenKind::Jwt { sign_method, public_key, private_key, ttl })
 }
 
-/// A duration as Go writes it: numbers with units, such as `1.5h` or `1m30s500ms`.
+/// Parses a duration in Go's syntax: numbers with units, such as `1.5h` or `1m30s500ms`.
 pub(crate) fn go_duration(raw: &str) -> Option<Duration> {
     if raw == "0" {
         return Some(Duration::ZERO);

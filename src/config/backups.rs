@@ -12,14 +12,14 @@ const INTERVAL_MS_MIN: u64 = 1000;
 const INTERVAL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 const KEEP_MAX: u64 = 10_000;
 
-/// Where backups go, and how many.
+/// The settings for scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backups {
     /// Their directory (`RAFT_BACKUP_DIR`).
     pub dir: PathBuf,
-    /// Milliseconds between two of one member (`RAFT_BACKUP_INTERVAL_MS`).
+    /// Milliseconds between two backups of one member (`RAFT_BACKUP_INTERVAL_MS`).
     pub interval_ms: u64,
-    /// How many of one member are kept (`RAFT_BACKUP_KEEP`).
+    /// The number of backups kept for each member (`RAFT_BACKUP_KEEP`).
     pub keep: usize,
 }
 

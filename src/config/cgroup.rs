@@ -1,11 +1,11 @@
 //! The memory limit of this process's control group, v1 or v2.
 //!
-//! A limit holds for a group and for all groups below it, so the least one on the way to the root
-//! counts. Where there are no control groups, none of the files exists, and there is no limit.
+//! A limit applies to a cgroup and all of its descendants, so the lowest limit on the path to the
+//! root is the effective one. Without cgroups none of the files exists, and there is no limit.
 
 use std::path::{Path, PathBuf};
 
-/// v1 has no word for "no limit", only a number close to the largest.
+/// cgroup v1 represents "no limit" by a number close to the maximum.
 const UNLIMITED_FROM: u64 = 1 << 62;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,8 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
             let file = |name: &str| read(&directory.join(name)).unwrap_or_default();
             let number = |text: &str| text.trim().parse::<u64>().ok();
             match version {
-                // Above `memory.high` the process lives, but is throttled until it hardly runs.
+                // Above `memory.high` the process is not killed, but throttled until it hardly
+                // runs.
                 Version::V2 => {
                     limits.extend(["memory.max", "memory.high"].map(|n| number(&file(n))));
                 }
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_least_limit_of_all_ancestors() {
+    fn v2_uses_lowest_limit_of_all_ancestors() {
         let files = [
             ("/sys/fs/cgroup/a/b/c/memory.max", "max\n"),
             ("/sys/fs/cgroup/a/b/memory.max", "3000\n"),

@@ -157,8 +157,8 @@ fn identity(reader: &mut Reader) -> Option<Identity> {
     name.map(|name| Identity { id: member_id(&name), is_auto: true, name })
 }
 
-/// Warns if the peer port is probably not where the others dial. A proxy may stand between the two,
-/// so that is no error.
+/// Warns if the peer port is probably not at the address that the other members dial. This is not
+/// an error, since there may be a proxy in between.
 fn warn_of_unreachable_peer_port(reader: &mut Reader, listen: SocketAddr, members: &Members) {
     let dialled = &members.peer_advertise;
     let host = dialled.host().trim_matches(['[', ']']);
@@ -281,7 +281,7 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
             format!("at least {least}, twice RAFT_HEARTBEAT_INTERVAL_MS={heartbeat_ms}"),
         );
     }
-    // Without a spread, members that lost their leader would campaign at the same time.
+    // Without jitter, members that lost their leader would campaign at the same time.
     let least = election_min_ms + heartbeat_ms;
     if election_max_ms < least {
         reader.fault(
@@ -350,7 +350,8 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
         ));
     }
     let response_memory_bytes = response_memory_bytes?;
-    // A response takes half at most, and a value must be readable with room around it.
+    // A response may use at most half of the memory, and the largest value must fit in one with
+    // some headroom.
     if max_request_bytes > response_memory_bytes / 4 {
         let least = 4 * max_request_bytes;
         let why = format!("at least {least}, four times RAFT_MAX_REQUEST_BYTES");

@@ -14,15 +14,15 @@ const TIMEOUT_MS: RangeInclusive<u64> = 1000..=60 * 60 * 1000;
 /// The limits of the client port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// Connections (`RAFT_CLIENT_CONNECTIONS_MAX`).
+    /// Maximum number of connections (`RAFT_CLIENT_CONNECTIONS_MAX`).
     pub connections: u32,
-    /// Connections from one address (`RAFT_CLIENT_CONNECTIONS_PER_ADDRESS`).
+    /// Maximum number of connections from one address (`RAFT_CLIENT_CONNECTIONS_PER_ADDRESS`).
     pub connections_per_address: u32,
-    /// Connections that are accepted in a second (`RAFT_CLIENT_CONNECTIONS_PER_S`).
+    /// Maximum number of connections accepted per second (`RAFT_CLIENT_CONNECTIONS_PER_S`).
     pub connections_per_s: u32,
     /// Requests in progress on one connection (`RAFT_CLIENT_REQUESTS_PER_CONNECTION`).
     pub requests_per_connection: u32,
-    /// Memory in bytes for the calls in progress, and as much for streams
+    /// Memory in bytes for the calls in progress, and the same amount for streams
     /// (`RAFT_REQUEST_MEMORY_BYTES`).
     pub request_memory_bytes: u64,
     /// Memory in bytes for all watches (`RAFT_WATCH_MEMORY_BYTES`).
@@ -30,7 +30,7 @@ pub struct ClientLimits {
     /// The time limit for the first bytes of a connection, in milliseconds
     /// (`RAFT_CLIENT_OPENING_TIMEOUT_MS`).
     pub opening_timeout_ms: u64,
-    /// How long a client may read nothing of what is sent to it, in milliseconds
+    /// The timeout for a client that has stopped reading, in milliseconds
     /// (`RAFT_CLIENT_UNREAD_TIMEOUT_MS`).
     pub unread_timeout_ms: u64,
 }

@@ -1,5 +1,5 @@
-//! Sorts the variables of a process into settings, errors and warnings, and removes what files and
-//! shells leave around a value.
+//! Sorts the variables of a process into settings, errors and warnings, and strips the quotes and
+//! whitespace that files and shells leave around a value.
 //!
 //! `docker run --env-file` keeps quotes, a file from Windows ends its lines with CR, and neither
 //! expands `~`. Where such a value is valid as it stands, it keeps that meaning and gets a warning:
@@ -58,7 +58,7 @@ impl Environment {
             }
         }
         if !of_etcd.is_empty() {
-            // Names only: ETCD_ROOT_PASSWORD is among them.
+            // Logs no values, since one may be ETCD_ROOT_PASSWORD.
             found.warnings.push(format!(
                 "etcd's settings are ignored: {}. Members, data directory, TLS and users are not \
                  what they say. Set RAFT_* variables instead, or run `raft-node etcd`",
@@ -122,7 +122,7 @@ impl Environment {
         path
     }
 
-    /// `RUST_LOG` may be meant for another program, so it never ends a start.
+    /// `RUST_LOG` may be meant for another program, so an invalid value never prevents startup.
     fn add_rust_log(&mut self, raw: &str) {
         if self.set.contains_key(LOG) || bare(raw).is_empty() {
             return;

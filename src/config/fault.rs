@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// Longer values are cut in a fault's line.
+/// Longer values are truncated in error messages.
 const SHOWN_CHARS_MAX: usize = 120;
 
-/// One thing that is wrong with one variable.
+/// An error in one variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The variable's name.
@@ -14,13 +14,13 @@ pub struct Fault {
     pub value: String,
     /// The expected form.
     pub expected: String,
-    /// Whether it was not set: it clashes, by its default, with something that is set.
+    /// Whether the variable is unset, and its default conflicts with a variable that is set.
     pub is_default: bool,
 }
 
 impl Fault {
     pub(super) fn new(variable: &str, value: &str, expected: impl Into<String>) -> Self {
-        // By its name, so that a misspelt variable hides its value too.
+        // Secrets are recognised by name, so that the value of a misspelt variable is hidden too.
         let is_secret = variable.contains("PASS") && !variable.ends_with("_FILE");
         let value = if is_secret { "…" } else { value };
         Self {
@@ -61,7 +61,7 @@ pub(super) fn has_comment(value: &str) -> bool {
     value.contains(" #") || value.contains("\t#")
 }
 
-/// Everything that is wrong with the environment: never empty, one line each.
+/// All errors in the environment, one line each. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults(Vec<Fault>);
 

@@ -29,7 +29,7 @@ impl MemoryLimit {
         self.0.is_some_and(|bytes| bytes < FULL_BYTES)
     }
 
-    /// Scales a budget of `full` to this limit, but not below `least`.
+    /// Scales a budget of `full` to this limit, with `least` as the minimum.
     pub(crate) fn scale(self, full: u64, least: u64) -> u64 {
         let limit = self.0.unwrap_or(FULL_BYTES).min(FULL_BYTES);
         let scaled = u128::from(full) * u128::from(limit) / u128::from(FULL_BYTES);
@@ -49,7 +49,7 @@ impl MemoryLimit {
     }
 }
 
-/// The variable, else `of_cgroup`.
+/// The limit in the variable if it is set, else `of_cgroup`.
 pub(super) fn read(reader: &mut Reader, of_cgroup: Option<u64>) -> MemoryLimit {
     let set = reader.get(LIMIT, |raw| match value::switch(raw) {
         Ok(false) => Ok(None),

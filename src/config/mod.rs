@@ -79,7 +79,7 @@ pub struct Config {
     /// Whether the data directory or the cluster decides the id (`RAFT_NODE_ID=auto`). Until one
     /// does, `node_id` follows from the name.
     pub node_id_is_auto: bool,
-    /// The name shown to people (`RAFT_NODE_NAME`).
+    /// The human-readable name (`RAFT_NODE_NAME`).
     pub node_name: String,
     /// The initial members including this one, ascending by id (`RAFT_PEERS`). Empty if it joins.
     pub peers: Vec<Peer>,
@@ -88,7 +88,7 @@ pub struct Config {
     pub join: Vec<HostPort>,
     /// The member that it replaces when it joins (`RAFT_REPLACES`).
     pub replaces: Option<NonZeroU64>,
-    /// Where members are dialled in place of what the log says (`RAFT_PEER_OVERRIDES`).
+    /// Peer addresses that override those in the log (`RAFT_PEER_OVERRIDES`).
     pub peer_overrides: Vec<Peer>,
     /// Where the peer port is bound (`RAFT_PEER_LISTEN`).
     pub peer_listen: SocketAddr,
@@ -104,7 +104,8 @@ pub struct Config {
     pub more_client_advertise: Vec<Endpoint<HostPort>>,
     /// Where only probes and metrics are served (`RAFT_METRICS_LISTEN`).
     pub metrics_listen: Vec<Endpoint<SocketAddr>>,
-    /// More names by which browsers may call the client port, or `*` (`RAFT_ALLOWED_HOSTS`).
+    /// Additional host names by which browsers may reach the client port, or `*`
+    /// (`RAFT_ALLOWED_HOSTS`).
     pub allowed_hosts: Vec<String>,
     /// TLS on the client port (`RAFT_TLS_*`).
     pub client_tls: Option<tls::Settings>,
@@ -120,7 +121,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// When empty initial members form a new cluster (`RAFT_BOOTSTRAP`).
     pub bootstrap: BootstrapPolicy,
-    /// The file with whose data a new cluster begins (`RAFT_RESTORE`).
+    /// The backup from which a new cluster is restored (`RAFT_RESTORE`).
     pub restore: Option<PathBuf>,
     /// Added to the revision of that file (`RAFT_RESTORE_BUMP_REVISION`).
     pub restore_bump_revision: u64,
@@ -152,12 +153,13 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// The maximum length of each list in a transaction (`RAFT_MAX_TXN_OPS`).
     pub max_txn_ops: usize,
-    /// Between two notifications of progress, in milliseconds (`RAFT_WATCH_PROGRESS_INTERVAL_MS`).
+    /// The interval between progress notifications, in milliseconds
+    /// (`RAFT_WATCH_PROGRESS_INTERVAL_MS`).
     pub watch_progress_interval_ms: u64,
-    /// Between two comparisons of all members' data, in milliseconds; 0 for none
+    /// The interval between corruption checks, in milliseconds; 0 for none
     /// (`RAFT_CORRUPT_CHECK_INTERVAL_MS`).
     pub corrupt_check_interval_ms: u64,
-    /// Between two readings of the data directory, in milliseconds; 0 for none
+    /// The interval between scrubs of the data directory, in milliseconds; 0 for none
     /// (`RAFT_SCRUB_INTERVAL_MS`).
     pub scrub_interval_ms: u64,
     /// The limits of the client port.
@@ -170,13 +172,13 @@ pub struct Config {
     pub root_password: Option<RootPassword>,
     /// Memory in bytes for large responses in progress (`RAFT_RESPONSE_MEMORY_BYTES`).
     pub response_memory_bytes: u64,
-    /// The longest that a stop by SIGTERM may take, in milliseconds (`RAFT_SHUTDOWN_GRACE_MS`).
+    /// The time limit for a shutdown after SIGTERM, in milliseconds (`RAFT_SHUTDOWN_GRACE_MS`).
     pub shutdown_grace_ms: u64,
     /// A filter that `tracing_subscriber::filter::Targets` accepts (`RAFT_LOG`).
     pub log_filter: String,
     /// How a log line is written (`RAFT_LOG_FORMAT`).
     pub log_format: LogFormat,
-    /// The milliseconds from which a request is logged as slow; 0 for none
+    /// The threshold for logging a request as slow, in milliseconds; 0 for none
     /// (`RAFT_SLOW_REQUEST_MS`).
     pub slow_request_ms: u64,
     /// Where traces of requests go, if they are made (`RAFT_TRACING_*`).
@@ -236,8 +238,8 @@ impl Config {
     ///
     /// FNV-1a (64 bits) over a version tag, the token's length and bytes, and the ids of the first
     /// members in ascending order, each as eight little-endian bytes; then the 64-bit finaliser of
-    /// murmur3, so that near tokens give far ids. Zero, which stands for "unset" on the wire,
-    /// becomes one.
+    /// murmur3, so that similar tokens give very different ids. Zero, which stands for "unset" on
+    /// the wire, becomes one.
     ///
     /// Addresses are left out on purpose: a member may move, or be reached by different names from
     /// different places, without being refused. Two clusters with the same ids on one
@@ -356,8 +358,8 @@ impl Reader {
         Self { figment, set, faults, warnings, has_notify_socket }
     }
 
-    /// The value of `name` by `parse`; `None` when it is neither set nor has a fixed default, or
-    /// when it is wrong, which leaves a fault. `parse` says what it expected.
+    /// Parses `name` with `parse`, whose error says what it expected. `None` if the variable is
+    /// unset and has no fixed default, or if it is invalid, which records a fault.
     fn get<T>(
         &mut self,
         name: &'static str,
@@ -388,7 +390,7 @@ impl Reader {
         self.set.get(name).is_some_and(|raw| raw.to_ascii_lowercase().contains(&start))
     }
 
-    /// Notes that `name`, as it stands, is not what was `expected`.
+    /// Records a fault: the value of `name` is not what was `expected`.
     fn fault(&mut self, name: &str, expected: impl Into<String>) {
         let raw = self.raw(name).unwrap_or_default();
         let fault = Fault::new(name, &raw, expected);

@@ -46,7 +46,8 @@ pub enum ForceNewCluster {
     Unconfirmed,
     /// This member continues alone.
     Confirmed(LastMember),
-    /// The same, only while its state has this checksum: `1@000000c10057e41d-5e0f21a7`.
+    /// Like `Confirmed`, but only while the member's state has this checksum:
+    /// `1@000000c10057e41d-5e0f21a7`.
     ConfirmedFor(LastMember, u32),
 }
 

@@ -220,7 +220,7 @@ fn cipher_suites(
     let (mut supported, mut unsupported, mut has_tls13) = (Vec::new(), Vec::new(), false);
     for item in value::items(raw) {
         let name = item.to_ascii_uppercase();
-        // Go also has the names of ChaCha20 without their hash.
+        // Go also accepts the ChaCha20 suite names without the hash suffix.
         let is_named = |suite: &&str| *suite == name || *suite == format!("{name}_SHA256");
         match CIPHER_SUITES.into_iter().find(is_named) {
             Some(suite) => supported.push(suite),

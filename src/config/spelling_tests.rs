@@ -1,4 +1,4 @@
-//! Values as people type them, and as files and shells leave them.
+//! Values as people type them, with the quotes and whitespace that files and shells add.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn only_warning(pairs: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn spellings_mean_the_plain_form() {
+fn alternative_spellings_equal_the_plain_form() {
     for (name, plain, spellings) in [
         ("CLIENT_LISTEN", "127.0.0.1:7", &["localhost:7", "http://LocalHost:7/"][..]),
         ("CLIENT_LISTEN", "0.0.0.0:2379", &[":2379", "http://0.0.0.0:2379", "HTTP://:2379,"]),
@@ -159,7 +159,7 @@ fn existing_path_keeps_its_exact_name() {
 }
 
 #[test]
-fn settings_of_etcd_are_named_without_their_values() {
+fn etcd_variables_are_reported_without_their_values() {
     let others = [
         ("ETCDCTL_API", "3"),
         ("ETCD", "/usr/bin/etcd"),

@@ -398,7 +398,7 @@ fn initial_and_joining_members_share_variables() {
     assert_eq!(first.cluster_id(), config(&[THREE]).cluster_id());
     let joins = config(&[THREE, JOIN, ("RAFT_NODE_ID", "4"), ("RAFT_REPLACES", "2")]);
     assert_eq!((joins.peers.len(), joins.join.len()), (0, 2));
-    // A first member takes no member's place.
+    // An initial member cannot replace another member.
     fault(&[THREE, JOIN, ("RAFT_NODE_ID", "2"), ("RAFT_REPLACES", "1")], "RAFT_REPLACES");
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::VARIABLES;
 
-/// Every form of the command line, one a line.
+/// Every form of the command line, one per line.
 pub const USAGE: &str = "\
 usage: raft-node                     runs a node
        raft-node etcd [FLAGS]        runs a node with etcd's flags; so does the name `etcd`

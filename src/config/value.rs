@@ -32,7 +32,7 @@ const UNITS: [(&str, u64); 4] =
 pub enum LogFormat {
     /// For people.
     Text,
-    /// One JSON object a line, for machines.
+    /// One JSON object per line, for machines.
     Json,
 }
 
@@ -86,7 +86,7 @@ pub(super) fn compaction_retention(
     }
 }
 
-/// A time with units (`1h30m`), or plain in hours.
+/// A duration with units (`1h30m`), or a plain number of hours.
 pub(super) fn period(raw: &str) -> Option<Duration> {
     match digits(raw) {
         Some(hours) => hours.checked_mul(3600).map(Duration::from_secs),
@@ -139,7 +139,8 @@ pub(super) fn log_filter(raw: &str) -> Result<String, String> {
         return Err(expected.to_owned());
     }
     for word in directives.iter().filter(|one| !one.contains('=')) {
-        word.parse::<LevelFilter>().map_err(|_| format!("{expected}; {word:?} is no level"))?;
+        word.parse::<LevelFilter>()
+            .map_err(|_| format!("{expected}; {word:?} is not a log level"))?;
     }
     let mut directives: Vec<String> = directives.into_iter().map(directive).collect();
     let is_foreign = |one: &String| {
@@ -170,7 +171,7 @@ pub(crate) fn switch(raw: &str) -> Result<bool, String> {
     }
 }
 
-/// The items between commas. A last comma adds none.
+/// Splits a comma-separated list. A trailing comma is ignored.
 pub(super) fn items(raw: &str) -> impl Iterator<Item = &str> {
     raw.strip_suffix(',').unwrap_or(raw).split(',').map(str::trim)
 }
@@ -213,7 +214,7 @@ fn shown(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
-/// A name for people that is also safe as the last part of a path.
+/// A human-readable name that is also safe as the last component of a path.
 pub(super) fn node_name(raw: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let fits =
@@ -235,7 +236,8 @@ pub(super) fn cluster_token(raw: &str) -> Result<String, String> {
     }
 }
 
-/// An address to bind. Its only name is `localhost`, since a bind must not depend on a resolver.
+/// An address to bind. The only host name allowed is `localhost`, since a bind must not depend on a
+/// resolver.
 pub(super) fn listen(raw: &str) -> Result<SocketAddr, String> {
     let expected = "an IP address and a port from 1, such as 127.0.0.1:5001, 0.0.0.0:5001 or \
                     [::]:5001";
@@ -290,7 +292,7 @@ pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
         }
     }
     if peers.len() > FIRST_MEMBERS_MAX {
-        return Err(format!("at most {FIRST_MEMBERS_MAX} members; these are {}", peers.len()));
+        return Err(format!("at most {FIRST_MEMBERS_MAX} members; got {}", peers.len()));
     }
     peers.sort();
     Ok(peers)
@@ -300,7 +302,7 @@ pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
 pub(super) fn join(raw: &str) -> Result<Vec<HostPort>, String> {
     let addrs: Vec<&str> = items(raw).collect();
     if addrs.len() > FIRST_MEMBERS_MAX {
-        return Err(format!("at most {FIRST_MEMBERS_MAX} addresses; these are {}", addrs.len()));
+        return Err(format!("at most {FIRST_MEMBERS_MAX} addresses; got {}", addrs.len()));
     }
     let expected = "host:port of one or more members, such as node1:5001,node2:5001";
     let wrong = |addr: &str| format!("{expected}; {addr:?} is not of that form");
@@ -343,7 +345,7 @@ pub(super) fn common_names(raw: &str) -> Result<Vec<String>, String> {
     Ok(names.into_iter().map(str::to_owned).collect())
 }
 
-/// What certificates are valid for: host names and IP addresses.
+/// The host names and IP addresses for which certificates are valid.
 pub(super) fn host_list(raw: &str) -> Result<Vec<String>, String> {
     let expected = "host names or IP addresses without ports, such as node1,10.0.0.1";
     let host = |host: &str| {

@@ -17,15 +17,15 @@ pub struct Variable {
 /// The normalisation of a value before it is parsed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
-    /// Blanks and matching quotes around it.
+    /// Strips surrounding blanks and matching quotes.
     Text,
-    /// The same, and every word for "off" counts as unset.
+    /// Like `Text`, and every word for "off" counts as unset.
     Switch,
-    /// Blanks only: quotes are valid in it.
+    /// Strips blanks only: quotes are valid in the value.
     Literal,
-    /// Blanks and quotes, unless the path exists with them.
+    /// Strips blanks and quotes, unless the path exists with them.
     Path,
-    /// Nothing, and no message shows it.
+    /// Strips nothing. The value never appears in a message.
     Secret,
 }
 
