@@ -1,5 +1,5 @@
-//! Checks whether a cluster can be started with a file. Reads the whole file, with the memory for a
-//! few pages.
+//! Checks whether a cluster can be started with a file. Reads the whole file, with only a few pages
+//! in memory.
 
 use std::collections::BTreeMap;
 

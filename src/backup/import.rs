@@ -18,7 +18,7 @@ use super::{check, schema};
 /// The approximate size of a chunk of the snapshot.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
-/// The highest first revision of a cluster. It leaves room for any number of writes.
+/// The maximum initial revision of a cluster. It leaves headroom for any number of writes.
 const REVISION_MAX: i64 = 1 << 62;
 
 /// The content of a file.

@@ -25,7 +25,7 @@ const DEPTH_MAX: usize = 32;
 /// The largest length of a page with its continuation. It is above the largest value of any etcd.
 const PAGE_BYTES_MAX: u64 = 1 << 30;
 
-/// Offset and magic number of the formats in which backups are often kept.
+/// The offsets and magic numbers of common archive and compression formats.
 const PACKED: [(usize, &[u8], &str); 7] = [
     (0, b"\x1f\x8b", "it is compressed with gzip; unpack it first"),
     (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; unpack it first"),
@@ -92,7 +92,7 @@ pub enum Error {
     /// The file cannot be read.
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// The file has the length of no database, with or without a hash.
+    /// The file's length is not valid for a database, with or without a hash.
     #[error(
         "it has {bytes} bytes, and no SHA-256 behind it: it is cut off, or neither a file of \
          `etcdctl snapshot save` nor etcd's member/snap/db"
@@ -102,7 +102,7 @@ pub enum Error {
         bytes: u64,
     },
     /// The hash does not match the content.
-    #[error("its SHA-256 differs from the one behind it: it is damaged")]
+    #[error("its trailing SHA-256 does not match its content: it is damaged")]
     HashDiffers,
     /// The pages do not form a valid database.
     #[error("page {page} is damaged: {what}")]
@@ -113,7 +113,7 @@ pub enum Error {
         what: &'static str,
     },
     /// The file is a database, but not one of etcd.
-    #[error("it is no database of etcd: {0}")]
+    #[error("it is not an etcd database: {0}")]
     Content(&'static str),
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn has_hash<S: Source + ?Sized>(source: &S) -> bool {
     source.len_bytes() % BLOCK_BYTES == HASH_BYTES
 }
 
-/// The SHA-256 of the database, which is compared with the one behind it if there is one.
+/// The SHA-256 of the database, which is compared with the trailing hash if there is one.
 pub(super) fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; HASH_BYTES as usize], Error> {
     let end = database_bytes(source)?;
     let mut sum = Sha256::new();
@@ -183,7 +183,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         self.walk_page(self.meta.root, DEPTH_MAX, &mut |flags, key, value| {
             let root = value.first_chunk().map(|root| u64::from_le_bytes(*root));
             let (true, Some(root)) = (flags & BUCKET_ELEMENT != 0, root) else {
-                return Err(Error::Content("what stands beside the buckets is none"));
+                return Err(Error::Content("a top-level entry is not a bucket"));
             };
             let inline = value.slice(value.len().min(HEADER_BYTES)..);
             buckets.insert(
@@ -242,7 +242,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
                 }
                 Ok(())
             }
-            _ => Err(damaged("it is no part of a tree")),
+            _ => Err(damaged("it is neither a branch nor a leaf")),
         }
     }
 
@@ -258,7 +258,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         self.source.read_at(&mut head, offset_bytes)?;
         let (own, further) = (number_of(&head), u64::from(word(&head, 12)));
         if own != number {
-            return Err(damaged("it says that it is another"));
+            return Err(damaged("its header has the wrong page number"));
         }
         let bytes = (1 + further) * page_bytes;
         if number + further >= self.meta.end || bytes > PAGE_BYTES_MAX {
@@ -286,7 +286,7 @@ fn leaf(
 ) -> Result<(), Error> {
     let damaged = |what| Error::Damaged { page: number, what };
     if page.len() < HEADER_BYTES || flags(page) != LEAF {
-        return Err(damaged("it is no leaf"));
+        return Err(damaged("it is not a leaf"));
     }
     if count(page) > 0 && !is_packed(page, LEAF_ELEMENT_BYTES, 4) {
         return Err(damaged("its count of elements is wrong"));
@@ -320,7 +320,7 @@ fn is_packed(page: &[u8], element_bytes: usize, offset_at: usize) -> bool {
 fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Error> {
     let mut found: Option<Meta> = None;
     let mut offsets = vec![0];
-    // The second meta page follows the first, whose size only the first one contains.
+    // The second meta page follows the first, but only the first one records the page size.
     offsets.extend((10..=16).map(|shift| 1_u64 << shift));
     for offset_bytes in offsets {
         let mut bytes = [0; META_PAGE_BYTES];
@@ -334,7 +334,7 @@ fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Err
             found = Some(meta);
         }
     }
-    let meta = found.ok_or(Error::Damaged { page: 0, what: "neither meta page is whole" })?;
+    let meta = found.ok_or(Error::Damaged { page: 0, what: "neither meta page is valid" })?;
     let pages = end_bytes / u64::from(meta.page_bytes);
     if meta.end > pages {
         return Err(Error::Damaged { page: pages, what: "the file is cut off before it" });

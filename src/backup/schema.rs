@@ -74,7 +74,7 @@ pub(super) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
         let (main, sub) = (i64::from_be_bytes(*main), i64::from_be_bytes(*sub));
         Some((main, u32::try_from(sub).ok()?, deleted)).filter(|_| (1..i64::MAX).contains(&main))
     };
-    parse().ok_or(Error::Content("a key of its history is no revision"))
+    parse().ok_or(Error::Content("a key in its history is not a valid revision"))
 }
 
 /// Decodes a change of a key. None for a row that only marks a revision, as `etcdutl snapshot
@@ -178,7 +178,7 @@ fn copy(bytes: &Bytes) -> Bytes {
 
 fn text(name: &[u8]) -> Result<String, Error> {
     let text = std::str::from_utf8(name).map(str::to_owned);
-    text.map_err(|_| Error::Content("the name of a user or role is no text"))
+    text.map_err(|_| Error::Content("the name of a user or role is not valid UTF-8"))
 }
 
 /// The entries of the bucket `meta`, which describe the file, in order.

@@ -175,7 +175,7 @@ fn backup_of_etcd_is_imported() {
 }
 
 #[test]
-fn a_file_of_a_cluster_whose_revision_was_bumped_is_read() {
+fn backup_with_bumped_revision_is_imported() {
     let content = Content::check(BUMPED).expect("a sound file");
     assert_eq!((content.revision, content.changes), (1004, 3));
     let store = imported(BUMPED).expect("a store");
@@ -217,7 +217,7 @@ fn last_row_has_the_revision_after_deletions() {
 }
 
 #[test]
-fn permissions_on_one_range_are_united() {
+fn permissions_on_one_range_are_merged() {
     use authpb::permission::Type::{Read, Readwrite, Write};
     for (kinds, united) in [
         ([Read, Write], PermissionKind::ReadWrite),
@@ -277,7 +277,7 @@ fn database_without_a_hash_is_read_and_its_structure_checked() {
 }
 
 #[test]
-fn compressed_file_is_named() {
+fn error_names_the_compression_format() {
     let formats: [(&[u8], &str); 3] =
         [(b"\x1f\x8b\x08", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip")];
     for ((magic, name), bytes) in formats.into_iter().zip([77, 512 + 32, 4096]) {
@@ -303,14 +303,15 @@ fn corrupt_file_with_valid_hash_does_not_panic() {
         for _ in 0..300 {
             let mut changed = file.to_vec();
             for _ in 0..=random() % 3 {
-                // Where pages begin is what they are made of.
+                // The start of a page holds its structure.
                 let page = random() % (changed.len() / PAGE_BYTES) * PAGE_BYTES;
                 let at = page + random() % if random() % 2 == 0 { 64 } else { PAGE_BYTES };
                 changed[at] = random() as u8;
             }
             let file = saved(changed);
             let sound = Content::check(&file[..]).is_ok();
-            // Whether its keys make a store is only seen with all of them in memory.
+            // Only an import, which has all keys in memory, can tell whether they form a valid
+            // store.
             assert!(sound || imported(&file).is_err(), "what cannot be restored is found");
         }
     }

@@ -4,7 +4,7 @@
 //! page of each level is in memory.
 //!
 //! bbolt panics when it rebalances below a branch with a single child. So a full branch passes its
-//! last child on to the next one, which has two from its beginning.
+//! last child on to the next one, which thus starts with two.
 
 use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,

@@ -21,18 +21,19 @@ pub(crate) struct Offer {
     /// etcd's id of the member.
     pub(crate) member_id: u64,
     pub(crate) last: Position,
-    /// It is a voter, and knows that to be committed. So the best of the others waits for it.
+    /// The member is a voter, and knows that its membership is committed. So the best of the other
+    /// members waits for its offer.
     pub(crate) is_candidate: bool,
 }
 
-/// Whose turn it is.
+/// Which member imports its copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Turn<'a> {
     /// These voters have made no offer.
     Missing(Vec<&'a Member>),
     /// Another member imports its copy.
     Other,
-    /// This member does.
+    /// This member imports its copy.
     Own,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Outcome {
     pub(crate) members: Vec<Successor>,
 }
 
-/// The member that takes the place of one of etcd.
+/// The member that replaces an etcd member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Successor {
     pub(crate) etcd_id: u64,
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn majority_is_not_enough() {
+    fn import_needs_offers_from_all_voters() {
         let voters = voters(&[1, 2, 3]);
         let of_another_cluster = Offer { cluster_id: 8, ..offer(3, 2, 1) };
         let turn = offer(1, 2, 9).turn(&voters, &[offer(2, 2, 8), of_another_cluster]);

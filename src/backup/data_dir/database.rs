@@ -33,7 +33,7 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     let rows = |name: &str| rows(&reader, buckets.get(name.as_bytes()));
     let mut summary = Summary::default();
     if let Some(index) = rows(schema::META)?.get(schema::APPLIED.as_bytes()) {
-        let index = index.first_chunk().ok_or(Error::Content("its index is no number"))?;
+        let index = index.first_chunk().ok_or(Error::Content("its index is malformed"))?;
         summary.applied = u64::from_be_bytes(*index);
     }
     for json in rows(schema::MEMBERS)?.values() {
@@ -68,7 +68,7 @@ fn rows<S: Source>(
 /// How much of etcd's history an import keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum History {
-    /// All since etcd's last compaction.
+    /// All history since etcd's last compaction.
     Kept,
     /// Only the present state of each key.
     Compacted,

@@ -1,4 +1,4 @@
-//! etcd's membership: that of the database, changed by the entries that it lacks.
+//! etcd's membership: the one in the database, updated by the log entries that the database lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +50,9 @@ impl Membership {
     ) -> Result<Vec<Member>, &'static str> {
         let in_snapshot: BTreeSet<u64> =
             snapshot.voters.iter().chain(&snapshot.learners).copied().collect();
-        // Up to 3.5 the database is not etcd's authority, and may keep the members of the cluster
-        // from whose backup it was restored. A restore always writes a snapshot.
+        // Up to 3.5 etcd's database is not authoritative for the membership, and may keep the
+        // members of the cluster from whose backup it was restored. A restore always writes a
+        // snapshot.
         if !in_snapshot.is_empty() {
             self.members.retain(|id, _| in_snapshot.contains(id) || log.added.contains(id));
         }

@@ -34,7 +34,7 @@ pub(super) struct HardState {
     pub(super) commit: u64,
 }
 
-/// The note in the log that a snapshot was made or received.
+/// The log record for a snapshot that was saved or received.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct SnapshotMark {
     #[prost(uint64, tag = "1")]
@@ -69,7 +69,7 @@ impl Entry {
         const CONF_CHANGE: i32 = 1;
         let data = || self.data.clone();
         match self.kind {
-            // Nothing marks a request of the v2 API but that it is none of v3.
+            // A v2 request can only be recognised by not being a v3 request.
             NORMAL => Request::decode(data())
                 .map(|request| Payload::Request(request.into()))
                 .or_else(|_| V2Request::decode(data()).map(Payload::V2))

@@ -213,7 +213,7 @@ impl DataDir {
     }
 }
 
-/// Shares the lock that a running etcd holds alone.
+/// Takes a shared lock on the file that a running etcd locks exclusively.
 fn lock(database: &Path) -> Result<File, Error> {
     let file = File::open(database).map_err(Error::io(database))?;
     match file.try_lock_shared() {
@@ -236,7 +236,7 @@ fn open_database(path: &Path) -> Result<(OnDisk, database::Summary), Error> {
     Ok((file, summary))
 }
 
-/// Like etcd, this passes over damaged files. Without a snapshot, the log begins at index 0.
+/// Like etcd, this skips damaged files. Without a snapshot, the log begins at index 0.
 fn newest_snapshot(directory: &Path) -> Result<SnapshotMeta, Error> {
     let mut names = file_names(directory)?;
     names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "snap"));

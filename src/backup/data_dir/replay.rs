@@ -57,7 +57,7 @@ impl Replay {
             Err(kv::Error::Compacted) if is_txn && self.history == History::Compacted => {
                 Err("it reads history that is not imported")
             }
-            // Any other rejection is etcd's too.
+            // etcd rejected the request too in all other cases.
             Ok(_) | Err(_) => Ok(()),
         }
     }

@@ -34,7 +34,7 @@ pub(super) struct Log {
     pub(super) last: Position,
     /// The entries that the database lacks, committed or not.
     pub(super) tail: Vec<Entry>,
-    /// The members that the entries which were read add.
+    /// The members added by the entries that were read.
     pub(super) added: BTreeSet<u64>,
 }
 
@@ -145,7 +145,7 @@ fn read_records(
     segments: &[Segment],
     mut visit: impl FnMut(Record) -> Result<(), &'static str>,
 ) -> Result<(), Error> {
-    // Each segment begins with the checksum of the one before, so a missing segment shows.
+    // Each segment begins with the checksum of the one before, so a missing segment is detected.
     let mut crc = None;
     for (number, Segment { path, .. }) in segments.iter().enumerate() {
         let damaged = |what| Error::Damaged { path: path.clone(), what };
