@@ -13,7 +13,7 @@ const FROM_SNAPSHOT: &str = "ETCD_START_FROM_SNAPSHOT";
 const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 const VOLUME: &str = "/bitnami/etcd";
 
-/// Those that begin like etcd's own.
+/// Bitnami's variables that have the same prefix as etcd's own.
 pub(super) const VARIABLES: [&str; 3] = [PASSWORD, PASSWORD_FILE, FROM_SNAPSHOT];
 
 pub(super) fn translate(translation: &mut Translation, environment: &Environment) {

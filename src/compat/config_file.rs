@@ -73,7 +73,7 @@ fn tls_flag(section: &str, key: &str) -> Option<Flag> {
     flags::find(if section == CLIENT_SECTION { client } else { peer })
 }
 
-/// The entries of a mapping. As in Go's decoder, keys take any letter case.
+/// The entries of a mapping. As in Go's decoder, keys are case-insensitive.
 fn entries<'y>(mapping: &'y Yaml, what: &str) -> Result<Vec<(String, &'y Yaml)>, String> {
     let entry = |(key, value): (&Yaml, _)| Some((key.as_str()?.to_ascii_lowercase(), value));
     let entries = match mapping {
@@ -91,7 +91,7 @@ fn as_text(flag: Flag, value: &Yaml) -> Option<String> {
         Yaml::Boolean(on) => on.to_string(),
         Yaml::Integer(ns) if matches!(flag.treatment, Treatment::Duration(_)) => format!("{ns}ns"),
         Yaml::Integer(number) => number.to_string(),
-        // etcd reads YAML 1.1, which has more words for a switch.
+        // etcd reads YAML 1.1, which has more spellings of booleans.
         Yaml::String(word) if !flag.takes_value => match word.to_ascii_lowercase().as_str() {
             "y" | "yes" | "on" => "true".to_owned(),
             "n" | "no" | "off" => "false".to_owned(),

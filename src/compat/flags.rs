@@ -1,8 +1,8 @@
-//! The table of all flags of etcd 3.4 to 3.6, and what becomes of each.
+//! The table of all flags of etcd 3.4 to 3.6, and how each is treated.
 
 use std::fmt;
 
-/// etcd 3.6 dropped this from the names of many flags. Either name is accepted.
+/// etcd 3.6 dropped this prefix from the names of many flags. Either name is accepted.
 const EXPERIMENTAL: &str = "experimental-";
 
 /// Flags that are treated alike.

@@ -1,4 +1,4 @@
-//! Translates the flags that say who this member is, where its data is, and who the others are.
+//! Translates the flags for this member's identity, its data directory, and the other members.
 
 use std::path::Path;
 

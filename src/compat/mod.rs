@@ -1,6 +1,6 @@
 //! The launcher: translates etcd's flags, `ETCD_*` variables and configuration file to `RAFT_*`.
 //!
-//! `input` collects the settings with etcd's precedence. `flags` says what becomes of each: it is
+//! `input` collects the settings with etcd's precedence. `flags` says how each is treated: it is
 //! translated, ignored with a line in the log, or refused. `members` and `ports` translate those
 //! that depend on each other. The result is read like any environment, so the launcher can do
 //! nothing that variables cannot, and it contacts no other member.
@@ -41,9 +41,9 @@ pub enum Launch {
     Run(Box<Config>),
     /// The equivalent variables.
     PrintEnv {
-        /// One `NAME=value` a line.
+        /// One `NAME=value` per line.
         variables: String,
-        /// What the log would warn of.
+        /// The warnings that the node would log.
         warnings: Vec<String>,
     },
     /// This help text.

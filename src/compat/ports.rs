@@ -59,13 +59,13 @@ fn client_tls(translation: &mut Translation) {
         let reason = "it needs --trusted-ca-file; the system's CAs are not used for clients";
         translation.refuse("client-cert-auth", reason);
     }
-    // Without a CA these are errors of the node: a restriction is never dropped.
+    // Without a CA the node rejects these settings: a restriction is never dropped.
     translation.copy("client-crl-file", "RAFT_TLS_CRL_FILE");
     translation.copy("client-cert-allowed-cn", "RAFT_TLS_ALLOWED_CN");
     translation.copy("client-cert-allowed-hostname", "RAFT_TLS_ALLOWED_HOSTNAMES");
 }
 
-/// Chooses among the URLs to `listen` at the one that serves the `advertised` one.
+/// Chooses the `listen` URL that serves the `advertised` one.
 pub(super) fn translate_peers(translation: &mut Translation, listen: &[Url], advertised: &Url) {
     let distance = |url: &&Url| {
         let is_elsewhere = url.is_loopback() != advertised.is_loopback();
@@ -95,6 +95,6 @@ fn peer_tls(translation: &mut Translation) {
     translation.copy("peer-crl-file", "RAFT_PEER_TLS_CRL_FILE");
     translation.copy("peer-cert-allowed-cn", "RAFT_PEER_TLS_ALLOWED_CN");
     translation.copy("peer-cert-allowed-hostname", "RAFT_PEER_TLS_ALLOWED_HOSTNAMES");
-    // With a CA, members need certificates whatever this says. So they do in etcd.
+    // With a CA, members need certificates regardless of this flag, as in etcd.
     translation.is_on("peer-client-cert-auth");
 }

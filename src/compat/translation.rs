@@ -52,7 +52,7 @@ impl Translation {
         self.parse(flag, switch).unwrap_or(false)
     }
 
-    /// Does not count as reading it.
+    /// Whether `flag` is set. Does not mark it as read.
     pub(super) fn has(&self, flag: &str) -> bool {
         self.settings.contains_key(flag)
     }
@@ -215,7 +215,7 @@ fn host(origin: &str) -> &str {
     with_port.map_or(address, |(host, _)| host)
 }
 
-/// The words of Go's `strconv.ParseBool`.
+/// Accepts the same words as Go's `strconv.ParseBool`.
 fn switch(value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Ok(true),
