@@ -162,10 +162,9 @@ fn writer<D: Disk>(disk: &D) -> Option<Identity> {
     of_log.chain(of_snapshots).next()
 }
 
-/// Whether the directory has data that a member could miss: a snapshot, or more of a log than the
-/// entry with which the first leader begins. A snapshot at index 1 is the backup with which a
-/// cluster begins, and does not count. Takes no lock. An unreadable file counts as data, and
-/// [`open`] reports it.
+/// Whether the directory has data worth keeping: a snapshot, or log entries beyond the first
+/// leader's initial entry. A snapshot at index 1 is the backup with which a cluster begins, and
+/// does not count. Takes no lock. An unreadable file counts as data, and [`open`] reports it.
 pub fn has_data<D: Disk>(disk: &D) -> bool {
     let Ok(names) = disk.list() else { return true };
     names.iter().any(|name| match segment::parse_name(name) {
@@ -192,8 +191,8 @@ fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
 /// files in it stay.
 ///
 /// The new id is recorded first. Then the files that identify the owner are removed, and then the
-/// data. If this is interrupted, the next start finds an empty directory, a damaged one, or a true
-/// beginning of the log, which does no harm (see `raft::rejoin`).
+/// data. If this is interrupted, the next start finds an empty directory, a damaged one, or a valid
+/// prefix of the log, which is harmless (see `raft::rejoin`).
 pub fn begin_again<D: Disk>(disk: &D, own: DirectoryId, rejoined: Rejoined) -> Result<(), Error> {
     let directory = || disk.path("");
     let lock = disk.lock(LOCK).context("lock", || disk.path(LOCK))?;

@@ -33,7 +33,7 @@ pub enum Access {
     Create,
 }
 
-/// One directory. Clones are the same directory.
+/// One directory. Clones refer to the same directory.
 pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
@@ -63,7 +63,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
 
 /// One open file.
 pub trait DiskFile: Send + 'static {
-    /// Reads at `offset_bytes` until `buffer` is full or the file ends; returns how much.
+    /// Reads at `offset_bytes` until `buffer` is full or the file ends; returns the number of bytes
+    /// read.
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset_bytes`, extending the file if it must.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
@@ -73,7 +74,7 @@ pub trait DiskFile: Send + 'static {
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()>;
     /// Makes everything written so far, and the length, durable.
     fn sync_data(&self) -> io::Result<()>;
-    /// The length now.
+    /// The current length.
     fn len_bytes(&self) -> io::Result<u64>;
 }
 

@@ -31,7 +31,7 @@ pub enum Error {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Bytes that were durable are not what was written. Never repaired, never served.
+    /// Durable bytes differ from what was written. They are never repaired or served.
     #[error("{} is damaged at byte {offset_bytes}: {what}", path.display())]
     Corrupt {
         /// The damaged file.

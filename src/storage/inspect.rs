@@ -145,7 +145,7 @@ impl DirectoryReport {
         for snapshot in &mut self.snapshots {
             snapshot.needed = snapshot.name == base;
         }
-        // The next segment says where a full one ends. Nothing is read behind that.
+        // The next segment records where a full one ends. Nothing is read beyond that.
         for at in 1..self.segments.len() {
             let end_bytes = self.segments[at].previous_end_bytes;
             let full = &mut self.segments[at - 1];

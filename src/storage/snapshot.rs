@@ -33,16 +33,17 @@ const MAGIC: [u8; 4] = *b"RSNP";
 const VERSION: u16 = 1;
 /// Checksum, magic, version, length: the same in every version.
 const PREFIX_BYTES: usize = 16;
-/// Before the meta.
+/// The length of the fixed part of the header, before the snapshot's metadata.
 const FIXED_BYTES: usize = 32;
 const HEADER_BYTES_MAX: usize = 1 << 20;
 /// Length and checksum before a chunk's bytes.
 const CHUNK_HEAD_BYTES: usize = 8;
-/// After the head of the chunk of length 0 that ends the file: chunk count and content bytes.
+/// The length of the footer (chunk count and content bytes), which follows the head of the final,
+/// empty chunk.
 const FOOTER_BYTES: usize = 16;
 /// Bytes written between two syncs. A sync of the log waits for everything that is being flushed,
-/// so this must be small: with 8 MiB, one write in a hundred took three times as long while a
-/// snapshot was written.
+/// so this must be small: with 8 MiB, one write in a hundred took three times as long during a
+/// snapshot.
 const SYNC_BYTES: u64 = 256 << 10;
 /// A snapshot is abandoned when less space is free, since the log needs it.
 const LEFT_BYTES: u64 = 4 << 20;
@@ -56,7 +57,8 @@ pub struct SnapshotInfo {
     pub bytes: u64,
 }
 
-/// The snapshots in a data directory. Clones are the same store; any thread may write or read one.
+/// The snapshots in a data directory. Clones share the store; any thread may write or read a
+/// snapshot.
 pub struct SnapshotStore<D: Disk> {
     shared: Arc<Shared<D>>,
 }

@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// Why a data directory must not be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceReason {
-    /// It took the place of a lost directory, and holds nothing of clients.
+    /// It replaced a lost directory, and holds no client data.
     Emptied,
     /// It lacks entries that its member acknowledged.
     RolledBack,

@@ -16,7 +16,7 @@ use super::small_file;
 
 pub(crate) const FILE: &str = "new-cluster";
 const FILE_BYTES_MAX: usize = 4096;
-/// The latest clusters that are remembered as left.
+/// Maximum number of former clusters that are remembered.
 const LEFT_MAX: usize = 64;
 
 /// A cluster that one member formed with the data of another cluster.

@@ -1,5 +1,5 @@
 //! Small text files with one number each, for decisions at the start. They hold no data, so a
-//! damaged one is no reason to rebuild a member: it reads as the cautious value.
+//! damaged one is no reason to rebuild a member: it reads as the conservative value.
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
@@ -47,7 +47,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn a_damaged_number_reads_as_the_cautious_value() {
+    fn damaged_number_reads_as_the_conservative_value() {
         let disk = SimDisk::new(1);
         for (file, cautious) in [(ORIGIN, 0), (FORCE_REFUSALS, 1)] {
             assert_eq!(file.read(&disk).expect("reads"), 0);

@@ -30,7 +30,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 /// The directory of each peer.
 pub type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
 
-/// The terms on which a member rejoins its cluster after it lost its data directory.
+/// The cluster and the term with which a member rejoins after it lost its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejoined {
     /// The cluster.
@@ -44,7 +44,7 @@ pub struct Rejoined {
 pub struct DirectoriesFile {
     /// The id of this directory.
     pub own: DirectoryId,
-    /// How the member began again, if it lost an earlier directory.
+    /// How the member rejoined, if it lost an earlier directory.
     pub rejoined: Option<Rejoined>,
     /// The directory of each peer as of the first contact.
     pub recorded: DirectoryIds,
@@ -71,7 +71,7 @@ impl<D: Disk> PeerDirectories<D> {
         Self::create(disk, fresh, None)
     }
 
-    /// Records that the member begins again in this directory. Durable when this returns.
+    /// Records that the member rejoins with this directory. Durable when this returns.
     pub(crate) fn begin_again(
         disk: &D,
         own: DirectoryId,
@@ -98,7 +98,7 @@ impl<D: Disk> PeerDirectories<D> {
         self.content.own
     }
 
-    /// How the member began again, if it lost an earlier directory.
+    /// How the member rejoined, if it lost an earlier directory.
     pub fn rejoined(&self) -> Option<Rejoined> {
         self.content.rejoined
     }
@@ -187,7 +187,7 @@ pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
     read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
 }
 
-/// How the member began again in this directory, if it lost an earlier one.
+/// How the member rejoined with this directory, if it lost an earlier one.
 pub fn rejoined<D: Disk>(disk: &D) -> Result<Option<Rejoined>, Error> {
     Ok(read(disk)?.and_then(|content| content.rejoined))
 }

@@ -10,7 +10,8 @@ use crate::testpoints::mutate;
 use super::small_file;
 
 pub(crate) const FILE: &str = "restarts";
-/// The file in directories of commit 392f18e. Its numbers are in the log, so they stay used.
+/// The file's name in directories written by commit 392f18e. Its numbers are in the log, so they
+/// must not be reused.
 pub(crate) const FORMER_FILE: &str = "openings";
 const FILE_BYTES_MAX: usize = 256;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::rng::Rng;
 
-/// Written whole or not at all.
+/// The unit that is written atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 
 /// The fault of a sector's next sync.
@@ -23,8 +23,8 @@ pub(super) struct Inode {
     pub content: Vec<u8>,
     /// The content that survives any power cut.
     pub durable: Vec<u8>,
-    /// The sectors that differ, or may, with every content they had since the last sync: any of
-    /// them may have reached the platters.
+    /// The sectors that may differ from the disk, each with all of its versions since the last
+    /// sync: any of them may have reached the disk.
     dirty: BTreeMap<u64, Vec<Vec<u8>>>,
     lies: BTreeMap<u64, Lie>,
     /// Open handles.

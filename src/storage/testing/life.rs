@@ -20,7 +20,7 @@ pub struct Life {
     /// The sizes of its log.
     pub options: Options,
     dir: Option<DataDir<SimDisk>>,
-    /// Made on "another thread", not yet handed over.
+    /// A job that stands for the preallocation thread, and is not yet handed over.
     job: Option<SpareJob<SimDisk>>,
     spare: Option<SpareSegment<SimDisk>>,
     pub(in crate::storage) history: Vec<Model>,
@@ -99,7 +99,7 @@ impl Life {
         }
     }
 
-    /// Makes everything durable that was appended.
+    /// Makes all appends durable.
     pub fn sync(&mut self) -> Result<(), Error> {
         self.dir().wal.sync()?;
         self.floor = self.history.len() - 1;
@@ -112,7 +112,7 @@ impl Life {
         self.append_entries(count, 1200)
     }
 
-    /// A group larger than any segment made ahead.
+    /// Appends a group that is larger than any preallocated segment.
     fn append_much(&mut self) -> Result<(), Error> {
         self.append_entries(6, 6000)
     }

@@ -47,7 +47,7 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
         removed_upto: 6,
         addresses: [(node(1), "one:5001".to_owned()), (node(9), String::new())].into(),
         attributes: [(node(1), said("one", "one:2379")), (node(9), said("", ""))].into(),
-        // With and without, since the two are encoded differently.
+        // Both with and without directories, since the two are encoded differently.
         directories: (index % 2 == 1)
             .then_some((node(2), DirectoryId(u64::MAX)))
             .into_iter()

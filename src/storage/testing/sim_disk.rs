@@ -23,16 +23,16 @@ pub enum Fault {
     Fail(io::ErrorKind),
     /// The power fails during the operation. Nothing works until [`SimDisk::power_cut`].
     PowerCut,
-    /// A write that is acknowledged and never reaches the platters.
+    /// A write that is acknowledged and never reaches the disk.
     LoseWrite,
     /// A write that lands some sectors further on.
     MisdirectWrite {
-        /// How far.
+        /// The offset, in sectors.
         sectors: u64,
     },
 }
 
-/// A simulated directory. Clones are the same one.
+/// A simulated directory. Clones share it.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -109,12 +109,12 @@ impl SimDisk {
         self.state().reads
     }
 
-    /// Lets `fault` happen at the operation of that number.
+    /// Injects `fault` at the operation with this number.
     pub fn fault_at(&self, operation: u64, fault: Fault) {
         self.state().faults.insert(operation, fault);
     }
 
-    /// Lets the read of that number fail.
+    /// Makes the read with this number fail.
     pub fn fail_read_at(&self, read: u64, kind: io::ErrorKind) {
         self.state().read_faults.insert(read, kind);
     }
@@ -183,7 +183,7 @@ impl SimDisk {
     /// Flips a bit, durably.
     pub fn flip_bit(&self, name: &str, bit: usize) {
         self.rot(name, |content| {
-            // What was never synced may not be on the platters at all.
+            // Unsynced data may not be on the disk at all.
             if let Some(byte) = content.get_mut(bit / 8) {
                 *byte ^= 1 << (bit % 8);
             }

@@ -265,7 +265,7 @@ fn gap_before_a_blank_segment_is_detected() {
     let last = newest(&disk);
     let blank = disk.fork();
     blank.rot(&last, |content| content[..512].fill(0));
-    // What is left of the segment proves that its beginning was durable.
+    // The rest of the segment proves that its beginning was durable.
     assert_corrupt(&blank, &last, "more was durable");
 }
 

@@ -126,7 +126,7 @@ fn recording_a_peer_is_retried_after_disk_full() {
     disk.set_capacity(Some(disk.used_bytes()));
     let error = directories.verify(&member(20)).unwrap_err();
     assert!(error.is_full(), "{error}");
-    // Nothing is known of it yet.
+    // The peer is not recorded yet.
     disk.set_capacity(None);
     assert_eq!(directories.verify(&member(21)).unwrap(), ClaimCheck::Current);
     assert_eq!(directories.verify(&member(20)).unwrap(), ClaimCheck::Other);

@@ -1,4 +1,4 @@
-//! An inspection finds the same in a directory as a start does.
+//! Inspection and startup find the same content and damage in a directory.
 
 use super::model::*;
 use crate::storage::inspect::{self, DirectoryReport};
@@ -87,7 +87,7 @@ fn a_missing_file_is_named() {
     }
 }
 
-/// As while the member runs, and as after a crash.
+/// A torn write is normal while the member runs, and after a crash.
 #[test]
 fn torn_write_is_not_damage() {
     let disk = SimDisk::new(1);

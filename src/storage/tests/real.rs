@@ -72,7 +72,7 @@ fn a_directory_in_use_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (data, _) = recover(&disk, small()).unwrap();
-    // A part is enough to hold it.
+    // One part of the open directory is enough to keep it locked.
     let snapshots = data.snapshots.clone();
     drop(data);
     let error = open(&disk, small()).err().unwrap();

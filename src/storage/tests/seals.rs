@@ -1,4 +1,4 @@
-//! The loss of the newest segments is damage, and a crash while a segment begins is none.
+//! Losing the newest segments is damage; a crash during a segment switch is not.
 
 use super::model::*;
 use crate::storage::testing::{Fault, SimDisk};

@@ -67,7 +67,7 @@ pub(crate) enum HeaderBytes {
     Valid(Header),
     /// A header with a good checksum, of a later version.
     Future(u16),
-    /// Neither.
+    /// Neither blank nor valid.
     Damaged,
 }
 
@@ -114,7 +114,7 @@ impl Header {
         bytes
     }
 
-    /// The body with its padding, as it lies on the disk.
+    /// The length of the body on disk, with its padding.
     pub(super) fn stored_bytes(&self) -> u64 {
         (self.body_bytes as usize).next_multiple_of(ALIGN_BYTES) as u64
     }
@@ -152,7 +152,7 @@ pub(super) fn open_body(header: &Header, stored: &[u8]) -> Body {
     if torn { Body::Torn } else { Body::Damaged }
 }
 
-/// Finishes the group in `buffer`, which holds room for the header and then the body: pads it,
+/// Finishes the group in `buffer`, which holds space for the header and then the body: pads it,
 /// leaves no sector blank, and fills in the header. Returns the link for the next group.
 pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u32 {
     let body_bytes = buffer.len() - HEADER_BYTES;

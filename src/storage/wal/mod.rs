@@ -1,8 +1,8 @@
 //! The write-ahead log: term, vote, entries and configurations, in the order in which they changed.
 //!
-//! One [`append`](Wal::append) is one group of records and one write; [`sync`](Wal::sync) makes
-//! all appends before it durable (group commit). Segments are blank files that are made in advance.
-//! When one is full the next is begun, and those that a snapshot covers are recycled
+//! One [`append`](Wal::append) is one group of records and one write; [`sync`](Wal::sync) makes all
+//! appends before it durable (group commit). Segments are preallocated, zeroed files. When one is
+//! full the next is begun, and those that a snapshot covers are recycled
 //! ([`release`](Wal::release)). `docs/wal.md` describes the format and its guarantees.
 //!
 //! On a full disk the log continues in a file that is kept for that, the *reserve*, so deletions,
@@ -72,7 +72,8 @@ pub(super) struct Active<D: Disk> {
     pub marked_bytes: u64,
     /// The end of the last group that holds more than such a marker.
     pub content_bytes: u64,
-    /// Syncs of this process. None if the segment was begun before its start.
+    /// The number of syncs by this process. None if the segment was begun before the process
+    /// started.
     pub syncs: Option<u64>,
     /// The segment before, until the first sync of this one.
     pub predecessor: Option<Unsealed<D>>,
@@ -105,11 +106,11 @@ pub(super) struct SpareSegments<D: Disk> {
     pub awaited: Option<SpareKind>,
     /// Which is made first, if both are missing.
     pub preferred: SpareKind,
-    /// How the next segment becomes blank.
+    /// How the next segment is zeroed.
     pub zeros: Zeros,
     /// Files of segment length to be zeroed again.
     pub recyclable: Vec<String>,
-    /// For names.
+    /// A counter for file names.
     pub counter: u64,
 }
 
@@ -164,7 +165,7 @@ impl<D: Disk> Wal<D> {
         self.guarded(|wal| wal.append_group(hard_state, snapshot, entries))
     }
 
-    /// Makes everything appended durable. Does nothing if it is.
+    /// Makes everything appended durable. Does nothing if it is durable already.
     pub fn sync(&mut self) -> Result<(), Error> {
         self.guarded(|wal| {
             wal.sync_active()?;
@@ -228,9 +229,9 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// The work of making the next segment or the reserve, if it is needed and not under way. To be
-    /// run on another thread and answered by [`add_spare`](Self::add_spare) or
-    /// [`spare_failed`](Self::spare_failed). Without it an append makes a small segment itself.
+    /// The job that creates the next segment or the reserve, if one is needed and none is in
+    /// progress. To be run on another thread and completed by [`add_spare`](Self::add_spare) or
+    /// [`spare_failed`](Self::spare_failed). Without it, an append creates a small segment itself.
     pub fn spare_job(&mut self) -> Option<SpareJob<D>> {
         let spares = &self.spares;
         if spares.awaited.is_some() || self.poisoned {
@@ -313,8 +314,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Runs `work`, unless something failed before. After a failure nothing runs any more, except
-    /// after one that comes before anything is written.
+    /// Runs `work` unless the log is poisoned. Any failure poisons it, except one that occurs
+    /// before anything is written.
     pub(super) fn guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<T, Error>,
@@ -364,7 +365,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// The rules of §5.1 that a caller must not break, and a commit that does not go back.
+    /// Enforces the rules of §5.1 on the caller, and keeps the commit index from decreasing.
     fn checked_hard_state(&self, next: HardState) -> HardState {
         let before = self.state.hard_state;
         assert!(next.term >= before.term, "the term never goes back");
@@ -505,7 +506,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Keeps some of `files` as raw material for spares and removes the others, durably.
+/// Keeps some of `files` for reuse as spares and removes the others, durably.
 pub(super) fn recycle_files<D: Disk>(
     disk: &D,
     options: &Options,
@@ -522,8 +523,8 @@ pub(super) fn recycle_files<D: Disk>(
             disk.remove(&name).context("remove", || disk.path(&name))?;
         }
     }
-    // Before a recycled file is zeroed its new name is durable: a segment's name never comes back
-    // over bytes that are not a segment's.
+    // The new name of a recycled file must be durable before it is zeroed, so that a crash never
+    // leaves a segment's name on other content.
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 

@@ -8,7 +8,7 @@ const RESERVE_URGENT_SEGMENTS: u64 = 4;
 /// Sizes of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The length of a segment made in advance. A multiple of 512.
+    /// The length of a preallocated segment. A multiple of 512.
     pub segment_bytes: u64,
     /// The shortest segment made by an append: the first, and any that is needed before a spare is
     /// ready. Small, since the append waits for it. A multiple of 512.
@@ -33,7 +33,7 @@ impl Default for Options {
 
 impl Options {
     /// Sizes for a file system of `total_bytes`: a segment takes at most a sixteenth of it, since
-    /// several are there at a time, and only whole ones are given back.
+    /// several exist at a time, and only whole ones are freed.
     pub fn for_disk(total_bytes: u64) -> Self {
         let sizes = Self::default();
         let part_bytes = (total_bytes / 16).next_multiple_of(1 << 20);

@@ -1,7 +1,7 @@
 //! The records in a group: fixed widths, little endian, a kind in front.
 //!
 //! The frame around them has the checksums, which were verified before. So bytes that cannot be
-//! decoded are as they were written: an unknown layout, and no damage.
+//! decoded are as they were written: they have an unknown layout, and are not damaged.
 
 use std::collections::BTreeSet;
 

@@ -148,7 +148,7 @@ impl<D: Disk> Recovery<D> {
                 let file_bytes = start.segment_bytes;
                 let full = Sealed { number, last: replay.state.last.index, file_bytes };
                 sealed.push_back(full);
-                // A crash came before the seal, or the release that wrote the segment wrote none.
+                // The seal is missing after a crash, or because an older release wrote the segment.
                 if !reader.is_sealed() && expected_end_bytes + SEAL_BYTES <= file_bytes {
                     unsealed.push(full);
                 }
@@ -186,7 +186,7 @@ impl<D: Disk> Recovery<D> {
         }
         mutate!(TailNotBlanked => let torn = false);
         if torn {
-            // An old group must never be read behind new ones.
+            // An old group must never be read after new ones.
             spare::blank(&file, end_bytes, file_bytes).context("zero", path)?;
         }
         let unsynced_from = self.marked_bytes;

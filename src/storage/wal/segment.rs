@@ -19,7 +19,7 @@ use super::record::{self, LogRecord};
 
 const NAME_PREFIX: &str = "wal-";
 const SPARE_PREFIX: &str = "spare-";
-/// The file that becomes a segment when there is no room for any other.
+/// The file that becomes a segment when the disk has no space for another.
 pub(crate) const RESERVE: &str = "reserve";
 /// The size of one read. Recovery needs no more memory, unless a group is larger.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -115,7 +115,8 @@ pub(crate) struct GroupReader<D: Disk> {
 }
 
 impl<D: Disk> GroupReader<D> {
-    /// Opens segment `number`, at its first group. Any previous link is taken for that one.
+    /// Opens segment `number`, at its first group. That group's link to its predecessor is not
+    /// checked.
     pub(crate) fn open(disk: &D, number: u64) -> Result<Self, Error> {
         let name = name(number);
         let path = || disk.path(&name);
@@ -251,7 +252,7 @@ impl<D: Disk> GroupReader<D> {
         Ok(Header::decode(bytes.try_into().expect("a header's length was asked for")))
     }
 
-    /// Exactly `bytes` bytes of the file, through the block.
+    /// Reads exactly `bytes` bytes of the file, through the block buffer.
     fn bytes_at(&mut self, at_bytes: u64, bytes: usize) -> Result<&[u8], Error> {
         let held = self.block_at_bytes..self.block_at_bytes + self.block.len() as u64;
         if at_bytes < held.start || at_bytes + bytes as u64 > held.end {

@@ -1,18 +1,18 @@
-//! Blank segments, made in advance on another thread than appends.
+//! Blank segments, preallocated on a separate thread so that appends do not wait.
 //!
 //! With a zeroed file, `fdatasync` writes the data only: no block is allocated, no length changes.
 //! The zeros also have a meaning: a blank sector inside a group proves that a write was torn (see
 //! `frame`). So a recycled file is zeroed completely and synced before it is used again.
 //!
-//! Where each sync has much data, a change of the file's block map costs it less than a second
-//! write of every byte. Then the zeros are only allocated ([`Zeros`]).
+//! With large syncs, updating the file's block map is cheaper than writing every byte twice. Then
+//! the zeros are only allocated ([`Zeros`]).
 
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error, is_full};
 use crate::testpoints::{Mark, mark, mutate};
 
-/// One write of zeros. Linux caches a file in pieces as large as the writes that made them, and
-/// every later write and sync walks through all blocks of its piece.
+/// The size of one write of zeros. Linux caches a file in pieces as large as the writes that made
+/// them, and every later write and sync walks through all blocks of its piece.
 const STEP_BYTES: u64 = 32 << 10;
 /// Zeros written between two syncs: a sync of the log may have to wait for them.
 const SYNC_BYTES: u64 = 512 << 10;
@@ -25,7 +25,7 @@ pub struct SpareSegment<D: Disk> {
     pub(crate) bytes: u64,
 }
 
-/// How a file becomes blank.
+/// How a file is zeroed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeros {
     /// They are written, so that a sync of the log writes nothing but its data.
@@ -45,7 +45,7 @@ pub struct SpareJob<D: Disk> {
     pub(crate) zeros: Zeros,
     /// Free space that must remain.
     pub(crate) left_bytes: u64,
-    /// The last full segment. Only a start reads it, so the spare takes its place in the system's
+    /// The last full segment. It is read only at startup, so the spare takes its place in the page
     /// cache, which would otherwise grow with the log.
     pub(crate) sealed: Option<String>,
 }
@@ -92,7 +92,7 @@ impl<D: Disk> SpareJob<D> {
             Zeros::Allocated => allocate(&file, bytes),
         };
         if let Err(error) = zeroed.context("zero", path) {
-            // Gives the space back; the error that matters is the first.
+            // Frees the space. Only the first error is reported.
             disk.remove(&name).ok();
             return Err(error);
         }
@@ -100,7 +100,8 @@ impl<D: Disk> SpareJob<D> {
     }
 }
 
-/// Makes the first `bytes` of `file` zero, durably. Writes them only if the file system must.
+/// Makes the first `bytes` of `file` zero, durably. Writes zeros only if the file system cannot
+/// allocate them.
 fn allocate(file: &impl DiskFile, bytes: u64) -> std::io::Result<()> {
     mark(Mark::SpareAllocated);
     match file.allocate_zeros(bytes) {
