@@ -82,7 +82,7 @@ impl Alarms {
     }
 }
 
-/// Whether the alarm leaves open which members have correct data.
+/// Whether the alarm leaves it unknown which members have correct data.
 fn stops_changes((alarm, automatic): (&Alarm, &bool)) -> bool {
     alarm.kind == AlarmKind::Corrupt && (!*automatic || alarm.member == 0)
 }

@@ -35,8 +35,8 @@ impl Store {
             || self.changes.get(self.next_at(self.compacted)).is_some()
     }
 
-    /// The physical part: examines up to `budget` changes, or else moves remaining versions
-    /// together. True if nothing is left to do now. Readers may still need some history, which is
+    /// The physical part: examines up to `budget` changes, or else defragments the remaining
+    /// versions. True if nothing is left to do now. Readers may still need some history, which is
     /// freed later.
     pub(super) fn compact_step(&mut self, budget: usize) -> bool {
         let before_bytes = self.size_in_use_bytes();

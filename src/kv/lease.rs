@@ -5,7 +5,7 @@
 //! them at one revision, in the order of their keys. The leader decides by its own clock when a
 //! lease expires, and proposes a command that contains its term and has no effect in a later one.
 //! It also regularly writes the remaining time of long leases to the log, so that a later leader
-//! does not start with the whole time.
+//! does not start with the full TTL.
 
 use std::ops::Bound;
 
@@ -134,7 +134,8 @@ pub(super) fn checkpoint(
     Ok(())
 }
 
-/// Rejects what a leader decided by its clock in an earlier term: another clock is valid now.
+/// Rejects a decision that a leader made by its clock in an earlier term: only the current leader's
+/// clock is valid.
 fn decided_in(decided: Option<u64>, term: u64) -> Result<(), Error> {
     let is_stale = decided.is_some_and(|decided| decided != term);
     mutate!(StaleExpiryTaken => let is_stale = false);

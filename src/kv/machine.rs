@@ -31,7 +31,7 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// The revision and the size of a store, readable without its lock. Clones show the same store.
+/// The revision and the size of a store, readable without its lock. Clones share the values.
 #[derive(Clone, Debug, Default)]
 pub struct StoreFigures(Arc<Figures>);
 
@@ -212,9 +212,9 @@ impl Machine {
         }
     }
 
-    /// Frees memory of compacted history, and looks at up to `budget` changes for that. Each of
-    /// them takes less than a microsecond, or a little more if it frees memory. True if nothing is
-    /// left to do now. Affects nothing but the use of memory.
+    /// Frees the memory of compacted history, examining up to `budget` changes. Each of them takes
+    /// less than a microsecond, or a little more if it frees memory. True if nothing is left to do
+    /// now. Affects nothing but the use of memory.
     pub fn compact_step(&mut self, budget: usize) -> bool {
         let is_done = self.store.compact_step(budget);
         self.figures.follow(&self.store);

@@ -192,8 +192,7 @@ impl Auth {
     }
 }
 
-/// Whether requests need an identity, readable without the store's lock. Clones are the same
-/// switch.
+/// Whether requests need an identity, readable without the store's lock. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct AuthSwitch(Arc<AtomicU64>);
 

@@ -77,7 +77,7 @@ impl Store {
     /// Raises the auth revision of a client to the current one, if `command` needs no permission
     /// for keys: as in etcd, a token from before the last change is enough then. The member that
     /// proposes the command calls this. When it is applied, every member still compares the
-    /// revisions. That cannot change, because members of earlier releases do it.
+    /// revisions. That comparison must stay, because members of earlier releases make it.
     pub fn renew_identity(&self, origin: &mut Origin, command: &Command) {
         let Origin::Client(identity) = origin else { return };
         let needs_no_keys = match command {

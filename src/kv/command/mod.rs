@@ -201,12 +201,12 @@ impl Command {
 }
 
 /// A transaction beyond the default limit has a kind of its own. Release 0.1.0 would reject it when
-/// it applies it, and diverge; before an unknown kind it halts instead.
+/// it applies it, and diverge; an unknown kind makes it halt instead.
 fn txn_kind(request: &TxnRequest) -> u8 {
     if txn_ops(request) <= TXN_OPS_MAX { 3 } else { 13 }
 }
 
-/// The lowest limit of operations that `request` passes.
+/// The lowest operation limit under which `request` is valid.
 fn txn_ops(request: &TxnRequest) -> usize {
     let inner = request.success.iter().chain(&request.failure).map(|op| match op {
         RequestOp::Txn(inner) => txn_ops(inner),
@@ -216,8 +216,8 @@ fn txn_ops(request: &TxnRequest) -> usize {
     own + inner.max().unwrap_or(0)
 }
 
-/// [`Command::size_hint`] for a transaction. A buffer that has to grow after a large value copies
-/// that, and ends up twice as large.
+/// [`Command::size_hint`] for a transaction. It avoids a reallocation after a large value, which
+/// would copy the value and double the buffer.
 fn txn_size_hint(request: &TxnRequest) -> usize {
     const NUMBERS_BYTES: usize = 32;
     let compares = request.compare.iter().map(|compare| {

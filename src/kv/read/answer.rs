@@ -61,7 +61,7 @@ impl Answer {
 #[error("the response was lost when a snapshot replaced the store")]
 pub struct AnswerLost;
 
-/// An answer of which not all keys are read.
+/// An answer whose keys are not all read yet.
 #[derive(Debug)]
 pub struct AnswerScan {
     outline: Outline,
@@ -87,7 +87,7 @@ impl AnswerScan {
         self.ranges.estimate()
     }
 
-    /// Whether [`Self::collect`] takes long, since it has to sort.
+    /// Whether [`Self::collect`] is slow because it has to sort.
     pub fn is_long_to_sort(&self) -> bool {
         self.ranges.are_long_to_sort()
     }

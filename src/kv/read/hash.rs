@@ -63,7 +63,8 @@ impl Hasher {
     }
 }
 
-/// A step ends after this many bytes, however few keys they were. It takes about a millisecond.
+/// A step ends after this many bytes, regardless of the number of keys. It takes about a
+/// millisecond.
 const STEP_BYTES: usize = 4 << 20;
 
 /// The fixed cost of hashing a version, expressed in bytes. Most versions are short.

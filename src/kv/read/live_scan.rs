@@ -20,7 +20,8 @@ use crate::kv::types::KeyValue;
 /// Maximum number of changes collected in one pass. Each takes 16 bytes.
 const GATHERED_MAX: usize = 1 << 20;
 
-/// A step ends after this many bytes, however few keys they were, since the caller copies them.
+/// A step ends after this many bytes, regardless of the number of keys, since the caller copies
+/// them.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Reads the existing keys of one revision in steps, ordered by their last change.

@@ -53,7 +53,7 @@ impl TxnScan {
         self.ranges.estimate()
     }
 
-    /// Whether [`Self::collect`] takes long, since it has to sort.
+    /// Whether [`Self::collect`] is slow because it has to sort.
     pub fn is_long_to_sort(&self) -> bool {
         self.ranges.are_long_to_sort()
     }

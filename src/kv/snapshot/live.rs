@@ -92,7 +92,7 @@ impl LiveSnapshot {
         }
     }
 
-    /// The next chunk, or none after the last. It is hardly longer than `bytes_max`, unless a
+    /// The next chunk, or none after the last. It exceeds `bytes_max` only slightly, unless a
     /// single key is larger.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         if let Some(head) = self.head.take() {

@@ -3,7 +3,7 @@
 //! A cursor pins a revision and exports the history up to it in chunks, while writes and
 //! compactions continue. The content depends on that state alone. It does not depend on the member,
 //! on the progress of physical compaction, or on later writes. So two members make the same
-//! snapshot of the same state, apart from the borders of the chunks.
+//! snapshot of the same state, apart from the chunk boundaries.
 //!
 //! A chunk has one byte for its kind, followed by:
 //!
@@ -89,7 +89,7 @@ impl SnapshotCursor {
         self.revision
     }
 
-    /// The next chunk, or none after the last. It is hardly longer than `bytes_max`, unless a
+    /// The next chunk, or none after the last. It exceeds `bytes_max` only slightly, unless a
     /// single version is larger.
     pub fn next_chunk(
         &mut self,

@@ -78,7 +78,8 @@ fn an_unknown_version_or_kind_is_an_error() {
     }
 }
 
-/// The bytes that are understood behind `start`, where a version, a kind or flags stand.
+/// The byte values that the decoder understands after `start`, at the position of a version, a kind
+/// or flags.
 fn understood(start: &[u8]) -> Vec<u8> {
     let is_understood = |next: &u8| {
         let command = Bytes::from([start, &[*next]].concat());
@@ -91,8 +92,8 @@ fn understood(start: &[u8]) -> Vec<u8> {
     (0..=u8::MAX).filter(is_understood).collect()
 }
 
-/// Members of the first release halt in front of every other command. A release that adds one must
-/// not write it before all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
+/// Members of the first release halt at any other command. A release that adds one must not write
+/// it before all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn the_first_release_understands_every_command() {
     // The exception is written only where an operator has raised the limit of operations.

@@ -232,7 +232,7 @@ fn stepwise_range_reads_one_revision() {
     let mut scan = RangeScan::new(everything(), node.machine.store()).unwrap();
     let mut steps = 0;
     while !scan.step(node.machine.store(), 700).unwrap() {
-        // Writes before and behind the scan's position, which an unpinned scan would see.
+        // Writes before and after the scan's position, which an unpinned scan would see.
         node.put("09999", "new");
         node.put(&format!("{:05}", 10_000 + steps), "new");
         node.delete(&format!("{:05}", 9_000 + steps), "");

@@ -360,7 +360,7 @@ fn an_inner_deletion_may_follow_an_earlier_inner_put() {
 
 #[test]
 fn huge_txn_is_validated_quickly() {
-    // 41 * 42 * 43 operations of three bytes each: what fits into one request.
+    // 41 * 42 * 43 operations of three bytes each: as many as fit into one request.
     let mut request = txn(Vec::new());
     for outer in 0..41_u32 {
         let mut middle = Vec::new();

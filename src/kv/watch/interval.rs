@@ -21,7 +21,7 @@ impl Interval {
         *self.start <= *key && ends_after(self.end.as_ref(), key)
     }
 
-    /// Those of `keys` that the interval contains. They have to be in order.
+    /// The subslice of `keys` that the interval contains. `keys` must be sorted.
     pub(super) fn part_of<'a, 'k>(&self, keys: &'a [&'k [u8]]) -> &'a [&'k [u8]] {
         let begin = keys.partition_point(|key| *self.start > **key);
         let len = keys[begin..].partition_point(|key| ends_after(self.end.as_ref(), key));

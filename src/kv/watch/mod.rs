@@ -197,7 +197,7 @@ impl ChangeReader {
     }
 
     /// A reader of the events of `keys` in revision `main`, which this one has not read yet. They
-    /// contain the previous state of the key if `prev_kv`. It pins them, also if the revision is
+    /// contain the previous state of the key if `prev_kv`. It pins them, even if the revision is
     /// compacted.
     ///
     /// # Errors
@@ -418,8 +418,8 @@ impl RevisionReader {
     }
 }
 
-/// The lowest revision whose history the events of revision `main` need. That is the one before it,
-/// for the previous values. If that is compacted, the events are without them.
+/// The lowest revision whose history the events of revision `main` need. That is the preceding
+/// revision, which has the previous values. If it is compacted, the events omit them.
 fn horizon(store: &Store, main: i64) -> Result<i64, Compacted> {
     let revision = store.compacted_revision();
     if main < revision { Err(Compacted { revision }) } else { Ok(revision.max(main - 1)) }

@@ -1,4 +1,4 @@
-//! The owners of one key or interval. Nearly all have one, which takes no memory of its own.
+//! The owners of one key or interval. Nearly all have one, which needs no allocation.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ pub(super) enum Owners<T> {
     Several(Box<Several<T>>),
 }
 
-/// In a box, so that a single owner takes two words.
+/// Boxed, so that a single owner takes two words.
 #[derive(Debug)]
 pub(super) struct Several<T>(BTreeSet<T>);
 
