@@ -33,8 +33,8 @@ pub struct Config {
     /// No more entries are sent to a follower while this many bytes of them are in flight.
     pub inflight_bytes_max: usize,
     /// Maximum bytes of entries that a leader accepts and has not applied. When there are none, any
-    /// proposal is accepted. Counting until the apply, not only until the commit, also slows
-    /// clients down when this member's disk or state machine is the bottleneck.
+    /// proposal is accepted. Counting until apply, not only until commit, also gives clients
+    /// backpressure when this member's disk or state machine is the bottleneck.
     pub uncommitted_bytes_max: usize,
     /// Maximum number of reads waiting for their index, here and on behalf of followers.
     pub reads_pending_max: usize,
@@ -44,8 +44,8 @@ pub struct Config {
     /// The addresses of the first members, as far as they are configured. A membership change adds
     /// them to the log.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Addresses of members that replace those in the log. Members named here or above have
-    /// standing, whether they are in the log or not.
+    /// Addresses of members that replace those in the log. Messages of members named here or in
+    /// `addresses` are accepted, whether they are in the log or not (see `standing`).
     pub address_overrides: BTreeMap<NodeId, String>,
     /// The seed of this node's random numbers.
     pub seed: u64,
@@ -77,8 +77,8 @@ pub struct Restored {
     pub entries: Vec<Entry>,
     /// The last entry that the state machine holds; at least `base.last.index`.
     pub applied: Index,
-    /// If the member lost an earlier data directory: the term in which it begins again, at least
-    /// that of the entry which names the present directory.
+    /// If the member lost an earlier data directory: the term in which it rejoins, at least that of
+    /// the entry which names the present directory.
     pub rejoined_in: Option<Term>,
 }
 

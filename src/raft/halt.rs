@@ -5,9 +5,9 @@
 //! members that understand them may need its copy for a quorum. It should not lead, since it cannot
 //! serve clients. Two rules follow.
 //!
-//! - It skips its campaign for some election timeouts, and ignores orders to campaign. Only for
-//!   some: if it holds an entry that every other candidate lacks, the others need its campaign to
-//!   get that entry. Once it leads, the caller transfers leadership.
+//! - It skips its campaign for some election timeouts, and ignores orders to campaign. The number
+//!   is bounded: if it holds an entry that every other candidate lacks, the others need its
+//!   campaign to get that entry. Once it leads, the caller transfers leadership.
 //! - It cannot discard what it does not apply, so it accepts entries up to a limit. To the leader,
 //!   dropped entries look lost, and it sends them again with every heartbeat, until it has
 //!   discarded them itself; then it sends a snapshot, which ends the halt.

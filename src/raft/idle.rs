@@ -11,8 +11,9 @@ use super::types::NodeId;
 
 impl RaftNode {
     /// How many of the next ticks have no effect if nothing else happens meanwhile: at most a
-    /// heartbeat interval, so that a paused process counts little silence that was its own. A
-    /// punctual heartbeat arrives before the tick after them, so a follower wakes once for each.
+    /// heartbeat interval, so that a paused process mistakes little of its own pause for silence of
+    /// the peers. A timely heartbeat arrives before the next effective tick, so a follower wakes
+    /// once per heartbeat.
     pub fn idle_ticks(&self) -> u32 {
         let ticks = match &self.role {
             RoleState::Follower(follower) => idle_ticks_of_follower(follower),

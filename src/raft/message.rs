@@ -136,7 +136,7 @@ pub enum Refusal {
     NotLeader,
     /// The leader transfers leadership: the next one may accept it.
     Transferring,
-    /// Too much is uncommitted or waits already.
+    /// Too many entries are uncommitted, or too many requests wait.
     Busy,
     /// The membership change is not possible, or not now.
     Change(ChangeError),

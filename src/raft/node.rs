@@ -36,8 +36,8 @@ use super::rng::Rng;
 use super::role::{Follower, RoleState};
 use super::types::{HardState, Index, NodeId, PersistSeq, RequestId, SnapshotMeta, Term};
 
-/// Maximum number of messages that wait for the disk. Correct peers do not cause more in the time
-/// of one write; the rest is dropped, as messages may be.
+/// Maximum number of messages that wait for the disk. Correct peers do not cause more during one
+/// write; the excess is dropped, which Raft tolerates.
 const MESSAGES_WAITING_MAX: usize = 4096;
 
 /// Maximum bytes of entries in one batch for the disk, unless a single entry is larger. Term and
@@ -50,7 +50,8 @@ pub struct RaftNode {
     pub(super) config: Config,
     pub(super) term: Term,
     pub(super) vote: Option<NodeId>,
-    /// The leader of this term, if known. It stays when contact is lost: a term has no other.
+    /// The leader of this term, if known. It stays when contact is lost: a term has only one
+    /// leader.
     pub(super) term_leader: Option<NodeId>,
     pub(super) role: RoleState,
     pub(super) detector: Detector,
@@ -61,8 +62,9 @@ pub struct RaftNode {
     pub(super) rejoined: bool,
     /// A member said that this one was removed.
     pub(super) removal_notified: bool,
-    /// The address at which each peer was last reached by a connection of this member, or `None`
-    /// if it has not been reached yet. A peer without an entry: the caller does not report that.
+    /// The address at which each peer was last reached by a connection of this member, or `None` if
+    /// it has not been reached yet. A peer has no entry if the caller does not report its
+    /// connections.
     pub(super) reached: BTreeMap<NodeId, Option<String>>,
     /// Consecutive pre-votes that a quorum refused, capped where the backoff stops growing.
     pub(super) pre_votes_refused: u32,
@@ -346,7 +348,7 @@ impl RaftNode {
         self.disk.hard_state_changed();
     }
 
-    /// Holds after every input. A violation is a bug.
+    /// Asserts the invariants that hold after every input. A violation is a bug.
     pub(super) fn assert_invariants(&self) {
         self.log.assert_invariants();
         assert!(self.log.last().term <= self.term, "an entry from the future");

@@ -6,7 +6,7 @@
 use crate::raft::types::{DirectoryId, NodeId};
 use crate::testpoints::mutate;
 
-/// The identity that the other side of a connection claims, and the evidence for it.
+/// The identity that a connection's remote end claims, and the evidence for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The id that it uses.
@@ -45,8 +45,8 @@ impl ClaimCheck {
     }
 }
 
-/// Why the cluster rejects a member for good. If there are several reasons, the first in this order
-/// counts.
+/// Why the cluster rejects a member permanently. If there are several reasons, the first in this
+/// order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerRejection {
     /// It was removed.

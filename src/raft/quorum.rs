@@ -28,7 +28,7 @@ fn reached_by<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: impl Fn(NodeId) -
     let mut values: Vec<T> = voters.iter().map(|id| value(*id)).collect();
     values.sort_unstable();
     mutate!(QuorumUnsorted => values = voters.iter().map(|id| value(*id)).collect());
-    // Sorted upwards, the value at len - majority is reached by a majority.
+    // In ascending order, the value at index len - majority is reached by a majority.
     values.len().checked_sub(majority(values.len())).map(|at| values[at])
 }
 

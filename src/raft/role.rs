@@ -82,7 +82,7 @@ impl RoleState {
 /// The state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Follower {
-    /// The leader of this term, if known and not given up.
+    /// The leader of this term, if it is known and not considered lost.
     pub(super) leader: Option<NodeId>,
     /// Ticks since a message of the leader, or since a vote was granted.
     pub(super) elapsed_ticks: u32,
@@ -128,7 +128,7 @@ impl Follower {
         self.reachable_leader().is_some() && self.elapsed_ticks < ticks
     }
 
-    /// Another member has requested a pre-vote: gives it `ticks` before a campaign of this one.
+    /// Another member has requested a pre-vote: this one waits at least `ticks` before campaigning.
     pub fn defer_campaign(&mut self, ticks: u32) {
         self.campaign_in_ticks = self.campaign_in_ticks.map(|due| due.max(ticks + 1));
     }
@@ -169,7 +169,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Leads `peers`, whose logs may agree with its own up to before `next`.
+    /// A leader of `peers`, whose logs may match its own below index `next`.
     pub fn new(peers: impl Iterator<Item = NodeId>, next: Index) -> Self {
         Self {
             peers: peers.map(|peer| (peer, Progress::new(next))).collect(),

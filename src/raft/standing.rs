@@ -1,8 +1,8 @@
 //! Standing: which senders may change this member's term, leader, log or snapshot.
 //!
 //! The members of every configuration in the log in memory have standing, and the members that the
-//! operator configured. No other host has: any host that reaches the peer port can claim to lead in
-//! a term of its choice, and without this rule every member would follow it.
+//! operator configured. No other host has standing: any host that reaches the peer port can claim
+//! to lead in a term of its choice, and without this rule every member would follow it.
 //!
 //! A member that was partitioned may lack the configuration in which the present leader joined, and
 //! must accept that leader nevertheless (thesis §4.2.2). So the message of an unknown sender is
@@ -45,7 +45,7 @@ impl RaftNode {
             || (self.is_blank() && self.configured().next().is_none())
     }
 
-    /// The other members by configuration: the operator's, or that of the cluster joined.
+    /// The other members that the operator configured, or that the joined cluster named.
     fn configured(&self) -> impl Iterator<Item = NodeId> {
         let Config { id, addresses, address_overrides, .. } = &self.config;
         let named = addresses.keys().chain(address_overrides.keys());
@@ -114,7 +114,7 @@ impl RaftNode {
         term.min(Term(self.term.0.saturating_add(TERM_STEP_MAX)))
     }
 
-    /// Whether a snapshot up to `last` can be of this cluster.
+    /// Whether a snapshot up to `last` is plausible for this cluster.
     pub(super) fn is_snapshot_within_reach(&self, last: Index) -> bool {
         mutate!(IndexUnbounded => return true);
         last.0 <= self.log.last().index.0.saturating_add(INDEX_STEP_MAX)

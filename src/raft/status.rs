@@ -58,7 +58,7 @@ pub struct PeerStatus {
     pub state: PeerState,
     /// It was heard from within the shortest election timeout.
     pub recent_active: bool,
-    /// Ticks since it was heard from; does not count far beyond the longest election timeout.
+    /// Ticks since it was heard from; saturates somewhat above the longest election timeout.
     pub ticks_since_contact: u32,
 }
 
@@ -170,7 +170,7 @@ impl RaftNode {
         self.log.term_at(index)
     }
 
-    /// Of a leader: each other member, with the index up to which its log is known to match. That
+    /// On a leader: each other member, with the index up to which its log is known to match. That
     /// is zero until a member confirms it on the connection in use.
     pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
         let peers = self.role.leader().into_iter().flat_map(|leader| &leader.peers);

@@ -19,7 +19,7 @@ use super::types::{
 };
 
 impl RaftNode {
-    /// Takes a message from a peer. Never panics, whatever it holds.
+    /// Handles a message from a peer. Never panics, whatever its content.
     pub fn step(&mut self, mut message: Message) {
         if is_valid(self.id(), &message) {
             self.detector.heard(message.from, &self.config);

@@ -66,7 +66,7 @@ impl DirectoryId {
         (self.0 >> Self::RANDOM_BITS) as u16
     }
 
-    /// The random part, which a directory keeps when its place in the order becomes known.
+    /// The random part, which a directory keeps when its count of lost predecessors becomes known.
     pub const fn random(self) -> u64 {
         self.0 & ((1 << Self::RANDOM_BITS) - 1)
     }
@@ -315,7 +315,7 @@ impl Configuration {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Whether `id` was a member once, or counts as one that was, and is none now.
+    /// Whether `id` was removed, or counts as removed.
     pub fn was_removed(&self, id: NodeId) -> bool {
         !self.is_member(id) && (self.removed.contains(&id) || id.get() <= self.removed_upto)
     }

@@ -1,11 +1,11 @@
 //! The failure detector: adapts election timeouts to late heartbeats (§5.2, thesis §6.2).
 //!
 //! The configured timeouts suit a machine on which heartbeats arrive in time. With oversubscribed
-//! processors, or a network that loses packets, a live leader is sometimes silent for longer, and
-//! an election costs clients more than the silence. So each member measures how late the heartbeats
-//! of a live leader come, and stretches the configured timeouts to more than twice that delay. This
-//! is an eventually perfect failure detector in the sense of Chandra and Toueg: each false
-//! suspicion makes the timeouts longer.
+//! CPUs, or a network that loses packets, a live leader is sometimes silent for longer, and an
+//! election costs clients more than the silence. So each member measures how late the heartbeats of
+//! a live leader come, and stretches the configured timeouts to more than twice that delay. This is
+//! an eventually perfect failure detector in the sense of Chandra and Toueg: each false suspicion
+//! makes the timeouts longer.
 //!
 //! - *Two silences, not one.* The stretch depends on the second longest recent silence, so a single
 //!   outage (a paused process, a partition that heals) changes nothing.

@@ -11,8 +11,7 @@
 //! others still hear the leader and refuse.
 //!
 //! A member whose requests reach the others, while the leader's messages do not reach it, is
-//! refused for as long as that lasts. After some refusals in a row it requests pre-votes less
-//! often.
+//! refused for as long as that lasts. After some refusals in a row its pre-votes back off.
 //!
 //! A vote takes a sync at the candidate and then one at the voter, which on a slow disk is far
 //! longer than an election timeout. So no timer runs while term and vote are written, a candidate
@@ -49,8 +48,8 @@ const ELECTION_DOUBLINGS_MAX: u32 = 4;
 /// A voter may need two syncs, for the term and for the vote.
 const VOTER_SYNCS: u32 = 2;
 
-/// The cap on the measured sync time, in multiples of the longest election timeout. A disk that
-/// hung says nothing about the others.
+/// The cap on the measured sync time, in multiples of the longest election timeout. A hung local
+/// disk is no estimate for the other members' disks.
 const SYNC_TIMEOUTS_MAX: u32 = 10;
 
 /// The kinds of campaign (etcd's `CampaignType`).
@@ -244,7 +243,7 @@ impl RaftNode {
         hears_leader && !ordered_by_leader
     }
 
-    /// Asks other members about a candidate that has no standing here, but may be a member.
+    /// Asks the other members about an unknown candidate, which may be a member.
     fn inquire_about(&mut self, request: VoteRequest) {
         let unknown = request.last > self.log.last() && !self.has_standing(request.candidate);
         if unknown && !self.leader_lease_refuses(request) {
@@ -298,8 +297,8 @@ impl RaftNode {
             && !self.has_priority_over(request)
     }
 
-    /// Whether a candidate with an up-to-date log gets the vote of this term (§5.2). The candidate
-    /// that has it gets it again, since the reply may have been lost.
+    /// Whether a candidate with an up-to-date log gets the vote of this term (§5.2). A repeated
+    /// request from the same candidate is granted again, since the reply may have been lost.
     fn grants_vote(&self, request: VoteRequest) -> bool {
         let free = self.vote.is_none() && self.term_leader.is_none();
         mutate!(VoteTwice => let free = true);
@@ -320,7 +319,7 @@ impl RaftNode {
     }
 
     /// Whether this member has requested pre-votes for the same term and has priority: with equal
-    /// logs the lower id has it. Otherwise both could win their pre-votes, and then split the vote.
+    /// logs the lower id wins. Otherwise both could win their pre-votes, and then split the vote.
     fn has_priority_over(&self, rival: VoteRequest) -> bool {
         let rank = |last: EntryId, id: NodeId| (last, Reverse(id));
         let has_priority_over = matches!(self.role, RoleState::PreCandidate(_))
@@ -431,8 +430,8 @@ impl RaftNode {
         }
     }
 
-    /// One voter refused. With another candidate, and a member down, no further reply may come: the
-    /// candidate does not wait for a whole election timeout.
+    /// Shortens the timeout after one voter refused: with a rival candidate and a member down, no
+    /// further reply may come.
     fn shorten_timeout(&mut self) {
         let delay_ticks = self.draw_retry();
         if let RoleState::Candidate(candidacy) = &mut self.role {
@@ -453,7 +452,7 @@ impl RaftNode {
         if let Some(follower) = self.role.follower_mut()
             && !pre_vote
         {
-            // The vote was split; a pre-vote quorum was there a moment ago.
+            // The vote was split. A quorum has just granted pre-votes, so it is reachable.
             mark(Mark::VoteSplit);
             let delay_ticks = self.rng.between(1, self.config.leader_lost_delay_ticks_max);
             follower.campaign_in_ticks = Some(delay_ticks);

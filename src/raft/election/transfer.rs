@@ -4,8 +4,9 @@
 //! campaign at once (`TimeoutNow`). The target needs no pre-vote, and its request for votes carries
 //! a flag that the leader ordered it. The flag alone would let any host depose a live leader, so
 //! the leader's heartbeats name the target, and members consider that candidate only. If no
-//! election has followed after an election timeout, the leader continues; if it may choose, it
-//! chooses another target next time. Reads are still answered if a quorum confirms their round.
+//! election has followed after an election timeout, the leader continues; if the choice of target
+//! is its own, it picks another one next time. Reads are still answered if a quorum confirms their
+//! round.
 
 use thiserror::Error;
 
@@ -23,7 +24,7 @@ pub enum TransferError {
     /// This member does not lead.
     #[error("not the leader")]
     NotLeader,
-    /// The target may not lead.
+    /// The target is not eligible to lead.
     #[error("member {0} is not a voter")]
     NotVoter(NodeId),
     /// The target leads already.
@@ -62,8 +63,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// The most caught-up other voter heard from within an election timeout, except targets of
-    /// failed attempts, unless all were.
+    /// The most caught-up other voter that was heard from within an election timeout. Targets of
+    /// failed attempts are skipped, unless there is no other choice.
     fn best_target(&mut self) -> Result<NodeId, TransferError> {
         let Some(leader) = self.role.leader_mut() else {
             return Err(TransferError::NotLeader);

@@ -33,11 +33,11 @@ const DISCARDED_AT_ONCE_MAX: usize = 16_384;
 pub struct Log {
     base: EntryId,
     entries: VecDeque<Entry>,
-    /// Sizes of the entries.
+    /// The total size of the entries.
     bytes: usize,
     /// The disk holds this log up to here.
     persisted: Index,
-    /// Up to here entries went into some batch for the disk.
+    /// The last index that was handed to the disk in a batch.
     issued: Index,
     /// A snapshot replaced the log and is in no batch yet.
     snapshot_unissued: bool,
@@ -46,13 +46,13 @@ pub struct Log {
     /// The state machine has been given the entries up to here.
     applying: Index,
     applied: Index,
-    /// Sizes of the entries beyond `applied`.
+    /// The total size of the entries beyond `applied`.
     unapplied_bytes: usize,
     /// Sizes of the entries that the state machine is applying: between `applied` and `applying`.
     applying_bytes: usize,
 }
 
-/// A batch on its way to the disk.
+/// A batch in flight to the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Batch {
     seq: PersistSeq,
@@ -132,7 +132,7 @@ impl Log {
         self.position(index).map(|at| self.entries[at].id.term)
     }
 
-    /// Whether this very entry is in the log (as far as memory reaches).
+    /// Whether the in-memory log contains the entry with this id.
     pub fn holds(&self, id: EntryId) -> bool {
         self.term_at(id.index) == Some(id.term)
     }
@@ -176,7 +176,7 @@ impl Log {
         self.entries.range(start..).take_while(fits).cloned().collect()
     }
 
-    /// Entries `from` to `upto`, as far as they are here.
+    /// Entries `from` to `upto`, as far as they are in memory.
     pub fn iter(&self, from: Index, upto: Index) -> impl Iterator<Item = &Entry> {
         let start = self.position(from).unwrap_or(self.entries.len());
         self.entries.range(start..).take_while(move |entry| entry.id.index <= upto)
@@ -299,8 +299,8 @@ impl Log {
         self.bytes -= self.entries.drain(..=at).map(|entry| entry.size_bytes()).sum::<usize>();
     }
 
-    /// Up to where the log can be compacted until the rest takes at most `bytes_max`: only applied
-    /// entries, and no more of them than one step may discard. `None` if there is nothing to do.
+    /// The index up to which to compact so that the rest takes at most `bytes_max`. Covers only
+    /// applied entries, and no more than one step may discard. `None` if there is nothing to do.
     pub fn compactable_to(&self, bytes_max: usize) -> Option<Index> {
         let mut left = self.bytes;
         let goes = |entry: &&Entry| {
@@ -316,7 +316,7 @@ impl Log {
             .map(|entry| entry.id.index)
     }
 
-    /// Holds after every input.
+    /// Asserts the invariants that hold after every input.
     pub fn assert_invariants(&self) {
         let last = self.last().index;
         assert!(self.base.index <= self.committed, "only committed entries are compacted");

@@ -55,7 +55,7 @@ pub enum Change {
     Rejoin {
         /// The member.
         id: NodeId,
-        /// The new data directory. Its place after the lost ones is given by the configuration.
+        /// The new data directory. The configuration determines its count of lost predecessors.
         directory: DirectoryId,
     },
     /// A member publishes its name and its address for clients.
@@ -117,16 +117,16 @@ pub enum ChangeError {
     /// The learner lacks too much of the log.
     #[error("the learner has not caught up")]
     NotCaughtUp,
-    /// The voters that are in touch would make no quorum.
+    /// The reachable voters would not form a quorum.
     #[error("the reachable voters would not form a quorum")]
     NoQuorum,
-    /// The data directory that is said to be lost is in use.
+    /// The data directory that was reported lost is still in use.
     #[error("the member is in touch: its data directory is not lost")]
     InTouch,
     /// There are [`MEMBERS_MAX`] members already.
     #[error("a cluster has at most {MEMBERS_MAX} members")]
     TooMany,
-    /// Nothing would be different.
+    /// The change would have no effect.
     #[error("nothing would change")]
     NoChange,
 }

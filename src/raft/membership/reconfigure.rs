@@ -36,7 +36,7 @@ impl RaftNode {
     }
 
     /// A follower forwards a change. A repeated message gets no reply: its outcome may still be
-    /// open.
+    /// undecided.
     pub(crate) fn handle_change(&mut self, from: NodeId, id: RequestId, changes: &[Change]) {
         if !self.forwards.is_fresh_change(id) {
             return;

@@ -15,8 +15,8 @@
 //! 2. It starts in a term at least as high as that of the rejoin entry. So no leader of an earlier
 //!    term can count it for a commit or a read.
 //!
-//! The leader refuses while it still hears from the old directory, and if the other members are no
-//! quorum: after the loss of a majority of the disks, only an operator can decide which data
+//! The leader refuses while it still hears from the old directory, and if the other members do not
+//! form a quorum: after the loss of a majority of the disks, only an operator can decide which data
 //! counts.
 
 use crate::raft::node::RaftNode;

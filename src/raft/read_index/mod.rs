@@ -3,7 +3,7 @@
 //! The leader records its commit index, then confirms that it still leads: a quorum must reply to a
 //! heartbeat that was sent afterwards. Each round of heartbeats has a number that is never reused
 //! in a term, so a late or repeated reply confirms its own round and older ones, never a later one.
-//! Reads that arrive meanwhile share the next one, which does not wait for a round that takes long.
+//! Reads that arrive meanwhile share the next round, which does not wait for a slow one.
 //!
 //! A forwarded read needs no round if its follower and the leader are a quorum, as two of three
 //! are. The request left the follower after the read began, and in the leader's term. So it shows
@@ -24,7 +24,7 @@ use super::types::{Index, NodeId, RequestId};
 
 /// A forwarded read is dropped after this many election timeouts. A caller that still waits has
 /// repeated it long before. A request that was lost and one that a slow link delays look the same
-/// from here, and a late reply is as valid as any.
+/// from here, and a late reply is still valid.
 const FORWARDED_READ_TIMEOUTS: u32 = 32;
 
 impl RaftNode {
@@ -56,7 +56,7 @@ impl RaftNode {
         leader.admit_read(id, self.config.reads_pending_max)
     }
 
-    /// A follower forwards a read. If it repeats one that has its reply, it gets another.
+    /// A follower forwards a read. A repeat of an answered request is answered again.
     pub(super) fn handle_read_index(&mut self, from: NodeId, id: RequestId) {
         if self.is_confirmed_by(from) {
             mark(Mark::ReadConfirmedByRequest);

@@ -13,7 +13,7 @@ use crate::raft::testing::state_encoding::StateEncoder;
 const ROUNDS_MAX: usize = 16;
 
 /// The next round starts once the latest has lasted this many ticks. On a local network it is over
-/// by then, so there is one at a time, and the most reads share it.
+/// by then, so only one round runs at a time, which maximises batching.
 const SPACING_TICKS: u32 = 2;
 
 /// On a leader: the reads of the rounds in progress, and those of the next.
@@ -74,7 +74,7 @@ impl ReadRounds {
         });
     }
 
-    /// Starts a round if reads wait and the latest is over, or takes long.
+    /// Starts a round if reads wait and the latest is over or slow.
     pub fn start(&mut self, committed: Index) -> Option<u64> {
         let follows = self.current.back().is_none_or(|latest| latest.ticks >= SPACING_TICKS);
         if !follows || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
@@ -112,7 +112,7 @@ pub struct ForwardedReads {
 }
 
 impl ForwardedReads {
-    /// Their number.
+    /// The number of forwarded reads.
     pub fn pending(&self) -> usize {
         self.waiting_ticks.len()
     }

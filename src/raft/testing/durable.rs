@@ -38,7 +38,7 @@ impl Durable {
         self.entries.get(usize::try_from(at).ok()?)
     }
 
-    /// Whether this very entry is here, or behind the snapshot.
+    /// Whether the entry with this id is in the log, or covered by the snapshot.
     pub fn holds(&self, id: EntryId) -> bool {
         id.index <= self.base.last.index || self.entry(id.index).is_some_and(|entry| entry.id == id)
     }
@@ -62,7 +62,7 @@ impl Durable {
         self.entries.extend_from_slice(&batch.entries);
     }
 
-    /// A snapshot of everything up to `meta.last`, which stands in this log.
+    /// A snapshot of everything up to `meta.last`, which is in this log.
     pub fn save_snapshot(&mut self, meta: SnapshotMeta) {
         self.entries.retain(|entry| entry.id.index > meta.last.index);
         self.base = meta;

@@ -66,7 +66,7 @@ pub fn hard_state_advances(before: &HardState, after: &HardState) -> Checked {
     check(after.commit >= before.commit, "the commit index never decreases", detail)
 }
 
-/// The state of a running member that never goes back.
+/// The state of a running member that is monotonic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermarks {
     /// Term, vote and commit index.
@@ -82,7 +82,8 @@ impl Watermarks {
         Self { hard_state: HardState { term, vote, commit }, applied: node.applied_index() }
     }
 
-    /// `node` has taken a step: nothing went back, and each stage of its log is within the next.
+    /// Checks after a step of `node` that no watermark decreased, and that its log cursors are in
+    /// order.
     pub fn advance(&mut self, node: &RaftNode) -> Checked {
         let before = std::mem::replace(self, Self::of(node));
         let after = *self;
@@ -226,7 +227,8 @@ pub fn request_in(entry: &Entry) -> Option<RequestId> {
     }
 }
 
-/// All entries that any log ever held: an id names one entry, after one other (Log Matching, §5.3).
+/// All entries that any log ever held: an id determines the entry and its predecessor (Log
+/// Matching, §5.3).
 #[derive(Clone, Debug, Default)]
 pub struct Written(BTreeMap<EntryId, (Term, Entry)>);
 
@@ -317,8 +319,8 @@ impl Requests {
 }
 
 /// `next` may follow `before` in a log (§6): voters change by way of a joint configuration, so the
-/// quorums of successive configurations always meet. New voters were learners, and removed members
-/// never return.
+/// quorums of successive configurations always intersect. New voters were learners, and removed
+/// members never return.
 pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Checked {
     let detail = || format!("{before:?} became {next:?}");
     check(!next.voters.is_empty(), "a configuration has voters", detail)?;

@@ -18,9 +18,9 @@ pub struct Member {
     /// None while it is down.
     pub node: Option<RaftNode>,
     pub durable: Durable,
-    /// In which term it began again, if it lost a disk.
+    /// The term in which it rejoined, if it lost a disk.
     pub rejoined_in: Option<Term>,
-    /// Batches under way to the disk.
+    /// Batches in flight to the disk.
     pub writes: VecDeque<Persist>,
     /// Entries on their way into the state machine.
     pub applying: VecDeque<Entry>,
@@ -76,7 +76,7 @@ impl Member {
         }
     }
 
-    /// The oldest write under way is durable. Returns it; the node has not been told.
+    /// Makes the oldest write in flight durable and returns it, without telling the node.
     pub fn finish_write(&mut self) -> Option<Persist> {
         let batch = self.writes.pop_front()?;
         self.durable.write(&batch);

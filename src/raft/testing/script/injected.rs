@@ -1,4 +1,4 @@
-//! Messages that no member sent.
+//! Forged messages, which scripts inject.
 
 use std::error::Error;
 

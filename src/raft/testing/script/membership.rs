@@ -10,10 +10,11 @@ use super::super::{config, id, show};
 use super::{Outcome, Script, list};
 
 impl Script {
-    /// `join 4 …`: starts members that know nothing. `members [1]`: who takes part, by each.
-    /// `change 1 [add=4] [learner=5] [replace=6:2] [promote=5] [remove=1] [move=3] [rejoin=3:1]`:
-    /// in one step. `lose 3 1`: its disk is lost, and the next one has the number 1. `return 3 2`:
-    /// it begins with that one, in term 2. `reached 1 3=moved3:5001`: where its connections stand.
+    /// `join 4 …`: starts members that know nothing. `members [1]`: the membership as each member
+    /// sees it. `change 1 [add=4] [learner=5] [replace=6:2] [promote=5] [remove=1] [move=3]
+    /// [rejoin=3:1]`: in one step. `lose 3 1`: its disk is lost, and the next one has the number 1.
+    /// `return 3 2`: it begins with that one, in term 2. `reached 1 3=moved3:5001`: the addresses
+    /// at which it has reached its peers.
     pub(super) fn membership(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         match name {
             "join" => {

@@ -132,8 +132,8 @@ impl Script {
         Ok(())
     }
 
-    /// `lead 1`: campaign, and settle without a word. `pass n`: n times, time passes for all,
-    /// and all is settled.
+    /// `lead 1`: campaign, and settle without output. `pass n`: n times, time passes for all, and
+    /// all is settled.
     fn broad(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         self.verbose = false;
         if name == "lead" {
@@ -204,7 +204,7 @@ impl Script {
 
     /// `write 1 [n]`: the next n writes are durable. `apply 1`, `halt 1`, `crash 1`, `restart 1`,
     /// `compact 1 [keep=n]`: save a snapshot, forget the log but for n entries.
-    /// `shrink 1 [keep=n]`: forget all that is applied, but keep n bytes for a follower in touch.
+    /// `shrink 1 [keep=n]`: forget all that is applied, but keep n bytes for a reachable follower.
     fn machine(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let at = self.member(args)?;
         match name {
@@ -242,9 +242,10 @@ impl Script {
         Ok(())
     }
 
-    /// `deliver|drop|repeat [from=1] [to=2] [kind=Append] [first=n]`, `network` (what is under
-    /// way), `settle [verbose] [hung=1]` (1's disk hangs), `cut 1 2 …` (from everybody),
-    /// `cut 1 from=2` (2's messages do not reach 1), `heal`
+    /// `deliver|drop|repeat [from=1] [to=2] [kind=Append]
+    /// [first=n]`, `network` (the messages in flight), `settle [verbose]
+    /// [hung=1]` (1's disk hangs), `cut 1 2 …` (from everybody), `cut 1
+    /// from=2` (2's messages do not reach 1), `heal`
     fn wires(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         match name {
             "settle" => {
