@@ -51,7 +51,7 @@ pub(crate) fn main() -> ExitCode {
 
 fn run() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).init();
-    // Before there is anything to delete.
+    // Signal handlers are installed before there is any data to delete.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listen = |kind| runtime.block_on(async { signal(kind) });
     let mut interrupt = listen(SignalKind::interrupt())?;

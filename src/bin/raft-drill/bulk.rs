@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 const TXN_OPS_MAX: u64 = 128;
 /// etcd refuses requests above 1.5 MiB; stay well below.
 const TXN_BYTES_MAX: u64 = 1 << 20;
-/// How long one write may take: a filled disk queue is no failure.
+/// Deadline of one write. Long, because a full disk queue is not a failure.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a member may need until it has applied the revision that is compared.
+/// Time allowed for a member to apply the revision that is compared.
 const CATCH_UP_DEADLINE: Duration = Duration::from_mins(1);
-/// How often the members are asked for hashes that cover the same history, and the pause between.
+/// Maximum attempts to get hashes that cover the same history, and the pause between them.
 const HASH_ATTEMPTS_MAX: usize = 10;
 const HASH_PAUSE: Duration = Duration::from_millis(100);
 /// How long the first connection may take.
@@ -32,19 +32,19 @@ const KEY_DIGITS: usize = 10;
 /// `fill`'s arguments.
 #[derive(Args)]
 pub struct FillArgs {
-    /// Where the members answer clients
+    /// Client endpoints of the members
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// How many keys
+    /// Number of keys
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
     /// Bytes per value
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
-    /// What each key begins with
+    /// Prefix of the keys
     #[arg(long, default_value = "fill/")]
     prefix: String,
-    /// How many transactions are under way at once
+    /// Number of concurrent transactions
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     clients: u64,
 }
@@ -52,15 +52,15 @@ pub struct FillArgs {
 /// `hash`'s arguments.
 #[derive(Args)]
 pub struct HashArgs {
-    /// Where the members answer clients
+    /// Client endpoints of the members
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// At which revision; 0: the newest of the cluster
+    /// Revision to compare at; 0: the cluster's latest
     #[arg(long, default_value_t = 0)]
     revision: i64,
 }
 
-/// Numbers without a pattern, the same on every run: splitmix64.
+/// A deterministic pseudo-random generator (splitmix64).
 pub struct Noise(pub u64);
 
 impl Noise {
@@ -73,7 +73,7 @@ impl Noise {
         mixed ^ (mixed >> 31)
     }
 
-    /// Bytes that no compression shortens.
+    /// Incompressible bytes.
     pub fn bytes(&mut self, length: usize) -> Bytes {
         let mut bytes = BytesMut::with_capacity(length + 8);
         while bytes.len() < length {
@@ -131,7 +131,7 @@ pub async fn fill(
     outcome
 }
 
-/// Says how many of `keys` are written, until it is stopped.
+/// Prints how many of `keys` are written, until it is stopped.
 async fn tell(done: Arc<AtomicU64>, keys: u64) {
     let (started, mut ticker) = (Instant::now(), output::Ticker::start());
     loop {
@@ -152,7 +152,7 @@ fn put(prefix: &str, number: u64, value_bytes: usize, noise: &mut Noise) -> Requ
     }
 }
 
-/// The same bytes again until they are accepted: writing them twice does no harm.
+/// Retries the transaction until it is accepted: writing it twice does no harm.
 async fn write_patiently(link: &Link, txn: &TxnRequest) -> Result<(), String> {
     let started = Instant::now();
     loop {
@@ -167,7 +167,7 @@ async fn write_patiently(link: &Link, txn: &TxnRequest) -> Result<(), String> {
     }
 }
 
-/// One runtime thread: it costs less processor time than several, and the servers need it.
+/// A single-threaded runtime: it uses less CPU time, which the servers need.
 pub fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime needs nothing but memory and a few descriptors")
@@ -247,12 +247,12 @@ async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, Str
     })
 }
 
-/// Whether the hashes cover the same history. They do not if it was compacted between two answers.
+/// Whether the hashes cover the same history. A compaction between two responses breaks that.
 fn cover_the_same(answers: &[HashKvResponse]) -> bool {
     answers.windows(2).all(|pair| pair[0].compact_revision == pair[1].compact_revision)
 }
 
-/// The revision, and the answers of all members for it.
+/// Returns the revision, and each member's hash at it.
 async fn hashes(links: &[Arc<Link>], revision: i64) -> Result<(i64, Vec<HashKvResponse>), String> {
     let revision = match revision {
         0 => newest_revision(&links[0]).await?,
@@ -272,7 +272,7 @@ async fn newest_revision(link: &Link) -> Result<i64, String> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
-/// A member that lags answers "future revision" for a while.
+/// Retries, because a lagging member answers "future revision" for a while.
 async fn hash_at(link: &Link, revision: i64) -> Result<HashKvResponse, String> {
     let started = Instant::now();
     loop {
@@ -295,7 +295,7 @@ mod tests {
     use crate::fake::{self, Flaw};
     use raft_node::proto::etcdserverpb::PutResponse;
 
-    /// Writes ten keys to a sound member and to one with this flaw, and compares the two.
+    /// Writes ten keys to a correct member and to one with `flaw`, and compares the two.
     async fn compared(flaw: Flaw) -> Result<&'static str, String> {
         let endpoints = [fake::member(Flaw::None).await, fake::member(flaw).await];
         let links = connect(&endpoints, endpoints.len()).await?;

@@ -15,10 +15,10 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// Longer than a member waits for the outcome of a request, so that its error is shown.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Which member is asked.
+/// Selects the member to ask.
 #[derive(Args)]
 pub struct Members {
-    /// Where the members answer clients; the first that can be reached is asked
+    /// Client endpoints of the members; the first reachable one is used
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
 }
@@ -26,7 +26,7 @@ pub struct Members {
 /// `put`'s arguments.
 #[derive(Args)]
 pub struct PutArgs {
-    // The id `key` is that of the certificate's key.
+    // The clap id `key` is taken by the certificate's key.
     #[arg(id = "KEY")]
     key: String,
     value: String,

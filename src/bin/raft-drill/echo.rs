@@ -1,4 +1,4 @@
-//! `echo`: a server that answers each call with its own request, by the HTTP/2 library alone.
+//! `echo`: a bare h2 server that answers each call with its own request.
 //!
 //! `load put` against it shows what a request costs before a store does anything for it.
 
@@ -13,7 +13,7 @@ use std::io;
 use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpStream};
 
-/// As at the client port of a member.
+/// The same flow-control window as on a member's client port.
 const WINDOW_BYTES: u32 = 1 << 20;
 
 /// `echo`'s arguments.

@@ -15,16 +15,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What is wrong with it.
+/// The defect of a fake member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// Nothing.
+    /// No defect.
     None,
     /// It acknowledges every tenth write and forgets it.
     Forgets,
     /// Its reads show the state of five writes ago.
     ReadsThePast,
-    /// It carries every tenth write out twice.
+    /// It applies every tenth write twice.
     WritesTwice,
     /// It refuses everything, as a member without a leader does.
     Refuses,
@@ -36,14 +36,14 @@ pub enum Flaw {
     KeepsHistory,
 }
 
-/// Up to which revision a sound member has compacted its history.
+/// The compaction revision of a correct member.
 const COMPACTED: i64 = 5;
 
 #[derive(Default)]
 struct Store {
     revision: i64,
     kvs: BTreeMap<Bytes, KeyValue>,
-    /// How often it was asked for its hash.
+    /// The number of hash requests so far.
     hashed: u32,
 }
 
@@ -131,7 +131,7 @@ impl Store {
         grpc::encode_frame(&PutResponse { header: Some(header(self.revision)), prev_kv: None })
     }
 
-    /// A number that depends on the keys and on the history that is left, as a hash does.
+    /// A stand-in for a hash: it depends on the keys and on the uncompacted history.
     fn hash(&mut self, flaw: Flaw) -> Bytes {
         self.hashed += 1;
         let is_late = flaw == Flaw::CompactsLate && self.hashed == 1;

@@ -1,9 +1,10 @@
 //! A minimal client for unary gRPC calls over HTTP/2.
 //!
 //! The load generator shares the machine with the servers, so its own cost per request limits what
+//! The load generator shares the machine with the servers, so its own cost per request limits what
 //! it can measure. Compared with tonic's client, this one saves a queue, a task switch and a header
 //! map per call: the head of the request is cloned, and the body is one prepared frame. It also
-//! tests the protocol without the library that the server uses.
+//! tests the protocol independently of tonic.
 //!
 //! Deliberately absent: compression.
 
@@ -51,20 +52,20 @@ pub const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 /// `Cluster.MemberRemove`.
 pub const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 
-/// How long a TCP connection may take to come up before the next attempt.
+/// Timeout of one TCP connection attempt.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two attempts to connect: short, since a failover is measured in milliseconds.
+/// The pause between connection attempts: short, since a failover is measured in milliseconds.
 const REDIAL_PAUSE: Duration = Duration::from_millis(10);
-/// Windows wide enough that the generator never makes a server wait.
+/// Flow-control windows large enough that the generator never blocks a server.
 const WINDOW_BYTES: u32 = 8 << 20;
 /// The gRPC frame head: one byte of flags, four of length.
 const FRAME_HEAD_BYTES: usize = 5;
 
-/// Where a member answers clients.
+/// The client address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint(HostPort);
 
-/// Where a lone node serves clients by default, and the first of the compose file's.
+/// The default client address of a single node, and of the first node of the compose file.
 pub const ENDPOINT: &str = "127.0.0.1:2379";
 
 impl FromStr for Endpoint {
@@ -86,19 +87,19 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Why a call brought no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {
     /// Nothing was sent.
     #[error("not connected")]
     NotConnected,
-    /// The outcome is unknown.
+    /// The deadline passed: the outcome is unknown.
     #[error("no answer within {0} ms")]
     Deadline(u128),
-    /// The connection broke under the call: the outcome is unknown.
+    /// The connection broke during the call: the outcome is unknown.
     #[error("connection lost")]
     Broken,
-    /// The server's own refusal.
+    /// An error status from the server.
     #[error("{message} (code {code})")]
     Status {
         /// The gRPC code.
@@ -106,13 +107,13 @@ pub enum CallError {
         /// The server's text.
         message: String,
     },
-    /// Not the answer that the protocol has here.
+    /// The response violates the protocol.
     #[error("malformed answer: {0}")]
     Malformed(&'static str),
 }
 
-/// A member's connection, kept up: it is dialled again whenever it breaks, and calls meanwhile fail
-/// at once.
+/// A connection to a member that reconnects whenever it breaks. While it is down, calls fail at
+/// once.
 pub struct Link {
     endpoint: Endpoint,
     current: Arc<watch::Sender<Option<SendRequest<Bytes>>>>,
@@ -129,7 +130,7 @@ impl Link {
         Self { endpoint, current, redial, task }
     }
 
-    /// Where it leads.
+    /// The member's address.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -143,7 +144,7 @@ impl Link {
         }
     }
 
-    /// Gives the connection up for a new one, because its other end no longer answers.
+    /// Drops the connection and reconnects, for a member that no longer responds.
     pub fn give_up(&self) {
         self.redial.notify_one();
     }
@@ -167,7 +168,7 @@ impl Link {
         }
     }
 
-    /// Begins a call with many messages in both directions, of which `frames` are the first.
+    /// Opens a bidirectional stream, and sends `frames` first.
     pub async fn open_stream(
         &self,
         path: &'static str,
@@ -194,7 +195,7 @@ impl Link {
     }
 }
 
-/// A call under way, with many messages.
+/// An open bidirectional stream.
 pub struct Stream {
     requests: SendStream<Bytes>,
     answers: RecvStream,
@@ -232,7 +233,7 @@ impl Drop for Link {
     }
 }
 
-/// A message behind its frame head.
+/// Encodes a message with its gRPC frame head.
 pub fn encode_frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(FRAME_HEAD_BYTES + length);
@@ -261,7 +262,7 @@ async fn keep_up(
     }
 }
 
-/// How every member is reached; in plain text, if it is not set.
+/// The TLS settings for all connections; plain text if unset.
 static TLS: OnceLock<Dialling> = OnceLock::new();
 
 /// From now on every member is reached over TLS.
@@ -343,7 +344,7 @@ fn unframe(mut frame: Bytes) -> Result<Bytes, CallError> {
     Ok(body)
 }
 
-/// Every request but its path is the same; cloning static names and values copies no text.
+/// Requests differ only in their path; cloning static names and values copies no text.
 fn head(path: &'static str) -> http::Request<()> {
     let mut request = http::Request::new(());
     *request.method_mut() = http::Method::POST;

@@ -1,4 +1,4 @@
-//! `idle`: the processor time and memory of the members while no client sends requests.
+//! `idle`: the CPU time and memory of the members while no client sends requests.
 
 use crate::measured::Measuring;
 use clap::{ArgGroup, Args};
@@ -11,7 +11,7 @@ pub struct IdleArgs {
     /// How long to measure
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     duration_s: u64,
-    /// After what, for the report
+    /// What preceded the idle period, for the report
     #[arg(long, default_value = "a start")]
     after: String,
     #[command(flatten)]

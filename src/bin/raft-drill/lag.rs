@@ -1,4 +1,4 @@
-//! Measures how late this process itself runs.
+//! Measures the scheduling lag of this process.
 //!
 //! A busy or briefly frozen machine delays this tool as much as the cluster that it measures. The
 //! tool's own delay shows that an interruption was no fault of the cluster.
@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// How often it looks at the clock.
+/// The sampling interval.
 const INTERVAL: Duration = Duration::from_millis(5);
-/// Timers are no more exact than this, whatever the machine does.
+/// Smaller lags are within the precision of timers, whatever the machine does.
 const WORTH_NOTING: Duration = Duration::from_millis(3);
 
 /// When this process woke too late, and by how much.
@@ -23,14 +23,14 @@ pub struct LagMeter {
 }
 
 impl LagMeter {
-    /// Starts on the runtime whose lateness matters.
+    /// Starts measuring on the current runtime.
     pub fn start() -> Self {
         let late = Arc::new(Mutex::new(Late::new()));
         let task = tokio::spawn(watch(late.clone()));
         Self { late, task }
     }
 
-    /// The worst that touches `window`.
+    /// The worst lag that overlaps `window`.
     pub fn worst(&self, window: &Range<Instant>) -> Duration {
         worst(&self.late.lock().expect("nothing panics with it in hand"), window)
     }

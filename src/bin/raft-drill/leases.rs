@@ -16,29 +16,29 @@ use std::time::{Duration, Instant};
 use tokio::time::{Interval, interval_at};
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Grants under way at a time.
+/// The number of concurrent grants.
 const GRANTS: u32 = 256;
 /// How often etcd's client sends the keep-alives that are due.
 const PACE: Duration = Duration::from_millis(500);
-/// No lease that is to be kept alive ends during a run.
+/// Long enough that no kept-alive lease expires during a run.
 const KEPT_TTL_S: i64 = 600;
-/// How long leases may take to end after their time.
+/// Maximum time from the end of the TTL until the leases are gone.
 const EXPIRY_MAX: Duration = Duration::from_mins(5);
 
 /// `lease`'s arguments.
 #[derive(Args)]
 pub struct LeaseArgs {
-    /// Where the members answer clients: the first is asked
+    /// Client endpoints of the members; the first is used
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// How many leases there are
+    /// Number of leases
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     leases: u32,
-    /// Let them expire after so many seconds, instead of keeping them alive
+    /// Let the leases expire after this many seconds, instead of keeping them alive
     #[arg(long, value_name = "SECONDS")]
     expire_after_s: Option<i64>,
-    /// Give them so many seconds to live, and keep each alive three times in that time, as clients
-    /// do, instead of as often as possible
+    /// Use this TTL in seconds, and renew each lease three times per TTL, as clients do, instead of
+    /// as often as possible
     #[arg(long, value_name = "SECONDS", conflicts_with = "expire_after_s")]
     #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     ttl_s: Option<i64>,
@@ -67,12 +67,12 @@ pub fn run(args: &LeaseArgs) -> Result<(), String> {
     })
 }
 
-/// Leases of different runs are different ones.
+/// Includes the process id, so that different runs use different leases.
 fn lease_id(number: u32) -> i64 {
     (i64::from(std::process::id()) << 32) + i64::from(number)
 }
 
-/// Grants the leases; when the last one was.
+/// Grants the leases, and returns the time of the last grant.
 async fn grant(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<Instant, String> {
     let mut granting = Vec::new();
     for first in 1..=GRANTS.min(args.leases) {
@@ -162,8 +162,8 @@ async fn keep_alive(args: &LeaseArgs, link: &Arc<Link>) -> Result<(), String> {
     Ok(())
 }
 
-/// Keeps these leases alive in turn: `window` of them at each tick of `pace`, or else with so many
-/// requests in progress.
+/// Renews the leases round-robin: `window` of them at each tick of `pace`, or without `pace` with
+/// `window` requests in flight.
 async fn keep(
     link: &Link,
     ids: &[i64],

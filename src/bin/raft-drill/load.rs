@@ -3,8 +3,8 @@
 //!
 //! With `--clients 1` it measures the latency of a single client. The first seconds are not counted
 //! (caches, connections, elections). Requests are prepared frames in which only the digits of the
-//! key change, and the clients of a thread share one histogram. The generator takes processor time
-//! from servers on the same machine, so its own processor time is part of the report.
+//! key change, and the clients of a thread share one histogram. The generator takes CPU time from
+//! servers on the same machine, so its own CPU time is part of the report.
 
 use crate::bulk::{self, Noise};
 use crate::grpc::{self, CallError, ENDPOINT, Endpoint, Link};
@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const PREFIX: &str = "load/";
-/// Behind all keys that begin with it.
+/// The range end for the key prefix.
 const PREFIX_END: &[u8] = b"load0";
 /// A request that takes longer counts as an error.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
@@ -32,10 +32,10 @@ const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
 /// Figures of this tool itself: `summary` leaves them out.
 pub const GENERATOR_CPU: &str = "µs of the generator's processor per operation";
-/// Far beyond the latencies, the machine stood still, and the run is worth nothing.
+/// A lag far above the latencies means that the machine stalled, and the run is invalid.
 pub const GENERATOR_LATE: &str = "ms by which the generator was late at the worst";
 
-/// Whom the connections lead to.
+/// The members to connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Target {
     /// Every endpoint in turn
@@ -46,7 +46,7 @@ enum Target {
     Followers,
 }
 
-/// What is sent.
+/// The kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Kind {
     /// Writes
@@ -67,10 +67,10 @@ pub struct LoadArgs {
     /// What to send
     #[arg(value_enum)]
     kind: Kind,
-    /// Where the members answer clients
+    /// Client endpoints of the members
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// How many requests are under way at any time
+    /// Number of concurrent requests
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     clients: u32,
     /// How many HTTP/2 connections they share, spread over the endpoints
@@ -91,10 +91,10 @@ pub struct LoadArgs {
     /// Bytes per value
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
-    /// Among how many keys the requests choose at random
+    /// Number of keys that the requests choose from at random
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// With `mixed`: how many in a hundred are reads
+    /// With `mixed`: the percentage of reads
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
     read_percent: u64,
     /// With `page`: how many keys each read returns
@@ -133,7 +133,7 @@ impl LoadArgs {
     }
 }
 
-/// Requests answered so far, for those who watch.
+/// The number of responses so far, for the progress output.
 type Answered = Arc<AtomicU64>;
 
 struct Tally {
@@ -142,7 +142,7 @@ struct Tally {
     errors: BTreeMap<String, u64>,
 }
 
-/// What a run takes of the machine.
+/// The resource usage of a run.
 #[derive(Clone, Copy)]
 struct Usage {
     own_cpu_s: f64,
@@ -168,7 +168,7 @@ impl Usage {
     }
 }
 
-/// The measured time: from, to.
+/// The start and the end of the measurement.
 type Window = (Instant, Instant);
 
 /// `raft-drill load`.
@@ -206,7 +206,7 @@ pub fn run(args: &LoadArgs) -> Result<(), String> {
     report(args, tallies?, usage)
 }
 
-/// Waits until `end`, and says at intervals how far the run is.
+/// Waits until `end`, and prints the progress at intervals.
 fn watch_until(end: Instant, what: &str, answered: &Answered, ticker: &mut output::Ticker) {
     loop {
         let next = ticker.next().min(end);
@@ -220,7 +220,7 @@ fn watch_until(end: Instant, what: &str, answered: &Answered, ticker: &mut outpu
     }
 }
 
-/// The endpoints that `--target` leaves.
+/// The endpoints that `--target` selects.
 async fn targets(args: &LoadArgs) -> Result<Vec<Endpoint>, String> {
     if args.target == Target::All {
         return Ok(args.endpoints.clone());
@@ -242,7 +242,7 @@ async fn targets(args: &LoadArgs) -> Result<Vec<Endpoint>, String> {
     Ok(left)
 }
 
-/// How many of `total` things fall to this thread when every thread takes one in turn.
+/// This thread's share of `total` items that are distributed round-robin.
 fn share(total: u32, threads: u32, thread: u32) -> u32 {
     total / threads + u32::from(thread < total % threads)
 }
@@ -273,7 +273,7 @@ fn run_thread(
         for task in tasks {
             task.await.map_err(|stopped| stopped.to_string())?;
         }
-        // Beyond the window too: who waits for an answer there waits for one asked for within.
+        // Includes lag after the window: it delays responses to requests sent within it.
         tally.lock().expect("no client panicked").late = lag.worst(&(window.0..Instant::now()));
         Ok::<(), String>(())
     })?;
@@ -324,7 +324,7 @@ async fn run_client(
 struct Requests {
     put: Template,
     get: Template,
-    /// Among how many keys the first, or only, of each request is.
+    /// The number of keys from which the first (or only) key of a request is chosen.
     first_keys: u64,
     read_percent: u64,
     read_bytes_min: usize,
@@ -344,7 +344,7 @@ impl Requests {
             get.count_only = args.kind == Kind::Count;
             get.limit = if get.count_only { 0 } else { args.page_keys.cast_signed() };
         }
-        // A page that fits, and all of the keys.
+        // A page must fit before the last key, and a count covers all keys.
         let first_keys = match args.kind {
             Kind::Page => args.keys.saturating_sub(args.page_keys) + 1,
             Kind::Count => 1,
@@ -368,7 +368,7 @@ impl Requests {
         }
     }
 
-    /// Path, frame, and how short the answer must not be.
+    /// Returns the path, the frame, and the minimum length of the response.
     fn next(&mut self) -> (&'static str, Bytes, usize) {
         let rng = self.noise.next();
         let key = (rng >> 8) % self.first_keys;
@@ -402,7 +402,7 @@ impl Template {
     }
 }
 
-/// Prints the figures, and each error with its number.
+/// Prints the figures, and each error with its count.
 fn report(args: &LoadArgs, tallies: Vec<Tally>, usage: Usage) -> Result<(), String> {
     let Usage { own_cpu_s, members_cpu_s, disk_bytes } = usage;
     let mut latency_ns: Histogram<u64> =

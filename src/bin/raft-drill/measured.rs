@@ -1,5 +1,5 @@
-//! The figures of one run, as a line that `summary` reads, with the processor time and memory of
-//! the servers.
+//! The figures of one run, as a line that `summary` reads, with the CPU time and memory of the
+//! servers.
 
 use crate::output;
 use clap::Args;
@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Linux counts processor time in hundredths of a second.
+/// Linux counts CPU time in hundredths of a second.
 const CPU_TICKS_PER_S: f64 = 100.0;
 
 /// Where the figures go, and which processes are measured.
 #[derive(Args)]
 pub struct Measuring {
-    /// The processes of the members, to measure their processor time and memory
+    /// Process ids of the members, to measure their CPU time and memory
     #[arg(long, value_delimiter = ',', value_name = "PID,…")]
     pids: Vec<u32>,
     /// A directory on the members' disk, to measure what is written to that device
@@ -43,22 +43,22 @@ pub struct Measured {
 }
 
 impl Measuring {
-    /// Processor time of all members so far, in seconds; not a number without `--pids`.
+    /// CPU time of all members so far, in seconds; NaN without `--pids`.
     pub fn cpu_s(&self) -> f64 {
         self.sum(|pid| cpu_seconds(&pid.to_string()))
     }
 
-    /// Memory of all members, in bytes; not a number without `--pids`.
+    /// Memory of all members, in bytes; NaN without `--pids`.
     pub fn memory_bytes(&self) -> f64 {
         self.sum(resident_bytes)
     }
 
-    /// Bytes written to the disk so far, by any process; not a number without `--disk`.
+    /// Bytes written to the disk so far, by any process; NaN without `--disk`.
     pub fn disk_bytes(&self) -> f64 {
         self.disk.as_deref().and_then(written_bytes).unwrap_or(f64::NAN)
     }
 
-    /// A sum over no process would be reported as a measured 0.
+    /// NaN without processes: an empty sum would be reported as a measured 0.
     fn sum(&self, of: impl Fn(u32) -> f64) -> f64 {
         if self.pids.is_empty() { f64::NAN } else { self.pids.iter().copied().map(of).sum() }
     }
@@ -83,7 +83,7 @@ impl Measuring {
     }
 }
 
-/// Processor time of a process, all threads; 0 where there is no `/proc`.
+/// CPU time of all threads of a process; 0 where there is no `/proc`.
 pub fn cpu_seconds(process: &str) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // After the name, which may hold anything but ends with the last parenthesis, user and system
@@ -93,7 +93,7 @@ pub fn cpu_seconds(process: &str) -> f64 {
     ticks / CPU_TICKS_PER_S
 }
 
-/// As the device counts them. The count of a process is of the cache that it has modified.
+/// Uses the device's counter, because that of a process counts the page cache that it dirtied.
 fn written_bytes(directory: &Path) -> Option<f64> {
     const SECTOR_BYTES: f64 = 512.0;
     let device = directory.metadata().ok()?.dev() as rustix::fs::Dev;

@@ -12,16 +12,16 @@ pub fn line(text: &str) {
     let _closed_pipe_is_fine = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-/// One line on how far the work is; never part of the report.
+/// One line of progress; never part of the report.
 pub fn progress(text: &str) {
     let _closed_pipe_is_fine = writeln!(std::io::stderr().lock(), "{text}");
 }
 
-/// How often a run that takes long says how far it is: on a terminal, and where a file takes it.
+/// The interval of progress lines on a terminal, and in a file.
 const ON_TERMINAL: Duration = Duration::from_secs(1);
 const ELSEWHERE: Duration = Duration::from_secs(10);
 
-/// Says at intervals how far a run is; never part of the report.
+/// Prints progress at intervals; never part of the report.
 pub struct Ticker {
     interval: Duration,
     next: Instant,

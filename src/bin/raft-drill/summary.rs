@@ -29,7 +29,7 @@ pub fn run(args: &SummaryArgs) -> Result<(), String> {
     let name = args.file.display();
     let text = std::fs::read_to_string(&args.file).map_err(|error| format!("{name}: {error}"))?;
     let mut series: BTreeMap<String, [Vec<f64>; 2]> = BTreeMap::new();
-    // In the order in which they were measured first.
+    // In order of first appearance.
     let mut names = Vec::new();
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let run: Measured = serde_json::from_str(line)
@@ -74,7 +74,7 @@ fn cell(figure: f64) -> String {
     }
 }
 
-/// The middle one, or the mean of the two in the middle; not a number when there is none.
+/// The median; NaN if there are no figures.
 pub fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -6,16 +6,16 @@
 
 use std::fmt;
 
-/// For how long the host must have kept this tool waiting to have cost a cluster on it an election:
-/// less than the default election timeout, since the heartbeats before were late too.
+/// The lag of this tool from which the host may have caused an election. It is less than the
+/// default election timeout, because the preceding heartbeats were late too.
 pub const LAG_OF_AN_ELECTION_MS: f64 = 75.0;
 
 /// Why a run did not pass.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The cluster did not do what it should, or could not be asked.
+    /// The cluster misbehaved, or could not be reached.
     Failed(String),
-    /// The host was too busy for a judgement.
+    /// The host was too busy for a verdict.
     Void(String),
 }
 
@@ -44,8 +44,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Holds a gap against the longest that is allowed. What this tool itself was late by may be the
-/// part of the gap that is too much.
+/// Checks a gap against its limit. The run is void if this tool's own lag can explain the excess.
 pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), Failure> {
     let excess_ms = gap_ms - max_ms as f64;
     if excess_ms <= 0.0 {

@@ -23,22 +23,22 @@ use tokio::sync::Notify;
 
 const PREFIX: &str = "watch/";
 const PUT_DEADLINE: Duration = Duration::from_secs(30);
-/// How long anything may take that others wait for.
+/// Timeout for the creation of watches and the arrival of events.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 /// `watch`'s arguments.
 #[derive(Args)]
 pub struct WatchArgs {
-    /// Where the members answer clients: the first is watched, and written to
+    /// Client endpoints of the members; the first is watched and written to
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// How many watches there are
+    /// Number of watches
     #[arg(long, default_value_t = 100)]
     watchers: u64,
-    /// On how many keys
+    /// Number of watched keys
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// On how many streams the watches are
+    /// Number of streams that carry the watches
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     streams: u64,
     /// Puts whose events may be outstanding
@@ -57,7 +57,7 @@ pub struct WatchArgs {
     measuring: Measuring,
 }
 
-/// What the watches were told.
+/// The responses that the watches have received.
 struct Told {
     began: Instant,
     created: u64,
@@ -128,7 +128,7 @@ async fn measure(args: &WatchArgs) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts keys in turn for a while, and returns how many.
+/// Puts keys round-robin for a while, and returns the number of puts.
 async fn write(
     args: &WatchArgs,
     link: &Arc<Link>,
@@ -169,7 +169,7 @@ async fn write(
     Ok(puts)
 }
 
-/// Waits until the watches were told something.
+/// Waits until the received responses satisfy `reached`.
 async fn until(shared: &Shared, reached: impl Fn(&Told) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -186,7 +186,7 @@ async fn until(shared: &Shared, reached: impl Fn(&Told) -> bool) -> Result<(), S
         let late = tokio::time::timeout_at(deadline.into(), notified).await;
         late.map_err(|_| {
             let told = shared.0.borrow();
-            format!("only {} watches and {} events came", told.created, told.events)
+            format!("only {} watches and {} events arrived", told.created, told.events)
         })?;
     }
 }

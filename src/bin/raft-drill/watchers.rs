@@ -1,6 +1,6 @@
 //! `watchers`: watches as a load, beside which `load` measures the latency of other clients.
 //!
-//! Events are not decoded, so that this takes little processor time from the members.
+//! Events are not decoded, so that this takes little CPU time from the members.
 
 use crate::bulk;
 use crate::grpc::{self, CallError, ENDPOINT, Endpoint, Link};
@@ -16,13 +16,13 @@ use std::time::Duration;
 /// `watchers`' arguments.
 #[derive(Args)]
 pub struct WatchersArgs {
-    /// Where the members answer clients
+    /// Client endpoints of the members
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
     /// How many streams, with one watch each
     #[arg(long, default_value_t = 1)]
     streams: usize,
-    /// What the watched keys begin with
+    /// Prefix of the watched keys
     #[arg(long, default_value = "load/")]
     prefix: String,
     /// The first revision; 0: the next one

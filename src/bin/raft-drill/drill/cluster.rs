@@ -1,5 +1,5 @@
-//! The faults that a drill causes, and the interface to the members for it. The members are
-//! containers or processes.
+//! The faults that a drill injects, and the interface that injects them. The members are containers
+//! or processes.
 
 use crate::grpc::Endpoint;
 use clap::ValueEnum;
@@ -8,22 +8,22 @@ use clap::ValueEnum;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// Asked to end: docker stop, SIGTERM
+    /// Graceful stop: docker stop, SIGTERM
     Stop,
-    /// Ended at once: docker kill, SIGKILL
+    /// Crash: docker kill, SIGKILL
     Kill,
     /// Frozen, its connections open: docker pause, SIGSTOP
     Pause,
     /// Cut off from the other members while its clients still reach it (docker only)
     Disconnect,
-    /// Heard by the other members, but hears none of them (docker on this Linux host, as root)
+    /// Can send to the other members, but not receive (docker on this Linux host, as root)
     OneWay,
     /// A disk that takes seconds for a write (docker on this Linux host, as root)
     SlowDisk,
 }
 
 impl Fault {
-    /// As on the command line.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Stop => "stop",
@@ -36,20 +36,20 @@ impl Fault {
     }
 }
 
-/// A cluster that can be broken and mended. Calls block: they run beside the traffic's thread.
+/// Injects and heals faults. Calls block, so they run off the traffic's thread.
 pub trait Cluster: Send + Sync {
-    /// Where the members answer clients.
+    /// The client endpoints of the members.
     fn endpoints(&self) -> Vec<Endpoint>;
-    /// What a member is called in the report.
+    /// The member's name in the report.
     fn name(&self, member: usize) -> String;
-    /// Why such a fault cannot be made here; nothing if it can.
+    /// Why `fault` cannot be injected here, or `None` if it can.
     fn obstacle(&self, member: usize, fault: Fault) -> Option<String>;
     /// Causes the fault.
     fn inject(&self, member: usize, fault: Fault) -> Result<(), String>;
-    /// Ends it.
+    /// Heals the fault.
     fn heal(&self, member: usize, fault: Fault) -> Result<(), String>;
-    /// Whether docker calls the member healthy; true without docker.
+    /// Whether docker reports the member as healthy; true without docker.
     fn is_healthy(&self, member: usize) -> Result<bool, String>;
-    /// The end of its log, to find out why a drill failed.
+    /// The end of the member's log, to diagnose a failed drill.
     fn log_tail(&self, member: usize) -> String;
 }

@@ -7,7 +7,7 @@ use crate::grpc::Endpoint;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The network between the members, as docker compose names it after its project.
+/// Docker compose names the peer network after the project, with this suffix.
 const PEER_NETWORK_SUFFIX: &str = "_peers";
 
 /// Where the image keeps a member's data.
@@ -52,7 +52,7 @@ impl Docker {
         })
     }
 
-    /// The same, and one more.
+    /// A copy with one more container.
     pub fn and(&self, container: &str, endpoint: Endpoint) -> Self {
         let mut more = self.clone();
         more.containers.push(container.to_owned());
@@ -68,19 +68,20 @@ impl Docker {
 
     fn container(&self, member: usize) -> Result<Container, String> {
         let found = inspect(&self.containers[member], "{{.Id}} {{.State.Pid}}")?;
-        let (id, pid) = found.split_once(' ').ok_or("docker names no process")?;
-        let pid = pid.parse().map_err(|_| format!("docker calls the process {pid}"))?;
+        let (id, pid) = found.split_once(' ').ok_or("docker reports no process id")?;
+        let pid =
+            pid.parse().map_err(|_| format!("docker reports an invalid process id: {pid}"))?;
         Ok(Container { id: id.to_owned(), pid })
     }
 
-    /// Its address among the members.
+    /// The member's address on the peer network.
     fn peer_address(&self, member: usize) -> Result<String, String> {
         let network = self.peer_network()?;
         let format = format!("{{{{(index .NetworkSettings.Networks {network:?}).IPAddress}}}}");
         inspect(&self.containers[member], &format)
     }
 
-    /// Where this host has its data.
+    /// The member's data directory on this host.
     fn data(&self, member: usize) -> Result<PathBuf, String> {
         let format = "{{range .Mounts}}{{.Destination}}={{.Source}}\n{{end}}";
         let mounts = inspect(&self.containers[member], format)?;
@@ -172,12 +173,12 @@ fn networks_of(container: &str) -> Result<Vec<String>, String> {
     Ok(names.split_whitespace().map(str::to_owned).collect())
 }
 
-/// What docker knows about a container.
+/// Runs `docker inspect` on a container with `format`.
 pub fn inspect(container: &str, format: &str) -> Result<String, String> {
     docker(&["inspect", "--format", format, container])
 }
 
-/// The output of `docker` with these words.
+/// Runs `docker` with `args`, and returns its output.
 pub fn docker(args: &[&str]) -> Result<String, String> {
     let output = Command::new("docker")
         .args(args)

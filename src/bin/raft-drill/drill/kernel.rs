@@ -11,40 +11,40 @@ use std::process::Command;
 
 /// A container, as this host sees it.
 pub struct Container {
-    /// Docker's.
+    /// Docker's container id.
     pub id: String,
-    /// Its first process.
+    /// The host's id of the container's first process.
     pub pid: u32,
 }
 
-/// Where a control group limits the writes to one device.
+/// The cgroup setting that limits writes to one device.
 struct DiskLimit {
     file: PathBuf,
     device: String,
     version: Version,
 }
 
-/// Of Linux's control groups.
+/// The cgroup version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
     One,
     Two,
 }
 
-/// A page of the log takes seconds, and all that follow wait for it.
+/// At this rate one page of the log takes seconds, and later writes queue behind it.
 const SLOW_BYTES_PER_S: u32 = 1024;
 
 impl Container {
-    /// Why the kernel cannot be told anything about it from here.
+    /// Why kernel faults cannot be injected into this container from here.
     pub fn obstacle(&self) -> Option<String> {
         let groups = std::fs::read_to_string(self.proc("cgroup"));
         if !groups.is_ok_and(|groups| groups.contains(&self.id)) {
             return Some("the containers do not run on this host's own kernel".to_owned());
         }
-        (!geteuid().is_root()).then(|| "only root may do that: try `sudo`".to_owned())
+        (!geteuid().is_root()).then(|| "this fault needs root: try `sudo`".to_owned())
     }
 
-    /// From now on nothing that is sent to `address` reaches it. What it sends still goes out.
+    /// Blocks all incoming traffic to `address`. Outgoing traffic still passes.
     pub fn block_incoming(&self, address: &str) -> Result<(), String> {
         self.filter("--insert", address)
     }
@@ -73,7 +73,7 @@ impl Container {
         self.disk_limit(directory).err()
     }
 
-    /// From now on it writes slowly to the disk below `directory`, or no longer so.
+    /// Turns throttling of the container's writes to the disk of `directory` on or off.
     pub fn slow_disk(&self, directory: &Path, slow: bool) -> Result<(), String> {
         let limit = self.disk_limit(directory)?;
         let DiskLimit { file, device, version } = limit;
@@ -90,14 +90,14 @@ impl Container {
         let at = |path: &Path, error| format!("{}: {error}", path.display());
         let groups = self.proc("cgroup");
         let groups = std::fs::read_to_string(&groups).map_err(|error| at(&groups, error))?;
-        let (group, version) = disk_group(&groups).ok_or("it is in no control group")?;
+        let (group, version) = disk_group(&groups).ok_or("the container is in no cgroup")?;
         let (hierarchy, file) = match version {
             Version::One => ("/sys/fs/cgroup/blkio", "blkio.throttle.write_bps_device"),
             Version::Two => ("/sys/fs/cgroup", "io.max"),
         };
         let file = Path::new(hierarchy).join(group.trim_start_matches('/')).join(file);
         if !file.exists() {
-            return Err(format!("this kernel limits no writes to disks: no {}", file.display()));
+            return Err(format!("this kernel cannot throttle disk writes: no {}", file.display()));
         }
         let device = std::fs::metadata(directory).map_err(|error| at(directory, error))?.dev();
         let device = device as rustix::fs::Dev;
@@ -109,7 +109,7 @@ impl Container {
     }
 }
 
-/// The group that limits a process's use of disks, by its `/proc/…/cgroup`.
+/// Finds a process's I/O cgroup in the text of its `/proc/…/cgroup`.
 fn disk_group(groups: &str) -> Option<(&str, Version)> {
     let fields = |line| {
         let mut fields = str::splitn(line, 3, ':').skip(1);
@@ -129,7 +129,7 @@ fn whole_disk(major: u32, minor: u32) -> Result<String, String> {
     let device = format!("{major}:{minor}");
     let entry = PathBuf::from(format!("/sys/dev/block/{device}"));
     if !entry.exists() {
-        return Err("the data is on no disk of its own that could be slowed".to_owned());
+        return Err("the data is not on a disk that can be throttled".to_owned());
     }
     if !entry.join("partition").exists() {
         return Ok(device);

@@ -33,13 +33,13 @@ pub struct DrillArgs {
     /// The fault to inject into the leader
     #[arg(value_enum)]
     fault: Fault,
-    /// How many times
+    /// Number of rounds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// The containers' names, in the order of the endpoints
     #[arg(long, value_delimiter = ',', default_value = "node1,node2,node3")]
     containers: Vec<String>,
-    /// Where the containers answer clients
+    /// Client endpoints of the containers
     #[arg(
         long,
         value_delimiter = ',',
@@ -56,7 +56,7 @@ pub struct DrillArgs {
     /// The program to start
     #[arg(long, requires = "processes")]
     binary: Option<PathBuf>,
-    /// Whose command line it understands
+    /// The system whose command line the program takes
     #[arg(long, value_enum, default_value_t = System::RaftNode)]
     system: System,
     #[command(flatten)]
@@ -64,13 +64,13 @@ pub struct DrillArgs {
     /// How long the fault lasts once another member leads
     #[arg(long, default_value_t = 1500)]
     hold_ms: u64,
-    /// How long to watch for an election after its return
+    /// How long to watch for an election after the member's return
     #[arg(long, default_value_t = 1500)]
     settle_ms: u64,
     /// Fail if, during the fault, no member acknowledges a write for longer than this
     #[arg(long)]
     max_gap_ms: Option<u64>,
-    /// The same for the time from the end of the fault to the end of the round
+    /// Like --max-gap-ms, from the end of the fault to the end of the round
     #[arg(long)]
     max_return_gap_ms: Option<u64>,
     /// Print one line of JSON
@@ -106,7 +106,7 @@ async fn drill(args: &DrillArgs, cluster: &Arc<dyn Cluster>) -> Result<DrillRepo
     let everyone = probe.members();
     let first = survey::until_steady(probe.links(), &everyone, ELECTION_PATIENCE).await?;
     if let Some(obstacle) = cluster.obstacle(first.leader, args.fault) {
-        return Err(format!("{} cannot be made here: {obstacle}", args.fault.name()));
+        return Err(format!("{} cannot be injected here: {obstacle}", args.fault.name()));
     }
     let injection = Injection {
         fault: args.fault,

@@ -10,44 +10,44 @@ use serde::Serialize;
 /// One fault, from its beginning until the member is back.
 #[derive(Clone, Debug, Serialize)]
 pub struct Round {
-    /// From 1.
+    /// Counted from 1.
     pub number: u32,
     /// The leader that had the fault.
     pub leader: String,
-    /// Who led when the fault ended.
+    /// The leader when the fault ended.
     pub next_leader: String,
     /// Longest time without an acknowledged write at any member, during the fault.
     pub gap_ms: f64,
-    /// The same, from the end of the fault to the end of the round.
+    /// Like `gap_ms`, from the end of the fault to the end of the round.
     pub return_gap_ms: f64,
-    /// Longest time without an acknowledged write at one of the others, over the round.
+    /// Longest time without an acknowledged write at one of the other members, over the round.
     pub survivors_gap_ms: f64,
-    /// By how much the probe itself was late at the worst: no gap is more exact than this.
+    /// The probe's worst scheduling lag, which limits the accuracy of the gaps.
     pub own_lag_ms: f64,
-    /// Writes that brought no acknowledgement, those to the member with the fault included.
+    /// Unacknowledged writes, including those to the faulty member.
     pub failed_writes: u64,
     /// From the end of the fault until healthy and caught up.
     pub back_ms: f64,
-    /// By how much the term grew through the fault.
+    /// The increase of the term caused by the fault.
     pub terms: u64,
     /// Leader or term changed again during the fault.
     pub election_while_held: bool,
-    /// Leader or term changed when it returned, other than by a hand-over to a preferred leader.
+    /// Leader or term changed on the member's return, except by transfer to a preferred leader.
     pub election_on_return: bool,
-    /// It is a preferred leader, and was handed leadership after its return.
+    /// The member is a preferred leader, and got leadership back after its return.
     pub handed_back: bool,
-    /// Answers from before another one that was given before they were asked for.
+    /// Responses with an older state than one that was returned before their request began.
     pub stale: u64,
     /// Acknowledged writes of the round that a member lacks.
     pub lost: u64,
-    /// Writes of the round that happened twice.
+    /// Writes of the round that were applied twice.
     pub duplicated: u64,
     /// Keys that no client wrote.
     pub phantom: u64,
 }
 
 impl Round {
-    /// One line on how it went.
+    /// A one-line summary.
     pub fn describe(&self, of: u32) -> String {
         format!(
             "round {} of {of}: {} led, now {}; {:.1} ms without a write, back after {:.0} ms",
@@ -55,7 +55,7 @@ impl Round {
         )
     }
 
-    /// What of it is held against limits.
+    /// Checks both gaps against `limits`, and that the return caused no election.
     fn outcomes(&self, limits: GapLimits) -> [Result<(), Failure>; 3] {
         let (number, lag_ms) = (self.number, self.own_lag_ms);
         let held = |when: &str, gap_ms, max: Option<u64>| {
@@ -110,12 +110,12 @@ pub struct DrillReport {
     pub rounds: Vec<Round>,
     /// Everything that was written, read back once more at the end.
     pub read_back: Findings,
-    /// Over all rounds.
+    /// Stale responses in all rounds.
     pub stale: Violations,
 }
 
 impl DrillReport {
-    /// The table and the sums.
+    /// Prints the table and the totals.
     pub fn print(&self) {
         let rows: Vec<Vec<String>> = self.rounds.iter().map(Round::row).collect();
         let head = [
@@ -156,8 +156,8 @@ impl DrillReport {
         self.rounds.iter().filter(|round| round.election_on_return).count()
     }
 
-    /// Success, or the worst reason why not: a broken promise, what the cluster did, and last what
-    /// may have been this host's doing.
+    /// Success, or the most severe failure: first a consistency violation, then another failure of
+    /// the cluster, last one that this host may have caused.
     pub fn verdict(&self, limits: GapLimits) -> Result<(), Failure> {
         let promises_kept =
             |round: &Round| round.lost + round.duplicated + round.phantom + round.stale == 0;
@@ -177,7 +177,7 @@ impl DrillReport {
     }
 }
 
-/// How long no member may acknowledge a write; `None`: as long as it takes.
+/// Maximum time without an acknowledged write; `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GapLimits {
     /// During the fault.

@@ -9,9 +9,9 @@ use crate::probe::{Impact, Probe};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A cluster that has found no leader by then will not find one.
+/// Timeout for electing a leader. A cluster that has none by then is stuck.
 pub const ELECTION_PATIENCE: Duration = Duration::from_secs(30);
-/// Docker may need several probes to call a container healthy.
+/// Timeout for a member's return. Docker may need several probes to report it healthy.
 pub const RETURN_PATIENCE: Duration = Duration::from_secs(90);
 
 /// A fault to inject, and how long to watch its effects.
@@ -19,27 +19,27 @@ pub const RETURN_PATIENCE: Duration = Duration::from_secs(90);
 pub struct Injection {
     /// The fault of the leader.
     pub fault: Fault,
-    /// How long it lasts once another leads.
+    /// How long the fault lasts once another member leads.
     pub hold: Duration,
-    /// How long an election may take to show after the return.
+    /// How long to watch for an election after the member's return.
     pub settle: Duration,
 }
 
-/// What happened when, and to whom.
+/// The members and times of one round.
 pub struct Trace {
     /// The leader that had the fault.
     pub member: usize,
-    /// Who led when that was undone.
+    /// The leader when the fault was healed.
     pub next_leader: usize,
     /// When the fault began.
     pub injected_at: Instant,
-    /// What clients met with, from then to the end.
+    /// The impact on clients, from the injection to the end of the round.
     pub impact: Impact,
 }
 
 impl Injection {
-    /// One round. Whatever goes wrong, the member is not left frozen, cut off or down. Before it is
-    /// healed, `held` may look at what the fault does.
+    /// Runs one round. The fault is healed even if the round fails. `held` is called before
+    /// healing, to observe the fault.
     pub async fn run(
         self,
         cluster: &Arc<dyn Cluster>,
@@ -128,7 +128,7 @@ impl Injection {
     }
 }
 
-/// The reason of a run that was interrupted.
+/// The error of an interrupted run.
 pub const INTERRUPTED: &str = "interrupted";
 
 /// Stops the work when the process is interrupted.
@@ -139,24 +139,24 @@ pub async fn interruptible<T>(work: impl Future<Output = Result<T, String>>) -> 
     }
 }
 
-/// In milliseconds, as reports have it.
+/// Converts to milliseconds, the unit of the reports.
 pub fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// Beside the traffic's thread: `docker stop` may take seconds.
+/// Injects the fault off the traffic's thread: `docker stop` may take seconds.
 pub async fn inject(cluster: &Arc<dyn Cluster>, member: usize, fault: Fault) -> Result<(), String> {
     let cluster = cluster.clone();
     beside(move || cluster.inject(member, fault)).await
 }
 
-/// The same.
+/// Heals the fault off the traffic's thread.
 pub async fn heal(cluster: &Arc<dyn Cluster>, member: usize, fault: Fault) -> Result<(), String> {
     let cluster = cluster.clone();
     beside(move || cluster.heal(member, fault)).await
 }
 
-/// Runs what blocks beside the traffic's thread.
+/// Runs blocking work off the traffic's thread.
 pub async fn beside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {

@@ -12,28 +12,28 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
-/// gRPC's code for a health service that is asked about a name it does not know.
+/// The gRPC code of a health check for an unknown service.
 const NOT_FOUND: i32 = 5;
 /// Only a preferred leader knows this service. It serves once the member expects no hand-over.
 const PREFERRED_LEADER: &str = "preferred-leader";
 
-/// What a cluster agrees on.
+/// The leader and term that the members agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Steady {
-    /// Its place among the endpoints.
+    /// The leader's index among the endpoints.
     pub leader: usize,
-    /// Raft's.
+    /// The Raft term.
     pub term: u64,
 }
 
 impl Steady {
-    /// Whether `next` is what one transfer to `member` makes of this.
+    /// Whether `next` results from exactly one leadership transfer to `member`.
     pub fn is_handed_over(self, member: usize, next: Self) -> bool {
         self.leader != member && next == Self { leader: member, term: self.term + 1 }
     }
 }
 
-/// Whom `members` name as leader and in which term, if they all name one of them and the same.
+/// The leader and term, if all `members` agree on them and the leader is one of `members`.
 pub async fn steady(links: &[Arc<Link>], members: &[usize]) -> Option<Steady> {
     let mut agreed: Option<(u64, u64)> = None;
     let mut leader = None;
@@ -69,8 +69,8 @@ pub async fn until_steady(
     }
 }
 
-/// Waits until `member` is healthy by every account, follows `leader`, and has applied what the
-/// leader had when asked first.
+/// Waits until `member` passes every health check, follows `leader`, and has applied what the
+/// leader had at the first query.
 pub async fn until_back(
     cluster: &Arc<dyn Cluster>,
     links: &[Arc<Link>],
@@ -99,7 +99,7 @@ pub async fn until_back(
     }
 }
 
-/// What still keeps the member from being back.
+/// Why the member has not recovered yet, if it has not.
 async fn lacking(
     cluster: &Arc<dyn Cluster>,
     link: &Link,
@@ -125,10 +125,10 @@ async fn lacking(
     let cluster = cluster.clone();
     let healthy = tokio::task::spawn_blocking(move || cluster.is_healthy(member));
     let healthy = healthy.await.map_err(|stopped| stopped.to_string())??;
-    Ok((!healthy).then_some("docker does not call it healthy"))
+    Ok((!healthy).then_some("docker does not report it healthy"))
 }
 
-/// gRPC health, by the most demanding name that the server knows.
+/// Checks gRPC health, using the strictest service that the server knows.
 async fn serves(link: &Link) -> bool {
     for service in [PREFERRED_LEADER, "ready", ""] {
         match is_serving(link, service).await {
@@ -154,7 +154,7 @@ pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, Str
     }
 }
 
-/// What a member's gRPC health says of a service.
+/// Whether the member's gRPC health reports `service` as SERVING.
 pub async fn is_serving(link: &Link, service: &str) -> Result<bool, CallError> {
     let request = HealthCheckRequest { service: service.to_owned() };
     let answer: HealthCheckResponse = link.unary(HEALTH_CHECK, &request, ASK_DEADLINE).await?;

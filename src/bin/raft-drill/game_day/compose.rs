@@ -12,32 +12,32 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Machines of the compose file that are no members at first, with the variables of their ids.
+/// Machines of the compose file that are not initial members, and the variables for their ids.
 pub const SPARES: [Spare; 2] = [
     Spare { name: "node4", id: "NODE4_ID", replaces: "NODE4_REPLACES" },
     Spare { name: "node5", id: "NODE5_ID", replaces: "NODE5_REPLACES" },
 ];
 const PROFILE: &str = "grow";
 
-/// The port on which a container answers clients.
+/// The client port inside a container.
 const CLIENT_PORT: &str = "2379/tcp";
 
 /// A machine that may join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spare {
-    /// Of the service, and of its container.
+    /// The name of the service and of its container.
     pub name: &'static str,
     id: &'static str,
     replaces: &'static str,
 }
 
-/// A project, by its labels.
+/// A compose project, as read from a container's labels.
 #[derive(Clone, Debug)]
 pub struct Compose {
     name: String,
     files: Vec<String>,
     directory: PathBuf,
-    /// What the members run, which need not be the compose file's default.
+    /// The members' image, which may differ from the compose file's default.
     image: String,
 }
 
@@ -62,12 +62,12 @@ impl Compose {
         })
     }
 
-    /// Its name.
+    /// The project's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What its members run.
+    /// The members' image.
     pub fn image(&self) -> &str {
         &self.image
     }
@@ -82,13 +82,13 @@ impl Compose {
         Ok(names.iter().filter_map(endpoint).collect())
     }
 
-    /// Why a machine cannot join for a while: its directory may already contain data.
+    /// Why a machine cannot join temporarily: its directory may already contain data.
     pub fn obstacle(&self, spare: Spare) -> Option<String> {
         let name = spare.name;
         if docker(&["container", "inspect", name]).is_ok() {
             return Some(format!("there is a container {name} already"));
         }
-        // The older compose makes the volumes of all machines at once: an empty one is no obstacle.
+        // Older compose versions create all volumes at once, so an empty one is no obstacle.
         let volume = format!("{}_{name}", self.name);
         match size(&volume) {
             Ok(None) => None,
@@ -97,7 +97,7 @@ impl Compose {
         }
     }
 
-    /// Starts a machine as the member `id`, in the place of a dead one if `replaces` names it.
+    /// Starts a machine as member `id`, replacing the dead member `replaces` if given.
     pub fn start(&self, spare: Spare, id: u64, replaces: Option<u64>) -> Result<Endpoint, String> {
         let replaces = replaces.map_or(String::new(), |old| old.to_string());
         let shell = [(spare.id, id.to_string()), (spare.replaces, replaces)];
@@ -105,7 +105,7 @@ impl Compose {
         client_endpoint(spare.name)
     }
 
-    /// Removes a machine and its disk, as if neither had been.
+    /// Removes a machine's container and volume.
     pub fn discard(&self, spare: Spare) -> Result<(), String> {
         let format = "{{range .Mounts}}{{.Name}} {{end}}";
         let volumes = inspect(spare.name, format)?;
@@ -115,8 +115,8 @@ impl Compose {
             .try_for_each(|volume| docker(&["volume", "rm", volume]).map(drop))
     }
 
-    /// Keeps ids that were never used where compose finds them, so that its own defaults, which are
-    /// used up now, are not what a machine joins by next.
+    /// Appends unused member ids to the project's `.env`, because the default ids of the compose
+    /// file are used up and the next machine must not join with one.
     pub fn remember_ids(&self, next: u64) -> Result<PathBuf, String> {
         let path = self.directory.join(".env");
         let lines: Vec<String> =
@@ -151,7 +151,7 @@ fn directory_or_here(directory: &Path) -> &Path {
     if directory.is_dir() { directory } else { Path::new(".") }
 }
 
-/// How much a volume holds, in docker's words; nothing if it is empty or does not exist.
+/// A volume's size as docker prints it; `None` if it is empty or does not exist.
 fn size(volume: &str) -> Result<Option<String>, String> {
     let volumes = docker(&["system", "df", "--verbose", "--format", "{{json .Volumes}}"])?;
     size_in(&volumes, volume)

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Between two questions to one member.
+/// The polling interval for each member.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// By a member's own gRPC health, as a client gets it.
+/// A member's state, as its gRPC health service reports it to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
@@ -23,12 +23,12 @@ pub enum Health {
     Unready,
     /// It does not answer.
     Silent,
-    /// It is no member any more, and is not asked.
+    /// It was removed, and is no longer polled.
     Gone,
 }
 
 impl Health {
-    /// In the report.
+    /// The name in the report.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leads => "leads",
@@ -40,42 +40,42 @@ impl Health {
     }
 }
 
-/// From when on a member said what.
+/// A change of the health that a member reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// When the answer came.
+    /// When the response arrived.
     pub at: Instant,
-    /// Its place among the members.
+    /// The member's index.
     pub member: usize,
-    /// What it says from then on.
+    /// The new state.
     pub health: Health,
 }
 
-/// Asks every member, until dropped.
+/// Polls the health of every member, until dropped.
 pub struct HealthWatch {
     timeline: Arc<Mutex<Timeline>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl HealthWatch {
-    /// Nobody is asked yet.
+    /// Starts with no members.
     pub fn start() -> Self {
         Self { timeline: Arc::default(), tasks: Vec::new() }
     }
 
-    /// Asks one more member.
+    /// Starts polling one more member.
     pub fn add(&mut self, endpoint: &Endpoint) {
         let link = Link::open(endpoint.clone());
         self.tasks.push(tokio::spawn(watch(link, self.tasks.len(), self.timeline.clone())));
     }
 
-    /// Stops asking one that is to be no member.
+    /// Stops polling a member that is being removed.
     pub fn retire(&mut self, member: usize) {
         self.tasks[member].abort();
         lock(&self.timeline).note(Change { at: Instant::now(), member, health: Health::Gone });
     }
 
-    /// Everything so far.
+    /// The changes so far.
     pub fn timeline(&self) -> Timeline {
         lock(&self.timeline).clone()
     }
@@ -120,9 +120,9 @@ impl Timeline {
     fn note(&mut self, change: Change) {
         let last = self.changes.iter().rev().find(|last| last.member == change.member);
         let news = match last {
-            // A member's first answer is where it begins.
+            // A member's timeline begins with its first response.
             None => change.health != Health::Silent,
-            // One that has gone stays so: an answer may have been on its way.
+            // `Gone` is final: a response may still have been in flight.
             Some(last) => ![change.health, Health::Gone].contains(&last.health),
         };
         if news {
@@ -130,7 +130,7 @@ impl Timeline {
         }
     }
 
-    /// A timeline of these.
+    /// A timeline of `changes`.
     #[cfg(test)]
     pub fn of(changes: &[Change]) -> Self {
         let mut timeline = Self::default();
@@ -140,13 +140,13 @@ impl Timeline {
         timeline
     }
 
-    /// In the order of time.
+    /// The changes in chronological order.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// Since when every member tells the truth: one leads, the others are ready, and the one that
-    /// is `faulty` says this of itself. Else who does not.
+    /// The time since which all members report correctly: one leads, the others are ready, and the
+    /// `faulty` one reports the given state. Otherwise the error says which report is wrong.
     pub fn truth(
         &self,
         members: &[usize],

@@ -49,7 +49,7 @@ fn row(number: usize, step: &StepReport) -> String {
     )
 }
 
-/// Text that ends no cell and no row.
+/// Makes `text` safe for a table cell.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }

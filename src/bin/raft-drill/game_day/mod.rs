@@ -32,7 +32,7 @@ use step::Step;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// So many points has the plot of latencies.
+/// The number of points in the latency plot.
 const LATENCY_POINTS: u32 = 300;
 
 /// `game-day`'s arguments.
@@ -113,7 +113,7 @@ async fn run_all(
         Some(Ok(said) | Err(said)) => output::progress(&said),
     }
     output::progress("reading everything back from every member");
-    // After a step from which the cluster did not recover, the report is needed most.
+    // Also after a step from which the cluster did not recover: then the report matters most.
     let read_back = interruptible(runner.probe.read_all_back()).await;
     if let Err(why) = runner.probe.clean_up().await {
         output::progress(&format!("the drill's keys are still there: {why}"));
@@ -148,7 +148,7 @@ async fn run_steps(args: &GameDayArgs, runner: &mut Runner, began: Instant) -> V
         .filter(|step| args.steps.is_empty() || args.steps.contains(step))
         .collect();
     let mut reports = Vec::new();
-    // Why no further step is made.
+    // The reason to skip all remaining steps.
     let mut over: Option<String> = None;
     for (at, step) in chosen.iter().enumerate() {
         output::progress(&format!("{:2}/{} {}", at + 1, chosen.len(), step.name()));
@@ -186,7 +186,7 @@ async fn run_step(
     StepReport { step, outcome, figures: None }
 }
 
-/// Why no further step is made after one that could not be finished; nothing if all serve again.
+/// After a failed step: the reason to skip the remaining ones, or `None` if the cluster recovers.
 async fn after_failure(runner: &mut Runner, step: Step, report: &StepReport) -> Option<String> {
     let lasting = runner.recover().await;
     if report.outcome == Outcome::Failed(INTERRUPTED.to_owned()) {
@@ -195,7 +195,7 @@ async fn after_failure(runner: &mut Runner, step: Step, report: &StepReport) -> 
     lasting.err().map(|why| format!("the cluster did not recover from {}: {why}", step.name()))
 }
 
-/// One line on how a step went.
+/// A one-line summary of a step.
 fn describe(report: &StepReport) -> String {
     let mut parts = vec![report.outcome.parts().0.to_owned()];
     if let Some(figures) = &report.figures {
@@ -206,7 +206,7 @@ fn describe(report: &StepReport) -> String {
     parts.join(": ")
 }
 
-/// By this host's clock, to the second.
+/// This host's current time, to the second.
 fn now() -> String {
     let mut text = String::new();
     let _a_string_takes_it = SystemTime.format_time(&mut Writer::new(&mut text));

@@ -8,11 +8,11 @@ use std::fmt::Write as _;
 
 const PAGE: &str = include_str!("page.css");
 
-/// Where the plot of health comes from.
+/// The caption of the health plot.
 pub const LANES: &str =
     "Health is what each member's own gRPC health service answered, asked every 20 ms.";
 
-/// On which cluster, how long, and how much.
+/// A summary of the run: the cluster, the duration and the number of writes.
 pub fn facts(report: &GameDayReport) -> String {
     format!(
         "{}, project {}, image {}: {} writes were acknowledged in {:.0} s. In the end {} of them, \

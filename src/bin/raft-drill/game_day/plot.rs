@@ -9,26 +9,26 @@ use super::report::{Figures, GameDayReport, Latency, StepReport};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-/// For a screen, and for a column of text.
+/// The width for a desktop screen or a column of text.
 pub const WIDE: f64 = 860.0;
-/// For a phone.
+/// The width for a phone.
 pub const NARROW: f64 = 340.0;
 
-/// Text takes about so much for a character.
+/// The approximate width of a character.
 const CHARACTER: f64 = 7.0;
-/// On the left, for names.
+/// The width of the label column on the left.
 const LABELS: f64 = 76.0;
 const ROW: f64 = 24.0;
 const AXIS: f64 = 22.0;
 
-/// What the elements of the plots look like.
+/// The style sheet of the plots.
 pub const STYLE: &str = include_str!("plot.css");
 
 /// One drawing.
 pub struct Plot {
-    /// Of its file.
+    /// The file name, without extension.
     pub name: &'static str,
-    /// What it shows.
+    /// The heading.
     pub title: &'static str,
     width: f64,
     height: f64,
@@ -41,13 +41,13 @@ pub fn all(report: &GameDayReport, width: f64) -> [Plot; 3] {
 }
 
 impl Plot {
-    /// For a page that has the colours and the style.
+    /// The SVG for embedding in a page that defines the colours and the style.
     pub fn inline(&self) -> String {
         self.element("", 0.0, &self.body)
     }
 
-    /// For a file of its own. With a ground of its own, since who shows it may be light where the
-    /// reader's system is dark.
+    /// The SVG as a standalone file. It has its own background, because the viewer may be light
+    /// while the system theme is dark.
     pub fn file(&self) -> String {
         const MARGIN: f64 = 12.0;
         let corner = format!(r#"x="-{MARGIN}" y="-{MARGIN}""#);
@@ -64,12 +64,12 @@ impl Plot {
     }
 }
 
-/// Text that stands in a document.
+/// Escapes `text` for HTML and SVG.
 pub fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// What is drawn so far.
+/// The SVG elements drawn so far.
 #[derive(Default)]
 struct Canvas(String);
 
@@ -126,7 +126,7 @@ fn gaps(report: &GameDayReport, width: f64) -> Plot {
     }
 }
 
-/// Where a moment of the run stands.
+/// Maps the time of the run to an x coordinate.
 struct TimeAxis {
     width: f64,
     seconds: f64,
@@ -251,7 +251,7 @@ fn legend(canvas: &mut Canvas, baseline: f64) {
     }
 }
 
-/// Colour, and part of the lane's height.
+/// The colour of a state, and its height as a fraction of the lane.
 fn look(health: Health) -> Option<(&'static str, f64)> {
     match health {
         Health::Leads => Some(("leads", 1.0)),

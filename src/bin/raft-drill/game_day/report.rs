@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "result", content = "why", rename_all = "lowercase")]
 pub enum Outcome {
-    /// All that was promised was kept.
+    /// All guarantees held.
     Passed,
-    /// Something was not.
+    /// A guarantee was violated.
     Failed(String),
-    /// This host was too busy for a judgement.
+    /// This host was too busy for a verdict.
     Void(String),
-    /// It could not be made here.
+    /// The step cannot run here.
     Skipped(String),
 }
 
@@ -49,12 +49,12 @@ impl From<Failure> for Outcome {
 /// One step.
 #[derive(Clone, Debug, Serialize)]
 pub struct StepReport {
-    /// Which.
+    /// The step that is reported.
     pub step: Step,
     /// How it ended.
     #[serde(flatten)]
     pub outcome: Outcome,
-    /// What happened, if it was made to the end.
+    /// The measurements, if the step ran to its end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub figures: Option<Figures>,
 }
@@ -62,25 +62,25 @@ pub struct StepReport {
 /// What was measured in a step.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figures {
-    /// In a sentence.
+    /// A one-sentence description.
     pub what: String,
-    /// Seconds into the run.
+    /// The start, in seconds into the run.
     pub from_s: f64,
-    /// When all served again, and had for a while.
+    /// The end: all members had been serving again for a while.
     pub to_s: f64,
     /// The longest time without an acknowledged write at any member.
     pub gap_ms: f64,
-    /// How long it may be.
+    /// The limit for `gap_ms`.
     pub gap_max_ms: u64,
-    /// By how much the clients themselves were late at the worst.
+    /// The worst scheduling lag of the clients themselves.
     pub own_lag_ms: f64,
-    /// How long after a fault the last member said the truth of its health.
+    /// The time from the fault until the last member reported its health correctly.
     pub health_ms: Option<f64>,
-    /// Writes that brought no acknowledgement, those to a member that was down included.
+    /// Unacknowledged writes, including those to a member that was down.
     pub failed_writes: u64,
     /// Acknowledged writes that a member lacks.
     pub lost: u64,
-    /// Answers from before another one that was given before they were asked for.
+    /// Responses with an older state than one that was returned before their request began.
     pub stale: u64,
 }
 
@@ -89,51 +89,51 @@ pub struct Figures {
 pub struct Transition {
     /// Seconds into the run.
     pub at_s: f64,
-    /// Whose.
+    /// The member's name.
     pub member: String,
-    /// What it said.
+    /// The state that it reported.
     pub health: Health,
 }
 
-/// The latency of acknowledged writes in a short time.
+/// The latency of acknowledged writes in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Latency {
-    /// Seconds into the run, at its middle.
+    /// The middle of the interval, in seconds into the run.
     pub at_s: f64,
-    /// Half were answered within it.
+    /// The median.
     pub median_ms: f64,
-    /// 99 of 100 were.
+    /// The 99th percentile.
     pub p99_ms: f64,
 }
 
-/// All of it.
+/// The report of a whole game day.
 #[derive(Clone, Debug, Serialize)]
 pub struct GameDayReport {
     /// When it began, by this host's clock.
     pub began: String,
     /// The compose project.
     pub project: String,
-    /// What the members ran.
+    /// The members' image.
     pub image: String,
     /// How long it took.
     pub seconds: f64,
-    /// In their order.
+    /// The steps, in order.
     pub steps: Vec<StepReport>,
     /// Acknowledged writes.
     pub writes: u64,
     /// Everything that was written, read back in the end from every member.
     pub read_back: Findings,
-    /// Why that could not be done.
+    /// Why the read-back failed, if it did.
     pub unread: Option<String>,
-    /// Over the whole run.
+    /// Stale responses in the whole run.
     pub stale: Violations,
     /// Every change of every member's health.
     pub health: Vec<Transition>,
-    /// Of writes, over the run.
+    /// The write latency over the run.
     pub latency: Vec<Latency>,
 }
 
-/// Judges a step that was made to its end. Its own bound for gaps is for a quiet machine.
+/// Judges a completed step. The step's default gap limit assumes a quiet machine.
 pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -> StepReport {
     let impact = &done.impact;
     let gap_max_ms = max_gap_ms.unwrap_or_else(|| step.gap_max_ms());
@@ -152,7 +152,7 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     let outcome = if !impact.read_back.clean() || impact.stale > 0 {
         Outcome::Failed("the cluster broke its promises".to_owned())
     } else if let Err(lie) = &done.health {
-        // An election in the very moment of the check may be this host's doing.
+        // This host's lag may have caused an election just at the time of the check.
         let lag_ms = figures.own_lag_ms;
         if lag_ms < LAG_OF_AN_ELECTION_MS {
             Outcome::Failed(lie.clone())
@@ -171,7 +171,7 @@ pub fn health(after_ms: Option<f64>) -> String {
     after_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.0}"))
 }
 
-/// The latencies of writes, in equal parts of the run.
+/// The write latencies, in intervals of length `part`.
 pub fn latencies(acks: &[Ack], began: Instant, part: Duration) -> Vec<Latency> {
     let number = |ack: &Ack| (ack.at - began).as_nanos() / part.as_nanos();
     let percentile = |sorted: &[Duration], percent: usize| {
@@ -191,8 +191,8 @@ pub fn latencies(acks: &[Ack], began: Instant, part: Duration) -> Vec<Latency> {
 }
 
 impl GameDayReport {
-    /// Success, or the worst reason why not: a broken promise, a step that failed, and last what
-    /// may have been this host's doing.
+    /// Success, or the most severe failure: first a consistency violation, then a failed step, last
+    /// a failure that this host may have caused.
     pub fn verdict(&self) -> Result<(), Failure> {
         if !self.read_back.clean() || self.stale.count > 0 {
             return Err(Failure::Failed("the cluster broke its promises".to_owned()));
@@ -236,7 +236,7 @@ impl GameDayReport {
         text + "."
     }
 
-    /// The table and the sums, for a terminal.
+    /// Prints the table and the totals for a terminal.
     pub fn print(&self) {
         let row = |step: &StepReport| {
             let figure = |show: fn(&Figures) -> String| {

@@ -23,22 +23,22 @@ use std::time::{Duration, Instant};
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// A change shows in every member's health this soon, on a busy machine too.
+/// Timeout for a change to show in every member's health, even on a busy machine.
 const TRUTH_PATIENCE: Duration = Duration::from_secs(10);
-/// Where members reach each other, in every container.
+/// The peer port inside every container.
 const PEER_PORT: u16 = 5001;
 /// gRPC's code for a member that is removed already.
 const NOT_FOUND: i32 = 5;
 
-const NONE_JOINED: &str = "no machine has joined that could go";
+const NONE_JOINED: &str = "this step needs a machine that has joined";
 
-/// A cluster under load, and what became of it so far.
+/// A cluster under load, and the state of the game day.
 pub struct Runner {
     compose: Compose,
     docker: Docker,
     /// The clients.
     pub probe: Probe,
-    /// What the members say of themselves.
+    /// The health that the members report.
     pub health: HealthWatch,
     joined: Vec<Joined>,
     /// The highest id that a machine joined under.
@@ -50,24 +50,25 @@ pub struct Runner {
 struct Joined {
     spare: Spare,
     id: u64,
-    /// Its place among the members, once it has started.
+    /// Its member index, once it has started.
     member: Option<usize>,
 }
 
-/// What a step came to.
+/// The result of a completed step.
 pub struct Done {
-    /// In a sentence.
+    /// A one-sentence description.
     pub what: String,
     /// When it began.
     pub from: Instant,
-    /// What clients met with.
+    /// The impact on clients.
     pub impact: Impact,
-    /// How long after a fault every member told the truth of its health; or who did not.
+    /// The time from the fault until all members reported their health correctly, or the wrong
+    /// report.
     pub health: Result<Option<Duration>, String>,
 }
 
 impl Runner {
-    /// Begins to write, to read and to ask, and waits until all members serve.
+    /// Starts the probe and the health polling, and waits until all members serve.
     pub async fn begin(
         compose: Compose,
         members: &[(String, Endpoint)],
@@ -99,7 +100,7 @@ impl Runner {
         survey::until_steady(self.probe.links(), &self.probe.members(), ELECTION_PATIENCE).await
     }
 
-    /// Why a step cannot be made here; nothing if it can.
+    /// Why `step` cannot run here, or `None` if it can.
     pub async fn obstacle(&self, step: Step) -> Result<Option<String>, String> {
         let (docker, compose, none_joined) =
             (self.docker.clone(), self.compose.clone(), self.joined.is_empty());
@@ -118,7 +119,7 @@ impl Runner {
         .await
     }
 
-    /// Makes a step, and lets its consequences show for `hold` and `settle`.
+    /// Runs a step, and observes its effects for `hold` and `settle`.
     pub async fn run(
         &mut self,
         step: Step,
@@ -154,15 +155,15 @@ impl Runner {
         let health = match told.take() {
             Some(Ok(at)) => self.truth(None).await.map(|_| after(at)),
             Some(Err(lie)) => Err(format!("during the fault, {lie}")),
-            None => Err("the fault ended before anybody was asked".to_owned()),
+            None => Err("the fault ended before health was checked".to_owned()),
         };
         let (faulty, next) = (self.name(member), self.name(next_leader));
         let what = format!("{faulty} led and {}; {next} took over", in_words(fault));
         Ok(Done { what, from: injected_at, impact, health })
     }
 
-    /// Waits until every member tells the truth of its health, the one that is `faulty` too; since
-    /// when they do.
+    /// Waits until all members, including the `faulty` one, report their health correctly. Returns
+    /// the time since which they do.
     async fn truth(&self, faulty: Option<(usize, Health)>) -> Result<Instant, String> {
         let members = self.probe.members();
         let begun = Instant::now();
@@ -199,7 +200,7 @@ impl Runner {
         }
     }
 
-    /// The leader last: each of the others might lead next, and be restarted then.
+    /// Restarts the leader last: otherwise its successor might be restarted while it leads.
     async fn restart(&self) -> Result<String, String> {
         let leader = self.steady().await?.leader;
         let mut order = self.probe.members();
@@ -235,11 +236,11 @@ impl Runner {
         }
     }
 
-    /// A machine joins, and votes.
+    /// Starts a machine, and waits until it is a voter.
     async fn join(&mut self, spare: Spare, replaces: Option<u64>) -> Result<Joined, String> {
         let id = match replaces {
             None => self.add_member(spare).await?,
-            // The last id was given away here, so the next is free.
+            // This run assigned the last id, so the next one is free.
             Some(old) => self.last_id.unwrap_or(old) + 1,
         };
         self.last_id = Some(id);
@@ -257,8 +258,8 @@ impl Runner {
         Ok(joined)
     }
 
-    /// Has the cluster list a machine that is yet to start. The cluster chooses the id, since it
-    /// alone knows which were never used.
+    /// Adds a member whose machine has not started yet. The cluster chooses the id, since only it
+    /// knows which ids were never used.
     async fn add_member(&self, spare: Spare) -> Result<u64, String> {
         let url = format!("http://{}.{}:{PEER_PORT}", spare.name, self.docker.peer_network()?);
         let request = MemberAddRequest { peer_ur_ls: vec![url.clone()], is_learner: false };
@@ -298,8 +299,8 @@ impl Runner {
         Ok(format!("{name} lost its disk; the others rebuilt it"))
     }
 
-    /// The machine that joined is gone, with its disk. The dead member's place is taken in one
-    /// change, so that the size of a quorum stays what it was.
+    /// Destroys the machine that joined, with its disk. The dead member is replaced in one
+    /// membership change, so that the quorum size stays the same.
     async fn replace(&mut self) -> Result<String, String> {
         let Some(lost) = self.joined.last().copied() else {
             return Err(NONE_JOINED.to_owned());
@@ -333,7 +334,7 @@ impl Runner {
                 break;
             }
             if begun.elapsed() > RETURN_PATIENCE {
-                return Err(format!("{name} was removed, and does not end: it is {state}"));
+                return Err(format!("{name} was removed, but has not exited: it is {state}"));
             }
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
@@ -360,7 +361,7 @@ impl Runner {
         self.gone(joined).await
     }
 
-    /// Waits until one is a member no longer, and leaves it alone.
+    /// Stops the traffic to a member, and waits until it has left the member list.
     async fn gone(&mut self, joined: Joined) -> Result<(), String> {
         self.joined.retain(|other| other.id != joined.id);
         if let Some(member) = joined.member {
@@ -413,7 +414,7 @@ impl Runner {
         }
     }
 
-    /// Keeps the next free ids for those who add a machine later; says where.
+    /// Saves the next free ids for machines that are added later. Returns a message with the path.
     pub fn remember_ids(&self) -> Option<Result<String, String>> {
         let next = self.last_id? + 1;
         let said = |path: std::path::PathBuf| format!("the next ids are in {}", path.display());
@@ -421,7 +422,7 @@ impl Runner {
     }
 }
 
-/// What a member is to say of itself during the fault.
+/// The health that the faulty member must report during `fault`.
 fn health_while(fault: Fault) -> Health {
     match fault {
         Fault::Stop | Fault::Kill | Fault::Pause => Health::Silent,

@@ -17,7 +17,7 @@ pub enum Step {
     Pause,
     /// Cut off from the other members, while clients still reach it
     Partition,
-    /// Heard by the other members, but hears none of them
+    /// Can send to the other members, but not receive
     OneWay,
     /// A disk that takes seconds for a write
     SlowDisk,
@@ -27,9 +27,9 @@ pub enum Step {
     Grow,
     /// That machine loses its disk, and is rebuilt by the others
     LoseDisk,
-    /// That machine is lost for good, and another one takes its place
+    /// That machine is lost permanently, and another one replaces it
     Replace,
-    /// The other one leaves
+    /// The replacement leaves
     Shrink,
 }
 
@@ -57,16 +57,17 @@ pub enum Change {
     Shrink,
 }
 
-/// Longest gaps in writes on a quiet machine, by what ends them: `docs/drills.md` has them.
-/// The hand-over takes a fraction of it. The start of a container takes the members' processors.
+/// Maximum write gaps on a quiet machine, named by what ends them; see `docs/drills.md`. A
+/// hand-over takes a fraction of this limit, but a starting container takes CPU time from the
+/// members.
 const HANDED_OVER_MS: u64 = 150;
 const CONNECTION_BROKEN_MS: u64 = 250;
 const TIMED_OUT_MS: u64 = 600;
-/// A leader that is heard holds on to the others until it steps down; then they time out.
+/// A leader that can still send keeps its followers until it steps down; then they time out.
 const STEPPED_DOWN_MS: u64 = 1200;
 
 impl Step {
-    /// As on the command line.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Stop => "stop",
@@ -83,7 +84,7 @@ impl Step {
         }
     }
 
-    /// What it consists of.
+    /// The fault or change of this step.
     pub fn action(self) -> Action {
         match self {
             Self::Stop => Action::Inject(Fault::Stop),
@@ -100,7 +101,7 @@ impl Step {
         }
     }
 
-    /// For how long no member may acknowledge a write.
+    /// The maximum time without an acknowledged write.
     pub fn gap_max_ms(self) -> u64 {
         match self {
             Self::Stop | Self::Restart | Self::Grow | Self::LoseDisk | Self::Shrink => {

@@ -21,7 +21,7 @@ fn killed(start: Instant) -> Done {
     Done { what: "<node1> was killed".to_owned(), from: start, impact, health }
 }
 
-/// What is wrong with a step, and words of the reason why it then fails.
+/// A defect to put into a step, and part of the expected failure message.
 type Flaw = (fn(&mut Done), &'static str);
 
 fn judged(change: impl FnOnce(&mut Done)) -> StepReport {

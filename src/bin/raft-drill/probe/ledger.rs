@@ -17,36 +17,36 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Values are this long: the key, then filling.
+/// The length of a value: the key, then padding.
 const VALUE_BYTES: usize = 128;
-/// So many examples of each violation are kept in words; all are counted.
+/// Maximum number of examples kept per kind of violation; all violations are counted.
 const EXAMPLES_MAX: usize = 5;
 
 /// One write: the member that it was sent to, and its number there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WriteId {
-    /// Which member, by its place among the endpoints.
+    /// The member's index among the endpoints.
     pub member: usize,
     /// Counted from 0 for each member.
     pub number: u64,
 }
 
-/// A write under way.
+/// A write in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Begun {
-    /// Which write.
+    /// The write's id.
     pub id: WriteId,
     at: Instant,
-    /// The highest revision in any answer before it began: its own is higher.
+    /// The highest revision in any response before the write began. Its own must be higher.
     shown: i64,
 }
 
-/// A read under way.
+/// A read in flight.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected {
-    /// The newest promise when it began. It reads that one's key.
+    /// The newest acknowledged write when the read began. The read requests its key.
     pub newest: Ack,
-    /// The highest revision in any answer before it began: its own is no lower.
+    /// The highest revision in any response before the read began. Its own must not be lower.
     shown: i64,
 }
 
@@ -57,23 +57,23 @@ pub struct Ack {
     pub at: Instant,
     /// How long it took.
     pub latency: Duration,
-    /// Which write.
+    /// The write's id.
     pub id: WriteId,
     /// The revision that the answer named.
     pub revision: i64,
 }
 
-/// How often something happened, with a few examples in words.
+/// A count of violations, with a few examples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Violations {
-    /// How often.
+    /// The number of violations.
     pub count: u64,
-    /// The first few.
+    /// Descriptions of the first few.
     pub examples: Vec<String>,
 }
 
 impl Violations {
-    /// One more.
+    /// Records a violation.
     pub fn add(&mut self, what: String) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {
@@ -82,14 +82,14 @@ impl Violations {
     }
 }
 
-/// What one kind of request did at one member.
+/// The outcomes of one kind of request at one member.
 #[derive(Clone, Debug, Default, serde::Serialize)]
 pub struct Outcomes {
-    /// Begun.
+    /// Requests sent.
     pub sent: u64,
-    /// Answered with success.
+    /// Successful requests.
     pub ok: u64,
-    /// Not answered, or refused: by message.
+    /// Unanswered or refused requests, by error message.
     pub failed: BTreeMap<String, u64>,
 }
 
@@ -105,11 +105,11 @@ impl Outcomes {
 pub struct Gap {
     /// The last acknowledgement before it.
     pub from: Instant,
-    /// How long.
+    /// The duration.
     pub length: Duration,
 }
 
-/// What the read-back after a run brought to light.
+/// The findings of the read-back after a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Findings {
     /// Acknowledged writes that were looked for.
@@ -123,20 +123,20 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Nothing to complain of.
+    /// Whether no violation was found.
     pub fn clean(&self) -> bool {
         self.lost.count + self.duplicated.count + self.phantom.count == 0
     }
 }
 
-/// Everything that was sent and promised in one run.
+/// All requests and acknowledgements of one run.
 pub struct Ledger {
     prefix: String,
     /// Writes, by member.
     pub writes: Vec<Outcomes>,
     /// Linearizable reads, by member.
     pub reads: Vec<Outcomes>,
-    /// Answers from before another one that was given before they were asked for.
+    /// Responses with an older state than one that was returned before their request began.
     pub stale: Violations,
     acks: Vec<Ack>,
     revisions: HashMap<WriteId, i64>,
@@ -146,7 +146,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// An empty one; every key of the run begins with `prefix`.
+    /// An empty ledger; every key of the run begins with `prefix`.
     pub fn new(prefix: String) -> Self {
         Self {
             prefix,
@@ -160,14 +160,14 @@ impl Ledger {
         }
     }
 
-    /// One more member; its place.
+    /// Adds a member, and returns its index.
     pub fn add_member(&mut self) -> usize {
         self.writes.push(Outcomes::default());
         self.reads.push(Outcomes::default());
         self.writes.len() - 1
     }
 
-    /// What every key begins with.
+    /// The prefix of all keys.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
@@ -179,7 +179,7 @@ impl Ledger {
         Begun { id: WriteId { member, number }, at, shown: self.shown }
     }
 
-    /// The promise: from now on this write is there for ever.
+    /// Records an acknowledgement: from now on the write must always be visible.
     pub fn acknowledged(&mut self, write: Begun, revision: i64, at: Instant) {
         let id = write.id;
         let ack = Ack { at, latency: at - write.at, id, revision };
@@ -202,19 +202,19 @@ impl Ledger {
         self.shown = self.shown.max(revision);
     }
 
-    /// No promise: the write may or may not have happened.
+    /// Records a failure: the write may or may not have been applied.
     pub fn write_failed(&mut self, id: WriteId, why: String) {
         *self.writes[id.member].failed.entry(why).or_default() += 1;
     }
 
-    /// A new read at `member`: what it must see, once there is anything to see.
+    /// Begins a read at `member`, and returns what it must see; `None` before any acknowledgement.
     pub fn begin_read(&mut self, member: usize) -> Option<Expected> {
         let newest = self.newest?;
         self.reads[member].sent += 1;
         Some(Expected { newest, shown: self.shown })
     }
 
-    /// Judges the answer to a read, of which this was `expected`.
+    /// Checks the response to a read against `expected`.
     pub fn read_answered(
         &mut self,
         member: usize,
@@ -239,7 +239,7 @@ impl Ledger {
         self.shown = self.shown.max(at);
     }
 
-    /// The read brought no answer, which promises nothing.
+    /// Records a failed read, which constrains nothing.
     pub fn read_failed(&mut self, member: usize, why: String) {
         *self.reads[member].failed.entry(why).or_default() += 1;
     }
@@ -283,15 +283,15 @@ impl Ledger {
         self.acks.iter().rev().find(|ack| ack.id.member == member).map(|ack| ack.at)
     }
 
-    /// The promises made so far about the writes `numbers` of `writer`: key and revision.
+    /// The key and revision of each acknowledged write among `numbers` of `writer`.
     ///
-    /// To be asked before the read-back begins: what is acknowledged meanwhile, it need not see.
+    /// Call this before the read-back begins, which need not see writes acknowledged later.
     pub fn promised(&self, writer: usize, numbers: Range<u64>) -> BTreeMap<Bytes, i64> {
         let ids = numbers.map(|number| WriteId { member: writer, number });
         ids.filter_map(|id| Some((self.key(id), *self.revisions.get(&id)?))).collect()
     }
 
-    /// Judges what `reader` holds, `found`, by what had been `promised`.
+    /// Checks the keys `found` at `reader` against the `promised` writes.
     pub fn judge(
         &self,
         reader: usize,
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn unacknowledged_write_may_be_there_or_not() {
+    fn unacknowledged_write_may_be_present_or_absent() {
         let (mut ledger, start, mut found) = three_acks();
         let id = ledger.begin_write(0, start).id;
         ledger.write_failed(id, "no answer".to_owned());
@@ -457,7 +457,7 @@ mod tests {
         let (mut ledger, start, found) = three_acks();
         let expected = ledger.begin_read(1).unwrap();
         assert_eq!(expected.newest.revision, 4);
-        // Acknowledged while the read is under way: it need not see that.
+        // Acknowledged while the read is in flight, so the read need not see it.
         let write = ledger.begin_write(1, start);
         ledger.acknowledged(write, 5, start + Duration::from_secs(1));
         ledger.read_answered(1, expected, Some(&found[2]), 4);

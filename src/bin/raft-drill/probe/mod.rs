@@ -41,13 +41,13 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// How the probe writes and reads; shared by `probe` and `drill`.
 #[derive(Args, Clone, Debug)]
 pub struct PaceArgs {
-    /// Between two writes to the same member
+    /// Interval between writes to the same member
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     interval_ms: u64,
-    /// Between two linearizable reads from the same member
+    /// Interval between linearizable reads from the same member
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     read_interval_ms: u64,
-    /// When a write without an answer is given up
+    /// Timeout of a write
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     deadline_ms: u64,
     /// Read from the member asked, without asking the leader: shows that stale reads are found
@@ -72,10 +72,10 @@ impl PaceArgs {
 /// `probe`'s arguments.
 #[derive(Args)]
 pub struct ProbeArgs {
-    /// Where the members answer clients
+    /// Client endpoints of the members
     #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
     endpoints: Vec<Endpoint>,
-    /// How long
+    /// How long to run
     #[arg(long, default_value_t = 30)]
     duration_s: u64,
     #[command(flatten)]
@@ -91,7 +91,7 @@ pub struct ProbeArgs {
 /// A running probe.
 pub struct Probe {
     shared: Arc<Shared>,
-    /// One per member: for the read-back, and free of the traffic's queue.
+    /// One per member, for the read-back, so that it does not queue behind the traffic.
     links: Vec<Arc<Link>>,
     traffic: Vec<Traffic>,
     started: Instant,
@@ -103,28 +103,28 @@ pub struct Probe {
 struct Traffic {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
-    /// It is no member any more, and is not asked for what it holds.
+    /// The member was removed, and is left out of the read-back.
     retired: bool,
 }
 
-/// A moment of a run, to say later what happened since.
+/// A point in a run, from which the impact of a fault is measured.
 pub struct Mark {
-    /// When.
+    /// The time of the mark.
     pub at: Instant,
     sent: Vec<u64>,
     failed: u64,
     stale: u64,
 }
 
-/// What clients met with since a [`Mark`].
+/// The impact on clients since a [`Mark`].
 pub struct Impact {
-    /// Until when.
+    /// The end of the period.
     pub until: Instant,
     /// The longest time without an acknowledged write at any member.
     pub gap: Gap,
-    /// By how much this process itself was late, at the worst.
+    /// The worst scheduling lag of this process.
     pub own_lag: Duration,
-    /// Writes that brought no acknowledgement.
+    /// Unacknowledged writes.
     pub failed_writes: u64,
     /// Stale answers.
     pub stale: u64,
@@ -170,7 +170,7 @@ impl Probe {
         probe
     }
 
-    /// Writes to and reads from one more member; its place.
+    /// Starts the traffic to one more member, and returns its index.
     pub fn add(&mut self, endpoint: &Endpoint) -> usize {
         let member = self.shared.ledger().add_member();
         let (stop, pace) = (Arc::new(AtomicBool::new(false)), self.args.pace());
@@ -184,14 +184,14 @@ impl Probe {
         member
     }
 
-    /// Ends the traffic of one that is to be a member no longer.
+    /// Stops the traffic to a member that is being removed.
     pub async fn retire(&mut self, member: usize) {
         let traffic = &mut self.traffic[member];
         traffic.retired = true;
         traffic.end().await;
     }
 
-    /// The places of all that are members now.
+    /// The indexes of the current members.
     pub fn members(&self) -> Vec<usize> {
         (0..self.traffic.len()).filter(|member| !self.traffic[*member].retired).collect()
     }
@@ -217,12 +217,12 @@ impl Probe {
         }
     }
 
-    /// A link to each member, for questions beside the traffic.
+    /// A link to each member, for queries outside the traffic.
     pub fn links(&self) -> &[Arc<Link>] {
         &self.links
     }
 
-    /// The acknowledged writes of a time.
+    /// The writes acknowledged within `window`.
     pub fn acks(&self, window: &Range<Instant>) -> Vec<Ack> {
         self.shared.ledger().acks(window).to_vec()
     }
@@ -232,19 +232,19 @@ impl Probe {
         self.shared.ledger().longest_gap(window, member)
     }
 
-    /// By how much this process itself was late, at the worst.
+    /// The worst scheduling lag of this process within `window`.
     pub fn own_lag(&self, window: &Range<Instant>) -> Duration {
         self.lag.worst(window)
     }
 
-    /// Now.
+    /// Marks the current point of the run.
     pub fn mark(&self) -> Mark {
         let ledger = self.shared.ledger();
         let failed = ledger.writes.iter().map(Outcomes::failures).sum();
         Mark { at: Instant::now(), sent: ledger.sent(), failed, stale: ledger.stale.count }
     }
 
-    /// What happened since then; reads everything back that was written since.
+    /// The impact since the mark, including a read-back of all writes since then.
     pub async fn impact_since(&self, since: &Mark) -> Result<Impact, String> {
         let now = self.mark();
         let before = since.sent.iter().copied().chain(std::iter::repeat(0));
@@ -266,7 +266,7 @@ impl Probe {
         self.shared.ledger().stale.clone()
     }
 
-    /// Ends the traffic and waits for the answers that are still to come.
+    /// Stops the traffic, and waits for outstanding responses.
     pub async fn stop(&mut self) {
         for traffic in &self.traffic {
             traffic.stop.store(true, Ordering::Relaxed); // all at once: each may take a while
@@ -276,14 +276,14 @@ impl Probe {
         }
     }
 
-    /// Reads everything back from every member, linearizably, and judges.
+    /// Reads all writes back from every member, linearizably, and checks them.
     pub async fn read_all_back(&self) -> Result<Findings, String> {
         let sent = self.shared.ledger().sent();
         let all: Vec<Range<u64>> = sent.into_iter().map(|sent| 0..sent).collect();
         self.read_back(&all).await
     }
 
-    /// The same for the writes `numbers`, by writer.
+    /// Reads back and checks the writes `numbers`, indexed by writer.
     async fn read_back(&self, numbers: &[Range<u64>]) -> Result<Findings, String> {
         let mut findings = Findings::default();
         for reader in self.members() {
@@ -324,7 +324,7 @@ impl Probe {
         Ok(found)
     }
 
-    /// Removes what the probe wrote, unless it is to stay.
+    /// Deletes the probe's keys, unless `--keep` is set.
     pub async fn clean_up(&self) -> Result<(), String> {
         if self.args.keep {
             return Ok(());
@@ -448,7 +448,7 @@ fn print(report: &ProbeReport) {
     print_findings(&report.read_back);
 }
 
-/// Counts, and a few examples where there is something to show.
+/// Prints the count, and a few examples if there are any.
 pub fn print_violations(what: &str, violations: &Violations) {
     output::line(&format!("{what}: {}", violations.count));
     for example in &violations.examples {
@@ -456,7 +456,7 @@ pub fn print_violations(what: &str, violations: &Violations) {
     }
 }
 
-/// What the read-back found.
+/// Prints the findings of the read-back.
 pub fn print_findings(findings: &Findings) {
     let checked = findings.checked;
     output::line(&format!("acknowledged writes read back, over all members: {checked}"));

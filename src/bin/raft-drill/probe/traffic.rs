@@ -15,52 +15,52 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// At 5 ms and a deadline of a second, 200 are under way at a silent member.
+/// With a 5 ms interval and a deadline of a second, a silent member has 200 requests in flight.
 const UNDER_WAY_MAX: usize = 256;
 const READ_DEADLINE: Duration = Duration::from_secs(10);
-/// A member that answers nothing for so long gets a new connection.
+/// A member that is silent for this long gets a new connection.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// How fast, and how patient.
+/// The intervals and the timeout of the requests.
 #[derive(Clone, Copy)]
 pub struct Pace {
     /// Between two writes to the same member.
     pub write_interval: Duration,
     /// Between two reads from the same member.
     pub read_interval: Duration,
-    /// When a write without an answer is given up.
+    /// The timeout of a write.
     pub write_deadline: Duration,
-    /// Reads that may be stale.
+    /// Whether reads are serializable, and so may be stale.
     pub serializable: bool,
 }
 
-/// What was sent and promised, for all tasks of one probe.
+/// The ledger, shared by all tasks of one probe.
 pub struct Shared(Mutex<Ledger>);
 
 impl Shared {
-    /// Nothing sent yet.
+    /// Wraps `ledger`.
     pub fn new(ledger: Ledger) -> Self {
         Self(Mutex::new(ledger))
     }
 
-    /// Never held across an await.
+    /// Locks the ledger. Never hold the guard across an await.
     pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.0.lock().expect("no task panics with the ledger in hand")
     }
 }
 
-/// Whom the requests go to, and until when.
+/// The member that a loop sends to, and the loop's stop flag.
 #[derive(Clone)]
 pub struct Target {
-    /// Its place among the members.
+    /// The member's index.
     pub member: usize,
     /// A connection for this traffic alone.
     pub link: Arc<Link>,
-    /// Set once: the loop ends.
+    /// Ends the loop when set.
     pub stop: Arc<AtomicBool>,
 }
 
-/// Writes to one member until stopped; ends when nothing is under way any more.
+/// Writes to one member until stopped, then waits for the writes in flight.
 pub async fn write_loop(shared: Arc<Shared>, target: Target, pace: Pace) {
     let Target { member, link, stop } = target;
     let mut ticks = tokio::time::interval(pace.write_interval);
@@ -91,7 +91,7 @@ pub async fn write_loop(shared: Arc<Shared>, target: Target, pace: Pace) {
     drained(&under_way).await;
 }
 
-/// Reads from one member until stopped; ends when nothing is under way any more.
+/// Reads from one member until stopped, then waits for the reads in flight.
 pub async fn read_loop(shared: Arc<Shared>, target: Target, pace: Pace) {
     let Target { member, link, stop } = target;
     let mut ticks = tokio::time::interval(pace.read_interval);
@@ -155,6 +155,6 @@ fn put_revision(answer: &Bytes) -> Result<i64, CallError> {
     let decoded = PutResponse::decode(&answer[..]).ok().and_then(|response| response.header);
     match decoded {
         Some(header) => Ok(header.revision),
-        None => Err(CallError::Malformed("a put's answer without header")),
+        None => Err(CallError::Malformed("put response without a header")),
     }
 }
