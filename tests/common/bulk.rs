@@ -1,5 +1,5 @@
 //! Writes many keys quickly, and receives large responses without decoding them, which would take
-//! processor time from the members.
+//! CPU time from the members.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -12,7 +12,7 @@ use super::Client;
 /// Keys in one transaction; etcd permits no more.
 const KEYS_PER_TXN: usize = 128;
 
-/// A value of [`fill_large`].
+/// The size of a value of [`fill_large`].
 const LARGE_BYTES: usize = 1 << 20;
 
 /// A read of all keys.
@@ -21,12 +21,12 @@ pub fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() }
 }
 
-/// A part of a transaction.
+/// Wraps `request` as an operation of a transaction.
 pub fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The part that writes one key.
+/// A transaction operation that writes one key.
 pub fn put(key: String, value: Vec<u8>) -> pb::RequestOp {
     op(Request::RequestPut(pb::PutRequest {
         key: key.into(),
@@ -52,7 +52,7 @@ pub async fn fill_large(client: &Client, count: usize) {
     }
 }
 
-/// Reads the whole response to `request`, and says how many bytes it has.
+/// Reads the whole response to `request`, and returns its size in bytes.
 pub async fn read_whole(addr: &str, request: &pb::RangeRequest) -> usize {
     let mut body = ask(addr, request).await;
     let mut received = 0;
@@ -64,7 +64,7 @@ pub async fn read_whole(addr: &str, request: &pb::RangeRequest) -> usize {
     received
 }
 
-/// Asks for `request`, and gives the body that has yet to be read.
+/// Sends `request`, and returns the unread response body.
 pub async fn ask(addr: &str, request: &pb::RangeRequest) -> h2::RecvStream {
     let stream = TcpStream::connect(addr).await.expect("it listens");
     let (mut client, connection) = h2::client::Builder::new()

@@ -20,15 +20,15 @@ use tonic_health::pb::health_client::HealthClient;
 use super::checkers::{Answer, Freshness, Request};
 use super::history::{self, Recorder};
 
-/// Longer than any answer should take, a leader's loss included.
+/// Longer than any response should take, even during a failover.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Speaks to one member and to no other.
+/// A client that connects to one member only.
 #[derive(Clone)]
 pub struct Client {
-    /// The member.
+    /// The member's id.
     pub id: u64,
     dialer: Dialer,
     addr: String,
@@ -50,7 +50,7 @@ impl Client {
         Self::dialling(&Dialer::plain(), id, client_addr, peer_addr)
     }
 
-    /// The same, by `dialer`.
+    /// Like `new`, but connects through `dialer`.
     pub fn dialling(dialer: &Dialer, id: u64, client_addr: &str, peer_addr: &str) -> Self {
         Self {
             id,
@@ -64,14 +64,14 @@ impl Client {
         }
     }
 
-    /// The same client with another deadline.
+    /// A copy with another deadline.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { deadline, ..self.clone() }
     }
 
-    /// The same client with connections of its own, which may take its whole deadline to open. They
-    /// belong to the runtime that this is called in.
+    /// A copy with its own connections, which may take the whole deadline to open. They belong to
+    /// the caller's runtime.
     #[must_use]
     pub fn reconnected(&self) -> Self {
         Self {
@@ -81,18 +81,18 @@ impl Client {
         }
     }
 
-    /// The same client, which writes down in `recorder` what it does.
+    /// A copy that records its operations in `recorder`.
     #[must_use]
     pub fn recorded(&self, recorder: &Recorder) -> Self {
         Self { recorder: Some(recorder.clone()), ..self.clone() }
     }
 
-    /// Where it writes down what it does.
+    /// The recorder of its operations, if any.
     pub fn recorder(&self) -> Option<&Recorder> {
         self.recorder.as_ref()
     }
 
-    /// Makes `call` and writes down what was asked and answered.
+    /// Makes `call`, and records the request and the response.
     async fn tell<T>(
         &self,
         request: impl FnOnce() -> Request,
@@ -106,7 +106,7 @@ impl Client {
         result
     }
 
-    /// etcd's key-value service. What goes through it directly is not written down.
+    /// etcd's key-value service. Direct calls through it are not recorded.
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
@@ -131,7 +131,7 @@ impl Client {
         HealthClient::new(self.peer.clone())
     }
 
-    /// The project's first service, on the peer port.
+    /// The `NodeRegistration` service, on the peer port.
     pub fn registration(&self) -> NodeRegistrationClient<Channel> {
         NodeRegistrationClient::new(self.peer.clone())
     }
@@ -146,7 +146,7 @@ impl Client {
         self.peer.clone()
     }
 
-    /// `call`, or `DEADLINE_EXCEEDED` by our own clock: the member may be frozen.
+    /// Awaits `call`, with a client-side `DEADLINE_EXCEEDED`: the member may be frozen.
     pub async fn timely<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -238,7 +238,7 @@ impl Client {
         .await;
     }
 
-    /// One key's value, read linearizably; asked until answered.
+    /// One key's value, read linearizably and retried until it succeeds.
     pub async fn sure_value(&self, key: &str) -> Option<Vec<u8>> {
         super::eventually(&format!("{} to answer a read", self.id), async || {
             self.value(key).await.map_err(|status| status.to_string())
@@ -246,7 +246,7 @@ impl Client {
         .await
     }
 
-    /// Any range.
+    /// Sends a range request.
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let freshness =
             if request.serializable { Freshness::Serializable } else { Freshness::Linearizable };
@@ -281,19 +281,19 @@ impl Client {
         .await
     }
 
-    /// What the member says of itself.
+    /// The member's status.
     pub async fn status(&self) -> Result<pb::StatusResponse, Status> {
         self.timely(self.maintenance().status(pb::StatusRequest::default())).await
     }
 
-    /// Whether the member says, by the project's first service, that it has a leader.
+    /// Whether the member reports through `NodeRegistration` that it has a leader.
     pub async fn in_touch(&self) -> Result<bool, Status> {
         let mut registration = self.registration();
         let beat = registration.send_heart_beat(Signal { flag: false });
         Ok(self.timely(beat).await?.flag)
     }
 
-    /// Whether the member says that it serves `service`. A member that does not answer does not.
+    /// Whether the member reports `service` as serving. False if it does not respond.
     pub async fn serves(&self, service: &str) -> bool {
         let request = HealthCheckRequest { service: service.to_owned() };
         self.timely(self.health().check(request))

@@ -18,7 +18,7 @@ pub struct Options {
     pub members: u64,
     /// Whether the connections between members run through links that can be cut and slowed.
     pub links: bool,
-    /// Heartbeat, least and most election timeout, in milliseconds.
+    /// Heartbeat interval, minimum and maximum election timeout, in milliseconds.
     pub timing_ms: (u64, u64, u64),
     /// More variables, for every member.
     pub env: Vec<(&'static str, String)>,
@@ -29,7 +29,7 @@ pub struct Options {
 }
 
 impl Default for Options {
-    /// Three members with the product's own timing.
+    /// Three members with the default timing.
     fn default() -> Self {
         let timing_ms = (50, 150, 300);
         let (env, sites, dialer) = (Vec::new(), Vec::new(), Dialer::plain());
@@ -43,8 +43,8 @@ impl Options {
         Self { members: 1, ..Self::default() }
     }
 
-    /// Timeouts so long that nobody takes a busy machine for a dead leader: for tests that assert
-    /// that no election happened.
+    /// Long timeouts, so that a busy machine is not mistaken for a dead leader: for tests that
+    /// assert that no election happened.
     #[must_use]
     pub fn patient(self) -> Self {
         Self { timing_ms: (100, 2000, 4000), ..self }
@@ -68,7 +68,7 @@ fn site(sites: &[Site], id: u64) -> Site {
     sites.get(id as usize - 1).cloned().unwrap_or_else(Site::loopback)
 }
 
-/// Member ids count from one.
+/// A cluster of processes. Member ids start at 1.
 pub struct Cluster {
     members: Vec<Member>,
     clients: Vec<Client>,
@@ -77,11 +77,11 @@ pub struct Cluster {
     sites: Vec<Site>,
     dialer: Dialer,
     recorder: Recorder,
-    // Last: the processes end before their files go.
+    // Dropped last, so that the processes end before their files are deleted.
     root: TempDir,
 }
 
-/// Who leads, since when.
+/// A leader and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lead {
     /// The leader.
@@ -101,7 +101,7 @@ impl Cluster {
         cluster
     }
 
-    /// Everything but the start of the processes.
+    /// Sets up the cluster without starting the processes.
     pub async fn prepare(options: Options) -> Self {
         let root = tempfile::Builder::new().prefix("raft-node-").tempdir().expect("a directory");
         let (heartbeat, least, most) = options.timing_ms;
@@ -139,8 +139,8 @@ impl Cluster {
         Self { members, clients, net, env, sites, dialer, recorder, root }
     }
 
-    /// Starts a machine that joins the cluster under `id`, by way of the members `by`, with more
-    /// variables of its own.
+    /// Starts a machine that joins as `id` through the members `by`, with the extra variables
+    /// `more`.
     pub fn join(&mut self, id: u64, by: &[u64], more: &[(&str, &str)]) {
         let asked: Vec<String> = by.iter().map(|id| self.member(*id).peer_addr.clone()).collect();
         let site = site(&self.sites, id);
@@ -155,7 +155,7 @@ impl Cluster {
         self.members.push(member);
     }
 
-    /// Waits until the members are voters, and are these, as `by` knows it.
+    /// Waits until member `by` lists exactly `ids`, all as voters.
     pub async fn voters(&mut self, ids: &[u64], by: u64) {
         let client = self.client(by).clone();
         within(Duration::from_mins(1), &format!("{ids:?} to be the voters"), async || {
@@ -176,7 +176,7 @@ impl Cluster {
         super::eventually(&format!("{id} to be removed"), async || {
             let request = pb::MemberRemoveRequest { id };
             match client.timely(client.members().member_remove(request)).await {
-                // An earlier try may have had its effect.
+                // An earlier attempt may have succeeded.
                 Err(status) if status.code() != tonic::Code::NotFound => Err(status.to_string()),
                 Ok(_) | Err(_) => Ok(()),
             }
@@ -299,7 +299,7 @@ impl Cluster {
         .await;
     }
 
-    /// The leader that the others follow once they have given up `old`.
+    /// The new leader, once the other members have replaced `old`.
     pub async fn replaced(&mut self, old: Lead) -> Lead {
         let others = self.others(old.id);
         let new = self.settled_among(&others).await;
@@ -307,7 +307,7 @@ impl Cluster {
         new
     }
 
-    /// Whom `id` takes for the leader.
+    /// The leader according to member `id`.
     pub async fn lead_by(&self, id: u64) -> Result<Lead, String> {
         let client = self.client(id).with_deadline(Duration::from_secs(2));
         let status = client.status().await.map_err(|status| format!("{id}: {status}"))?;
@@ -317,7 +317,7 @@ impl Cluster {
         Ok(Lead { id: status.leader, term: status.raft_term })
     }
 
-    /// The same outcome of an attempt; the logs of all members are printed if it is an error.
+    /// Returns `outcome`, and prints the logs of all members if it is an error.
     pub fn with_logs(&self, outcome: Result<(), String>) -> Result<(), String> {
         outcome.inspect_err(|_| self.members.iter().for_each(Member::print_log))
     }

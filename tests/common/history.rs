@@ -21,7 +21,7 @@ use super::checkers::{
     Answer, ClientId, History, Operation, OperationId, Request, Time, register, revisions,
 };
 
-/// Where clients write down what they do. Clones are the same.
+/// Records the operations of clients. Clones share one history.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     shared: Arc<Mutex<History>>,
@@ -35,19 +35,19 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// For a cluster that holds no key, and has come to `revision`.
+    /// For a cluster that holds no key and is at `revision`.
     pub fn since(revision: i64) -> Self {
         let history = History { base: revision, ..History::default() };
         Self { shared: Arc::new(Mutex::new(history)), start: Instant::now() }
     }
 
-    /// A request is about to be sent by a client of member `id`.
+    /// Records that a client of member `id` is about to send `request`.
     pub fn call(&self, id: u64, request: Request) -> OperationId {
         let now = self.now();
         self.history().call(ClientId(id), now, request)
     }
 
-    /// It was answered so. Only the store's own refusals say what became of it.
+    /// Records the result. Any error but a refusal by the store leaves the outcome unknown.
     pub fn returned<T>(
         &self,
         id: OperationId,
@@ -65,7 +65,7 @@ impl Recorder {
         self.history().returned(id, now, answer);
     }
 
-    /// All so far.
+    /// The history so far.
     pub fn told(&self) -> Told {
         Told(self.history().clone())
     }
@@ -85,7 +85,7 @@ fn refusal(status: &Status) -> Option<Error> {
     known.into_iter().find(|error| status.message() == format!("etcdserver: {error}"))
 }
 
-/// A history as it was told.
+/// A recorded history.
 #[derive(Clone, Debug)]
 pub struct Told(pub History);
 
@@ -99,7 +99,7 @@ impl Told {
         })
     }
 
-    /// Writes, writes that were acknowledged, and reads that were answered.
+    /// The numbers of writes, acknowledged writes, and answered reads.
     pub fn counts(&self) -> (usize, usize, usize) {
         let (writes, others): (Vec<_>, Vec<_>) = self
             .0
@@ -112,7 +112,7 @@ impl Told {
         (writes.len(), answered(&writes), answered(&others))
     }
 
-    /// The longest time between two acknowledgements of writes, one following the other.
+    /// The longest time between two consecutive write acknowledgements.
     pub fn longest_gap(&self) -> Duration {
         let writes = self.0.operations.iter();
         let writes = writes.filter(|operation| matches!(operation.request, Request::Write(_)));
@@ -123,7 +123,7 @@ impl Told {
         Duration::from_nanos(gaps.max().unwrap_or_default())
     }
 
-    /// Revisions up to the last one shown that no acknowledged write says it made.
+    /// Revisions, up to the last one seen, that belong to no acknowledged write.
     pub fn unclaimed(&self) -> Vec<i64> {
         let revisions = |wanted: fn(&Request) -> bool| {
             let operations = self.0.operations.iter();
@@ -137,7 +137,7 @@ impl Told {
         (self.0.base + 1..=last).filter(|revision| !claimed.contains(revision)).collect()
     }
 
-    /// Fails unless both judges accept it.
+    /// Fails unless both the register checker and the revision checker accept the history.
     pub fn assert_linearizable(&self) {
         register::check(&self.0).expect_linearizable();
         revisions::check(&self.0, None).expect_linearizable();
@@ -159,7 +159,7 @@ fn key_value(kv: &mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// What a read was told.
+/// Converts a range response for the history.
 pub fn ranged(response: &pb::RangeResponse) -> RangeResponse {
     RangeResponse {
         revision: revision(response.header.as_ref()),
@@ -169,7 +169,7 @@ pub fn ranged(response: &pb::RangeResponse) -> RangeResponse {
     }
 }
 
-/// What a put was told.
+/// Converts a put response for the history.
 pub fn put(response: &pb::PutResponse) -> PutResponse {
     PutResponse {
         revision: revision(response.header.as_ref()),
@@ -177,7 +177,7 @@ pub fn put(response: &pb::PutResponse) -> PutResponse {
     }
 }
 
-/// What a deletion was told.
+/// Converts a delete response for the history.
 pub fn deleted(response: &pb::DeleteRangeResponse) -> DeleteRangeResponse {
     DeleteRangeResponse {
         revision: revision(response.header.as_ref()),
@@ -186,7 +186,7 @@ pub fn deleted(response: &pb::DeleteRangeResponse) -> DeleteRangeResponse {
     }
 }
 
-/// What a transaction was told.
+/// Converts a transaction response for the history.
 pub fn txn(response: &pb::TxnResponse) -> TxnResponse {
     let op = |op: &pb::ResponseOp| match op.response.as_ref().expect("an outcome") {
         Op::ResponseRange(response) => ResponseOp::Range(ranged(response)),
@@ -201,7 +201,7 @@ pub fn txn(response: &pb::TxnResponse) -> TxnResponse {
     }
 }
 
-/// A read, by what its clients here may ask for.
+/// Converts a range request, with only the fields that these clients use.
 pub fn range(request: &pb::RangeRequest) -> RangeRequest {
     RangeRequest {
         key: request.key.clone(),

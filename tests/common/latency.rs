@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::{Client, eventually};
 
-/// What the client asks for.
+/// The kind of request that the client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asks {
     /// Writes of a small value.
@@ -26,33 +26,33 @@ pub enum Asks {
 /// Between two requests.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A client in progress. It ends soon after this is dropped.
+/// A running client. It ends soon after this is dropped.
 pub struct LatencyProbe {
     thread: JoinHandle<Seen>,
     /// The thread has the other end.
     until: mpsc::Receiver<()>,
 }
 
-/// What a client saw.
+/// The results of one client.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// What it asked for, and where.
+    /// The kind of request and the member.
     pub who: String,
     /// The requests that were answered, in order.
     pub answers: Vec<Answer>,
-    /// What it was told instead of an answer.
+    /// The errors of the failed requests.
     pub failures: Vec<String>,
 }
 
 /// A request that was answered.
 #[derive(Clone, Copy, Debug)]
 pub struct Answer {
-    /// Until the answer.
+    /// The latency.
     pub took: Duration,
 }
 
 impl LatencyProbe {
-    /// A client of the member of `client`. It has written what it reads, which does not count.
+    /// Starts a client of `client`'s member. Its first write creates the key and is not counted.
     pub async fn start(client: &Client, asks: Asks) -> Self {
         let (served, mut until) = mpsc::channel(1);
         let client = client.clone();
@@ -64,7 +64,7 @@ impl LatencyProbe {
         Self { thread, until }
     }
 
-    /// One that writes and one that reads, at the member of each of `clients`.
+    /// Starts a writer and a reader at the member of each of `clients`.
     pub async fn start_all(clients: &[Client]) -> Vec<Self> {
         let mut started = Vec::new();
         for client in clients {
@@ -75,7 +75,7 @@ impl LatencyProbe {
         started
     }
 
-    /// What it saw, once the request in progress is answered.
+    /// Waits for the request in flight, and returns the results.
     pub async fn stop(self) -> Seen {
         let Self { thread, until } = self;
         drop(until);
@@ -83,7 +83,7 @@ impl LatencyProbe {
         ended.expect("it only waits").expect("the client does not panic")
     }
 
-    /// What a client sees in so long a time.
+    /// Runs a client for `how_long`, and returns its results.
     pub async fn watch(client: &Client, asks: Asks, how_long: Duration) -> Seen {
         let probe = Self::start(client, asks).await;
         tokio::time::sleep(how_long).await;
@@ -135,11 +135,11 @@ where
     thread.await.expect("it only waits").expect("the load does not panic")
 }
 
-/// Asks until nobody waits for what it saw.
+/// Sends requests until the probe is stopped or dropped.
 async fn ask(client: Client, asks: Asks, served: mpsc::Sender<()>) -> Seen {
     // Connections belong to the runtime that makes them.
     let client = client.reconnected();
-    // What it reads is there.
+    // Creates the key that is read.
     eventually("the client beside to write", async || request(&client, Asks::Put).await).await;
     served.send(()).await.ok();
     let who = format!("{asks:?} at member {}", client.id);

@@ -14,26 +14,26 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Read at once, and at most this many such pieces on their way.
+/// The size of one read, and the maximum number of such pieces in flight.
 const PIECE_BYTES: usize = 16 << 10;
 const PIECES_MAX: usize = 256;
 
-/// What a direction does to what is sent over it.
+/// The behaviour of one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Passes it on after this time.
+    /// Forwards data after this delay.
     Open(Duration),
-    /// Passes nothing on and says nothing, as a network that drops every packet. What was sent
-    /// meanwhile arrives later, as TCP would send it again.
+    /// Forwards nothing and reports no error, like a network that drops every packet. Data sent
+    /// meanwhile arrives later, as if retransmitted by TCP.
     Silent,
 }
 
 /// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
-    /// From who dialled to who was dialled.
+    /// From the dialling member to the dialled one.
     there: Way,
-    /// From who was dialled to who dialled.
+    /// From the dialled member to the dialling one.
     back: Way,
     /// Connections are reset and new ones closed at once.
     cut: bool,
@@ -70,13 +70,13 @@ impl Net {
         &self.links[&(from, to)].addr
     }
 
-    /// Whatever `from` sends `to` goes this way: on connections that either of them opened.
+    /// Applies `way` to all data from `from` to `to`, whichever of them opened the connection.
     pub fn set_way(&self, from: u64, to: u64, way: Way) {
         self.links[&(from, to)].state.send_modify(|state| state.there = way);
         self.links[&(to, from)].state.send_modify(|state| state.back = way);
     }
 
-    /// Nothing passes between `id` and the others, and nobody is told.
+    /// Silently blocks all traffic between `id` and the others.
     pub fn silence(&self, id: u64) {
         for (from, to) in self.of(id) {
             self.set_way(from, to, Way::Silent);
@@ -90,14 +90,14 @@ impl Net {
         }
     }
 
-    /// Everything between every two members takes this long each way.
+    /// Delays all traffic by `delay` in each direction.
     pub fn slow(&self, delay: Duration) {
         for (from, to) in self.links.keys() {
             self.set_way(*from, *to, Way::Open(delay));
         }
     }
 
-    /// All links are as at the start.
+    /// Restores all links.
     pub fn heal(&self) {
         for link in self.links.values() {
             link.state.send_replace(OPEN);
@@ -160,7 +160,7 @@ async fn connection(caller: TcpStream, target: String, state: watch::Receiver<St
     }
 }
 
-/// Passes on what `from` sends, each piece when its time has come.
+/// Forwards the data of `from`, each piece after its delay.
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -195,7 +195,7 @@ async fn pump(
     }
 }
 
-/// The delay of this way, once it is open.
+/// Waits until this direction is open, and returns its delay.
 async fn passage(
     state: &mut watch::Receiver<State>,
     way: fn(&State) -> Way,

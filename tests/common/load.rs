@@ -19,16 +19,16 @@ const READERS: usize = 3;
 const KEYS: usize = 5;
 /// Between two requests of one client: the machine has other tests to run.
 const PAUSE: Duration = Duration::from_millis(4);
-/// After a write that failed: each may have happened or not, and who searches for an order that
-/// explains all of it has to try both.
+/// The pause after a failed write. Each may or may not have been applied, and the linearizability
+/// search has to try both cases.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
-/// After this a client gives up on a member and turns to any: a frozen one would hold it for ever.
+/// After this timeout a client switches to any member: a frozen one would block it for ever.
 const DEADLINE: Duration = Duration::from_millis(500);
-/// Reads under way at once when a whole history is read back: those that wait for the leader at
-/// the same time share one round of heartbeats.
+/// Concurrent reads during the read-back of a history. Reads that wait for the leader at the same
+/// time share one round of heartbeats.
 const READS_AT_ONCE: usize = 32;
 
-/// Writers and readers under way.
+/// Running writers and readers.
 pub struct Load {
     recorder: Recorder,
     shared: Arc<Shared>,
@@ -37,27 +37,27 @@ pub struct Load {
 
 #[derive(Default)]
 struct Shared {
-    /// What each key was last seen to hold, for those who want to swap it.
+    /// The last value seen of each key, for compare-and-swap.
     seen: Mutex<BTreeMap<String, String>>,
     acked: AtomicUsize,
     stop: AtomicBool,
 }
 
-/// What a load left.
+/// The result of a load.
 pub struct Outcome {
     recorder: Recorder,
-    /// What its clients did and saw.
+    /// The history of its clients.
     pub history: Told,
 }
 
 impl Load {
-    /// Clients of `members`: each writer keeps to one, so that a member that hangs holds up none
-    /// but its own; each reader turns to any, for each request.
+    /// Starts clients of `members`. Each writer stays with one member, so that a hung member blocks
+    /// only its own writers. Readers choose any member for each request.
     pub fn start(members: &[Client]) -> Self {
         Self::paced(members, PAUSE)
     }
 
-    /// The same, with such a pause between two requests of a client.
+    /// Like `start`, with `pause` between two requests of a client.
     pub fn paced(members: &[Client], pause: Duration) -> Self {
         let shared = Arc::new(Shared::default());
         let mut tasks = JoinSet::new();
@@ -86,7 +86,7 @@ impl Load {
         .await;
     }
 
-    /// Ends the load and gives what it saw.
+    /// Stops the load, and returns its history.
     pub async fn stop(mut self) -> Outcome {
         self.shared.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
@@ -99,8 +99,8 @@ impl Load {
 }
 
 impl Outcome {
-    /// No acknowledged write is lost, no linearizable read was stale, and all running members of
-    /// `cluster` hold the same.
+    /// Asserts that no acknowledged write is lost, no linearizable read was stale, and all running
+    /// members of `cluster` hold the same data.
     pub async fn judge(self, cluster: &mut Cluster) {
         let (writes, acked, reads) = self.history.counts();
         let gap = self.history.longest_gap();
@@ -120,7 +120,7 @@ impl Outcome {
     }
 }
 
-/// The store after a write without an answer, which usually tells which write it was.
+/// Reads the store at each revision of an unacknowledged write, which usually identifies the write.
 pub async fn settle_unclaimed(client: &Client, recorder: &Recorder) {
     for revision in recorder.told().unclaimed() {
         let request = pb::RangeRequest {
@@ -136,7 +136,7 @@ pub async fn settle_unclaimed(client: &Client, recorder: &Recorder) {
     }
 }
 
-/// `client`'s member still has every acknowledged write, at its own revision.
+/// Asserts that `client`'s member has every acknowledged write, at the revision of that write.
 pub async fn find_all(client: &Client, history: &Told) {
     let reads = history.acked().map(|(key, value, revision)| find(client, key, value, revision));
     stream::iter(reads).buffer_unordered(READS_AT_ONCE).collect::<()>().await;
@@ -153,8 +153,8 @@ async fn find(client: &Client, key: &[u8], value: &[u8], revision: i64) {
     assert_eq!(found, Some((value, revision)), "member {} lost {request:?}", client.id);
 }
 
-/// All of `ids` come to hold the same data, each its own: a write whose client gave up may still
-/// be on its way.
+/// Waits until all of `ids` hold the same local data: a write whose client gave up may still be in
+/// flight.
 pub async fn same_data(cluster: &Cluster, ids: &[u64]) {
     eventually(&format!("{ids:?} to hold the same"), async || {
         let first = own_data(cluster.client(ids[0])).await?;
@@ -173,7 +173,7 @@ pub async fn same_data(cluster: &Cluster, ids: &[u64]) {
     same_hash(cluster, ids).await;
 }
 
-/// What a member holds itself, after a linearizable read went through it, and its revision.
+/// A member's revision and local data, after a linearizable read through it.
 async fn own_data(client: &Client) -> Result<(i64, Vec<KeyValue>), String> {
     client.get("any").await.map_err(|status| status.to_string())?;
     let everything = pb::RangeRequest {
@@ -186,7 +186,7 @@ async fn own_data(client: &Client) -> Result<(i64, Vec<KeyValue>), String> {
     Ok((answer.header.expect("a header").revision, answer.kvs))
 }
 
-/// The members' whole histories are equal, as each hashes its own.
+/// Waits until the members' hashes of their whole histories are equal.
 async fn same_hash(cluster: &Cluster, ids: &[u64]) {
     // One may have applied a compaction that another has yet to apply.
     eventually(&format!("{ids:?} to have one history"), async || {
@@ -236,7 +236,7 @@ async fn read(members: Vec<Client>, pause: Duration, shared: Arc<Shared>) {
     while !shared.stop.load(Ordering::Relaxed) {
         let (key, member) = (any_key(), any(&members));
         if rand::random_range(0..10) == 0 {
-            // Whatever it says: a stale answer must be an old truth.
+            // The recorded result may be stale, but must match an earlier state.
             let _ = member.get_local(&key).await;
         } else if let Ok(Some(value)) = member.value(&key).await {
             let value = String::from_utf8_lossy(&value).into_owned();

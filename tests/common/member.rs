@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use super::launch::{self, Process};
 use super::usage;
 
-/// As much of a member's log as a failed test prints.
+/// The number of log lines that a failed test prints per member.
 const LOG_LINES_SHOWN: usize = 120;
 
 /// Where a member runs and is reached.
@@ -20,8 +20,7 @@ pub struct Site {
     pub peer_addr: String,
     /// `RAFT_CLIENT_LISTEN`.
     pub client_addr: String,
-    /// The network namespace that the process runs in, by a file that stands for it; this one's,
-    /// if there is none.
+    /// The file of the network namespace to run in; `None` for that of this process.
     pub namespace: Option<PathBuf>,
 }
 
@@ -33,8 +32,8 @@ impl Site {
     }
 }
 
-/// The binary that was built with the tests. `TESTED_NODE` names another one: the test of a fault
-/// that was mended has to fail with an earlier binary.
+/// The binary that was built with the tests. `TESTED_NODE` overrides it, to show that a regression
+/// test fails with an earlier binary.
 fn program_under_test() -> PathBuf {
     let other = std::env::var_os("TESTED_NODE").map(PathBuf::from);
     other.unwrap_or_else(|| env!("CARGO_BIN_EXE_raft-node").into())
@@ -44,9 +43,9 @@ fn program_under_test() -> PathBuf {
 pub struct Member {
     /// `RAFT_NODE_ID`.
     pub id: u64,
-    /// Where its peer port really is.
+    /// The real address of its peer port.
     pub peer_addr: String,
-    /// Where its client port is.
+    /// The address of its client port.
     pub client_addr: String,
     /// `RAFT_DATA_DIR`.
     pub data_dir: PathBuf,
@@ -64,7 +63,7 @@ impl Member {
         Self::at(Site::loopback(), id, root, env)
     }
 
-    /// The same, at `site`.
+    /// Like `new`, at `site`.
     pub fn at(site: Site, id: u64, root: &Path, env: Vec<(String, String)>) -> Self {
         let Site { peer_addr, client_addr, namespace } = site;
         let data_dir = root.join(format!("node{id}"));
@@ -103,7 +102,7 @@ impl Member {
         let mut command = match &self.namespace {
             None => Command::new(&self.program),
             Some(namespace) => {
-                // Becomes the node: the process that is signalled is the same.
+                // `nsenter` execs the node, so signals reach the node itself.
                 let mut enter = Command::new("/usr/bin/nsenter");
                 enter.arg(format!("--net={}", namespace.display())).arg(&self.program);
                 enter
@@ -124,13 +123,13 @@ impl Member {
         self.start_after(&format!("ulimit -n {limit}"));
     }
 
-    /// Starts the process from a shell, after this command.
+    /// Starts the process from a shell, after the command `prepare`.
     pub fn start_after(&mut self, prepare: &str) {
         let node = self.command();
         let mut command = Command::new("/bin/sh");
         command
             .arg("-c")
-            // Becomes the node: the process that is signalled is the same.
+            // The shell execs the node, so signals reach the node itself.
             .arg(format!("{prepare} && exec \"$0\" \"$@\""))
             .arg(node.get_program())
             .args(node.get_args())
@@ -207,7 +206,7 @@ impl Member {
         self.signal(Signal::CONT);
     }
 
-    /// The most memory that the process has had so far.
+    /// The peak memory of the process.
     pub fn memory_peak_bytes(&self) -> u64 {
         usage::memory_peak_bytes(self.process())
     }
@@ -238,7 +237,7 @@ impl Member {
         status
     }
 
-    /// Everything that the process has printed in all of its lives.
+    /// The output of the process, across all restarts.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
@@ -252,7 +251,7 @@ impl Member {
         .await;
     }
 
-    /// Forgets what was printed so far.
+    /// Clears the log.
     pub fn clear_log(&self) {
         File::options().write(true).open(&self.log).and_then(|log| log.set_len(0)).ok();
     }

@@ -48,14 +48,14 @@ pub use load::Load;
 pub use member::Member;
 pub use stalls::despite_stalls;
 
-/// How long a test waits for what should take a moment.
+/// The timeout for conditions that should hold almost at once.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How often a condition is looked at.
+/// The polling interval for conditions.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// Waits until `look` finds something, and returns it. `look` otherwise says what it saw instead,
-/// for the message of the failure.
+/// Polls `look` until it succeeds, and returns its value. The error of `look` describes what it saw
+/// instead, for the failure message.
 pub async fn eventually<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
     within(PATIENCE, what, look).await
 }
@@ -88,8 +88,8 @@ pub async fn in_time<T>(
     }
 }
 
-/// A loopback port that is free now. Below the range from which the system takes the ports of
-/// outgoing connections, so that none of those takes it while a member is down.
+/// A loopback port that is free now. It is below the ephemeral range, so that no outgoing
+/// connection takes it while a member is down.
 pub fn free_port() -> u16 {
     static BLOCK: LazyLock<(u16, File)> = LazyLock::new(claim_block);
     static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -102,12 +102,12 @@ pub fn free_port() -> u16 {
     panic!("no free port on loopback");
 }
 
-/// Ports that one process of tests has for itself.
+/// The number of ports reserved for one test process.
 const BLOCK_PORTS: u16 = 1000;
 const FIRST_PORT: u16 = 10_000;
 const BLOCKS: u16 = 22;
 
-/// The first port of a block that no other process of tests uses, and the lock that says so.
+/// Reserves a block of ports for this test process. Returns its first port and its lock file.
 fn claim_block() -> (u16, File) {
     for block in 0..BLOCKS {
         let path = std::env::temp_dir().join(format!("raft-node-tests-ports-{block}.lock"));

@@ -8,13 +8,13 @@ use tokio::net::TcpStream;
 /// For a member that is slow to accept.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// This process may open as many files as the system lets it.
+/// Raises this process's limit of open files to the hard limit.
 pub fn take_descriptors() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit");
 }
 
-/// So many connections to `addr`.
+/// Opens `count` connections to `addr`.
 pub async fn connections(addr: &str, count: usize) -> Vec<TcpStream> {
     let mut held = Vec::new();
     for _ in 0..count {

@@ -1,7 +1,7 @@
 //! Repeats a timing-sensitive check, but only if the host stalled during it.
 //!
-//! On a shared machine the disk or a core may stand still for a while. Then a response is late, or
-//! there is an election that no fault caused. A thread that does nothing but sleep and sync a file
+//! On a shared machine the disk or a core may stall for a while. Then a response is late, or there
+//! is an election that no fault caused. A thread that does nothing but sleep and sync a file
 //! measures such stalls, independently of the members and of the test's runtime.
 
 use std::fs::File;

@@ -9,16 +9,16 @@ use tempfile::TempDir;
 use super::certificates::{Authority, Pair, write};
 use super::{Cluster, Member, Options};
 
-/// One authority for members and clients, and a folder for everything that it issues.
+/// One CA for members and clients, and a folder for everything that it issues.
 pub struct Files {
-    /// Where they are.
+    /// The folder of the files.
     pub folder: TempDir,
-    /// Who issues the certificates.
+    /// The CA.
     pub authority: Authority,
 }
 
 impl Files {
-    /// The authority in `ca.pem`, and the certificate and key of a client, `alice`.
+    /// Writes the CA to `ca.pem`, and the certificate and key of a client, `alice`.
     pub fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let authority = Authority::new("authority");
@@ -32,13 +32,13 @@ impl Files {
         self.folder.path().join(name)
     }
 
-    /// The certificate of a member on loopback that speaks for `id`.
+    /// A certificate for member `id` on loopback.
     fn of_member(&self, id: u64) -> Pair {
         self.authority
             .issue(&format!("node{id}"), &["127.0.0.1", &format!("{id}.raft-node.internal")])
     }
 
-    /// The variables by which a member shows the certificate that speaks for `id`, on both ports.
+    /// The variables that make a member present the certificate of `id` on both ports.
     pub fn variables(&self, id: u64) -> Vec<(&'static str, String)> {
         let (cert, key) = self.of_member(id).write(self.folder.path(), &format!("node{id}"));
         let (ca, text) = (self.path("ca.pem"), |path: &Path| path.display().to_string());
@@ -52,14 +52,14 @@ impl Files {
         ]
     }
 
-    /// How `alice` reaches servers that the authority in `ca` knows.
+    /// A dialer for `alice` that trusts the CA in the file `ca`.
     pub fn dialer(&self, ca: &str) -> Dialer {
         let pair = (self.path("alice.pem"), self.path("alice-key.pem"));
         let config = client_config(&self.path(ca), Some((&pair.0, &pair.1)));
         Dialer::secured(Dialling::Fixed(config.expect("a client")))
     }
 
-    /// A cluster whose members show the certificates of their own ids, yet to be started.
+    /// An unstarted cluster whose members present the certificates of their own ids.
     pub async fn cluster(&self, options: Options) -> Cluster {
         let options = Options { dialer: self.dialer("ca.pem"), ..options };
         let mut cluster = Cluster::prepare(options).await;
