@@ -25,7 +25,7 @@ async fn listed(client: &Client) -> Vec<(u64, AlarmType)> {
     alarm(client, AlarmAction::Get, 0, AlarmType::None).await.expect("alarms are listed")
 }
 
-/// Data past the quota is refused by all members, and what frees room is not.
+/// All members refuse data beyond the quota, but accept requests that free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
     let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "4MiB");

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::common::{Client, Cluster, Options, PATIENCE};
 
-/// A message as gRPC frames it.
+/// Encodes a message with its gRPC frame header.
 pub fn framed(request: &impl Message) -> Bytes {
     let message = request.encode_to_vec();
     let len = u32::try_from(message.len()).expect("short");
@@ -26,15 +26,15 @@ fn put(key: &str) -> Bytes {
     framed(&pb::PutRequest { key: key.to_owned().into(), ..pb::PutRequest::default() })
 }
 
-/// One connection to a member, and what is sent on it.
+/// A raw HTTP/2 connection to a member.
 pub struct Connection(SendRequest<Bytes>);
 
 impl Connection {
     pub async fn open(addr: &str) -> Self {
         let stream = TcpStream::connect(addr).await.expect("connect");
         stream.set_nodelay(true).expect("a socket");
-        // By default the client's library closes a connection on which a thousand responses came
-        // after their calls were given up. Here only the member may close it.
+        // By default h2 closes a connection after a thousand responses to cancelled calls. Here
+        // only the member may close it.
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(1 << 30);
         builder.data_frame_budget(usize::MAX >> 1).max_local_error_reset_streams(None);
@@ -63,11 +63,11 @@ impl Connection {
         requests.send_request(Self::head(path), false).expect("a stream")
     }
 
-    /// Makes a call; the headers with its status.
+    /// Makes a call, and returns the headers that contain its status.
     async fn call(&self, head: Request<()>, message: Bytes) -> Result<HeaderMap, h2::Error> {
         let mut requests = self.0.clone().ready().await?;
         let (answer, mut body) = requests.send_request(head, false)?;
-        // It fails if the member has answered before, which is an answer as well.
+        // Fails if the member has already responded, which is a valid outcome.
         let _ = body.send_data(message, true);
         let answer = answer.await?;
         let head = answer.headers().clone();
@@ -79,9 +79,9 @@ impl Connection {
         Ok(answer.trailers().await?.unwrap_or(head))
     }
 
-    /// Makes `count` calls and gives each up as soon as it is sent.
+    /// Makes `count` calls and cancels each as soon as it is sent.
     async fn give_up(&self, count: usize) {
-        /// Fewer than a connection may have under way.
+        /// Below the limit of concurrent streams per connection.
         const AT_ONCE: usize = 500;
         let mut left = count;
         while left > 0 {
@@ -116,7 +116,7 @@ async fn cancelled_calls_keep_the_connection_usable() {
     let connection = Connection::open(&addr).await;
     assert_eq!(connection.put("before").await.expect("an answer"), Code::Ok);
     for count in [300, 10_000] {
-        // While the member stands still they gather: it sees all of them, and their ends, at once.
+        // The calls queue up while the member is frozen, so it sees them and their resets at once.
         cluster.member(1).freeze();
         connection.give_up(300).await;
         cluster.member(1).thaw();
@@ -204,12 +204,12 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     [&len[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
 }
 
-/// A header field that goes into the table: by the index of its name, with a literal value.
+/// An HPACK field that is added to the dynamic table, with an indexed name and a literal value.
 fn field(index: u8, value: &[u8]) -> Vec<u8> {
     [&[0x40 | index, u8::try_from(value.len()).expect("short")], value].concat()
 }
 
-/// The kinds of the frames that come until stream `stream` ends.
+/// The types of the frames received until stream `stream` ends.
 async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
     let mut kinds = Vec::new();
     loop {
@@ -249,12 +249,12 @@ async fn any_authority_is_served_on_both_ports() {
                 field(1, authority.as_bytes()),
                 field(31, b"application/grpc"),
             ];
-            // The second request names everything by its place in the table.
+            // The second request refers to every header by its HPACK index.
             let again = vec![0x83, 0x86, 0xc0, 0xbf, 0xbe];
             for (block, stream) in [fields.concat(), again].into_iter().zip(&mut streams) {
                 let frames = [
                     frame(HEADERS, 4, stream, &block),
-                    // The library alone would close the connection at the 101st of these.
+                    // h2 alone would close the connection at the 101st of these.
                     frame(DATA, 0, stream, &[]).repeat(20),
                     frame(DATA, 1, stream, &framed(&())),
                 ];
@@ -294,7 +294,7 @@ async fn small_messages_on_a_stalled_stream_are_slowed() {
     }
 }
 
-/// All messages of a response, which must end well.
+/// All messages of a response, which must end successfully.
 pub async fn messages<M: Message + Default>(body: &mut h2::RecvStream) -> Vec<M> {
     let mut bytes = Vec::new();
     while let Some(data) = tokio::time::timeout(PATIENCE, body.data()).await.expect("in time") {

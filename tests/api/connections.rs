@@ -11,19 +11,19 @@ use crate::common::{Cluster, Options, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How long a connection lasts on which `opening` comes and then nothing.
+/// The time until the member closes a connection that sends `opening` and then nothing.
 async fn lasts(addr: &str, opening: &[u8]) -> Duration {
     let start = Instant::now();
     let mut stream = TcpStream::connect(addr).await.expect("connect");
     stream.write_all(opening).await.expect("send");
     let mut rest = Vec::new();
-    // An error is an end as well.
+    // An error also counts as a close.
     let ended = tokio::time::timeout(Duration::from_mins(2), stream.read_to_end(&mut rest));
     drop(ended.await.expect("closed in time"));
     start.elapsed()
 }
 
-/// The status of a call whose body does not come.
+/// The status of a call whose body never arrives.
 async fn without_body(addr: &str) -> String {
     let stream = TcpStream::connect(addr).await.expect("connect");
     let (requests, connection) = h2::client::handshake(stream).await.expect("HTTP/2");
@@ -70,12 +70,12 @@ async fn stalled_request_times_out_but_idle_stream_stays() {
     idle.put("after", "1").await.expect("the idle connection stands");
 }
 
-/// The settings of a socket, as the kernel tells them.
+/// The listen backlog holds the connections while the member is frozen.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_clients_reconnect_at_once() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
-    // As many as the kernel lets any listener hold: beyond a thousand at least.
+    // Stay below the largest listen backlog that the kernel allows.
     let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap_or_default();
     let allowed: usize = allowed.trim().parse().unwrap_or(128);
     let count = allowed.min(1000) - 100;

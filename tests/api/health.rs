@@ -37,7 +37,7 @@ async fn health_is_answered_on_both_ports() {
     }
 }
 
-/// The next verdict of a watch.
+/// The next status of a health watch.
 async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatus> {
     let verdict = tokio::time::timeout(PATIENCE, watch.next()).await.expect("a verdict in time");
     verdict.and_then(Result::ok).map(|verdict| verdict.status())
@@ -60,7 +60,7 @@ async fn health_watch_reports_every_change() {
     cluster.restart(lead.id);
     assert_eq!(next(&mut ready).await, Some(ServingStatus::Serving));
     cluster.settled().await;
-    // A stop is announced, and the watch does not hold it up.
+    // The watch reports the shutdown, and does not delay it.
     let stop = cluster.stop(others[0]);
     let stop = tokio::time::timeout(Duration::from_secs(10), stop);
     let (last, stopped) = tokio::join!(last_verdict(&mut ready), stop);
@@ -68,7 +68,7 @@ async fn health_watch_reports_every_change() {
     assert_eq!(last, Some(ServingStatus::NotServing));
 }
 
-/// The verdict after which the watch ends.
+/// The last status before the watch ends.
 async fn last_verdict(watch: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatus> {
     let mut last = None;
     while let Some(verdict) = next(watch).await {

@@ -27,7 +27,7 @@ async fn revoke(client: &Client, id: i64) {
     client.timely(leases.lease_revoke(request)).await.expect("revoked");
 }
 
-/// Waits for the lock `m`; its key.
+/// Waits for the lock `m`, and returns its key.
 fn lock(client: &Client, lease: i64) -> JoinHandle<Result<String, Status>> {
     let mut locks = LockClient::new(client.channel());
     tokio::spawn(async move {
@@ -178,8 +178,8 @@ async fn observer_sees_every_leader_and_proclamation_across_failover() {
     assert_eq!((refusal.code(), refusal.message()), (Code::Unknown, "election: not leader"));
 }
 
-/// A lock is advisory: who lost it may not know yet. A write that compares the lock's key has no
-/// effect then.
+/// A lock is advisory: a former holder may not know yet that it lost the lock. Its write then has
+/// no effect if it compares the lock's key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_lock_holder_is_fenced_by_key_revision() {
     let cluster = Cluster::start(Options::single()).await;
@@ -201,7 +201,7 @@ async fn former_lock_holder_is_fenced_by_key_revision() {
     };
     assert!(fenced().await, "the holder writes");
     revoke(client, 7).await;
-    // Another holder, whose key is younger.
+    // Another holder, with a newer key.
     lease(client, 8).await;
     lock(client, 8).await.expect("it does not panic").expect("it is free again");
     assert!(!fenced().await, "who was the holder does not");

@@ -24,8 +24,8 @@ async fn status_has_the_fields_that_etcdctl_shows() {
     assert_eq!((header.member_id, header.revision), (1, 2));
 }
 
-/// What a member says of itself is in the log: the others know it of one that is down, and after
-/// they were started again without it.
+/// A member's name and URLs are in the log, so the others know them while it is down, even after
+/// their own restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -50,7 +50,7 @@ async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
         .await;
     };
     listed(&cluster, lead.id).await;
-    // Until then they may be known from the introductions of connections alone.
+    // Until then the names and URLs may be known only from connection handshakes.
     for id in cluster.ids() {
         cluster.member(id).logged("published").await;
     }
@@ -175,7 +175,7 @@ fn url(address: &str) -> Vec<String> {
     vec![format!("http://{address}")]
 }
 
-/// In etcd's words, by which its clients know what went wrong.
+/// The errors have etcd's texts, by which its clients recognise them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_added_and_removed_as_in_etcd() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -244,8 +244,8 @@ async fn members_are_added_and_removed_as_in_etcd() {
     assert_eq!(cluster.settled().await, lead, "nobody was disturbed");
 }
 
-/// With two voters in touch, another one may go only if they can go on without it. A leader that
-/// has just come to office knows for certain that it has not heard from the dead.
+/// With two reachable voters, one may be removed only if the rest still have a quorum. A newly
+/// elected leader knows for certain that it has not heard from the dead member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_cost_the_quorum_is_refused() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -267,7 +267,7 @@ async fn a_removal_that_would_cost_the_quorum_is_refused() {
     client.surely_put("k", "v").await;
 }
 
-/// etcd's other answer: not for want of members in touch, but of any that ever started.
+/// etcd's other error: too few members ever started, rather than too few are reachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_voter_cannot_be_removed() {
     let cluster = Cluster::start(Options::single()).await;
@@ -285,7 +285,7 @@ async fn node_registration_refuses_votes_while_there_is_a_leader() {
     let lead = cluster.settled().await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();
-        // A live leader, a non-empty log, a stale term, a stranger: each refuses by itself.
+        // A live leader, a non-empty log, a stale term, a non-member: each alone causes a refusal.
         for (candidate, term) in [("2", i32::MAX), ("2", 0), ("9", i32::MAX), ("me", 1)] {
             let args = RequestVoteArgs { candidate_id: candidate.to_owned(), candidate_term: term };
             let reply = client.timely(client.registration().request_vote(args)).await;

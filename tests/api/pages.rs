@@ -40,7 +40,7 @@ async fn pages_of_a_healthy_member() {
     assert_eq!(posted.status, 405, "{posted:?}");
 }
 
-/// What `etcdctl check`, dashboards and alerts made for etcd look for.
+/// The metrics that `etcdctl check`, and dashboards and alerts for etcd, rely on.
 const FAMILIES: [&str; 34] = [
     "process_cpu_seconds_total",
     "process_max_fds",
@@ -79,7 +79,7 @@ const FAMILIES: [&str; 34] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_are_in_the_format_that_is_announced() {
+async fn metrics_format_matches_content_type() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;
     let addr = cluster.member(1).client_addr.clone();
@@ -142,7 +142,7 @@ async fn metrics_count_traffic_health_checks_and_live_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_tell_which_peers_are_reached() {
+async fn metrics_show_which_peers_are_reachable() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let [away, other] = cluster.others(lead.id)[..] else { panic!("three members") };

@@ -1,4 +1,4 @@
-//! Large responses: the memory and the time that they take of a member.
+//! Large responses: the memory and the time that they cost a member.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ fn greedy() -> pb::TxnRequest {
     pb::TxnRequest { success, ..pb::TxnRequest::default() }
 }
 
-/// However much is asked for by a write, it is collected by the member that was asked, and by no
-/// other, nor by any when the log is read back.
+/// Only the member that received a write builds its response, however large. Other members do not,
+/// and neither does a replay of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn txn_with_many_full_ranges_spares_memory_of_other_members() {
     const KEYS: usize = 10_000;
@@ -38,7 +38,7 @@ async fn txn_with_many_full_ranges_spares_memory_of_other_members() {
     drop(answer);
     for (id, before) in ids.iter().zip(&before).skip(1) {
         cluster.caught_up(*id, 1).await;
-        // The kernel counts pages in batches for each thread: a peak may read lower than before.
+        // The kernel counts pages in per-thread batches, so a peak may read lower than before.
         let grown = cluster.member(*id).memory_peak_bytes().saturating_sub(*before);
         assert!(grown < 64 * MIB, "member {id} took {grown} bytes more for a response not its own");
     }
@@ -72,7 +72,7 @@ async fn write_with_oversized_response_is_refused_without_effect() {
     let status = client.timely(client.kv().txn(only_reads)).await.expect_err("too large");
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert_eq!(client.value("greedy").await.expect("a read"), None);
-    // What is read is collected up to the bound, and no further.
+    // The response is built only up to the size limit.
     let grown = cluster.member(1).memory_peak_bytes().saturating_sub(before);
     assert!(grown < 320 * MIB, "the member took {grown} bytes more");
 }
@@ -96,7 +96,7 @@ async fn unread_responses_use_bounded_memory() {
             drop(body);
         });
     }
-    // What they keep is of keys that are overwritten meanwhile.
+    // The unread responses hold values of keys that are overwritten meanwhile.
     fill_large(&client, 100).await;
     for _ in 0..50 {
         client.get_local("small").await.expect("a small read passes");

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use crate::common::http::request_with;
 use crate::common::{Cluster, Options};
 
-/// The status of the answer to a request as a browser writes it.
+/// Sends a request as a browser would, and returns the status code.
 async fn sent(addr: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> u16 {
     let mut stream = TcpStream::connect(addr).await.expect("connect");
     let mut lines = vec![format!("{method} {path} HTTP/1.1"), "Connection: close".to_owned()];
@@ -25,7 +25,7 @@ async fn sent(addr: &str, method: &str, path: &str, headers: &[(&str, &str)], bo
     status.unwrap_or_else(|| panic!("no HTTP: {answer}"))
 }
 
-/// A message as gRPC frames it.
+/// Encodes a message with its gRPC frame header.
 fn framed(request: &impl prost::Message) -> Vec<u8> {
     let message = request.encode_to_vec();
     let len = u32::try_from(message.len()).expect("short");
@@ -33,7 +33,7 @@ fn framed(request: &impl prost::Message) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_elsewhere_cannot_change_anything() {
+async fn cross_origin_page_cannot_change_anything() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).put("k", "v").await.expect("a write");
     let addr = cluster.member(1).client_addr.clone();
@@ -44,7 +44,7 @@ async fn a_page_elsewhere_cannot_change_anything() {
     };
     let body = framed(&everything);
     let path = "/etcdserverpb.KV/DeleteRange";
-    // Without a preflight a browser sends the simple types alone; with one, any.
+    // Without a CORS preflight a browser sends only the simple content types; with one, any.
     for kind in ["text/plain", "application/x-www-form-urlencoded", "application/grpc", ""] {
         let plain = sent(&addr, "POST", path, &[("Content-Type", kind)], &body).await;
         assert_eq!(plain, 415, "{kind}");
@@ -57,7 +57,7 @@ async fn a_page_elsewhere_cannot_change_anything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_state_is_shown_to_no_page_elsewhere() {
+async fn cross_origin_page_cannot_read_status() {
     let options = Options::single().env("RAFT_ALLOWED_HOSTS", "etcd.example.com");
     let mut cluster = Cluster::start(options).await;
     let addr = cluster.member(1).client_addr.clone();

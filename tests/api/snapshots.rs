@@ -68,7 +68,7 @@ async fn new_cluster_restores_saved_snapshot() {
     let written = cluster.client(2).put("kept", "three").await.expect("a write");
     let before = old.client(1).put("kept", "other").await.expect("a write");
     assert_eq!(written, before, "revisions go on");
-    // The file is for the first start alone.
+    // Only the first start needs the file.
     std::fs::remove_file(&file).expect("it is there");
     cluster.kill(1);
     cluster.member(1).unset("RAFT_RESTORE");

@@ -15,7 +15,7 @@ use crate::common::{Client, Cluster, Options, PATIENCE, within};
 
 const MIB: u64 = 1 << 20;
 
-/// A stream with one watch, which is made.
+/// Opens a stream with one watch, and waits until the watch is created.
 async fn watch(client: &Client, key: &str, start_revision: i64) -> Streaming<pb::WatchResponse> {
     let key = key.to_owned().into();
     open(client, pb::WatchCreateRequest { key, start_revision, ..Default::default() }).await
@@ -66,7 +66,7 @@ async fn over_a_thousand_streams_share_a_connection_without_leaks() {
         .await;
         peaks.push(cluster.member(1).memory_peak_bytes());
     }
-    // The first round may have ended before all of its streams were there at once.
+    // The first round may have ended before all of its streams were open at the same time.
     assert!(peaks[2] < peaks[1] + 8 * MIB, "each round takes more memory: {peaks:?}");
 }
 
@@ -102,7 +102,7 @@ async fn large_responses_do_not_delay_events_on_same_connection() {
     reads.abort();
 }
 
-/// Overwrites a key, and forgets its history if `compacts`; the first and the last revision.
+/// Overwrites a key, and compacts if `compacts`. Returns the first and the last revision.
 async fn overwrite(client: &Client, writes: usize, compacts: bool) -> (i64, i64) {
     let mut range = (0, 0);
     for number in 0..writes {
@@ -123,7 +123,7 @@ async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
     let writer = Client::new(1, &member.client_addr, &member.peer_addr);
-    // The same without them: the log kept in memory, and what the store takes.
+    // The baseline without watchers: the memory of the in-memory log and of the store.
     let (first, last) = overwrite(&writer, WRITES, false).await;
     let without = cluster.member(1).memory_peak_bytes();
     let mut past = watch(&writer, "key", 1).await;
@@ -144,7 +144,7 @@ async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
     let (first, last) = overwrite(&writer, WRITES, true).await;
     let grown = cluster.member(1).memory_peak_bytes().saturating_sub(without);
     assert!(grown < 64 * MIB, "{WATCHERS} watchers that do not read took {grown} bytes");
-    // Each is told all in order, or that the rest was compacted.
+    // Each watcher gets all events in order, or learns that the rest was compacted.
     let ends = streams.into_iter().map(|mut stream| async move {
         let mut expected = first;
         while expected <= last {
@@ -159,7 +159,7 @@ async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
             }
         }
     });
-    // Together: they share the connection's window.
+    // Read concurrently, because the streams share the connection's flow-control window.
     let ends: Vec<_> = ends.map(tokio::spawn).collect();
     for end in ends {
         end.await.expect("no watcher missed anything");
@@ -190,7 +190,7 @@ async fn slow_watchers_of_large_deletion_use_little_memory() {
     };
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
-        // Each has a connection: a few such streams use up the window of one.
+        // One connection each: a few such streams exhaust a connection's flow-control window.
         let client = cluster.new_client(1);
         let stream = open(&client, create.clone()).await;
         watchers.push((client, stream));
