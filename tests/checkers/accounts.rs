@@ -21,12 +21,12 @@ const ROOT: &str = "root";
 /// On whose behalf a request was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Sender {
-    /// Nobody's: it showed no identity.
+    /// No identity was presented.
     #[default]
     Nobody,
-    /// A user's.
+    /// An authenticated user.
     User(Arc<str>),
-    /// A member's, which may do anything.
+    /// A member, which may do anything.
     Member,
 }
 
@@ -113,7 +113,7 @@ impl Accounts {
         if permitted || roles.contains(ROOT) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Does what an administrator asks for. An error changes nothing.
+    /// Applies an administrator's request. An error changes nothing.
     pub fn change(&mut self, request: &AuthRequest) -> Result<(), Error> {
         let before = self.clone();
         match request {
@@ -210,7 +210,7 @@ impl Accounts {
     }
 }
 
-/// Keys from the first up to before the second, or to the last one there is.
+/// A half-open range of keys; `None` means no upper bound.
 type Span = (Bytes, Option<Bytes>);
 
 fn span(key: &Bytes, range_end: &Bytes) -> Span {
@@ -218,13 +218,13 @@ fn span(key: &Bytes, range_end: &Bytes) -> Span {
     match &range_end[..] {
         [] => (key.clone(), behind(key)),
         [0] => (key.clone(), None),
-        // Of no key at all. As in etcd, it needs both ends and what lies between.
+        // An empty range. As in etcd, it needs permission for both ends and the keys between.
         end if *end <= key[..] => (range_end.clone(), behind(key)),
         _ => (key.clone(), Some(range_end.clone())),
     }
 }
 
-/// Whether each key that is wanted lies in one of `spans`: goes from one to the next.
+/// Whether `spans` together cover the wanted range, by walking from one span to the next.
 fn is_covered((first, end): &Span, spans: &[Span]) -> bool {
     let mut from = first.clone();
     while end.as_ref().is_none_or(|end| from < *end) {
@@ -240,7 +240,7 @@ fn is_covered((first, end): &Span, spans: &[Span]) -> bool {
     true
 }
 
-/// What a request reads and writes, whichever way it goes.
+/// The keys that a request may read and write, in any of its branches.
 #[derive(Default)]
 struct Needs {
     reads: Vec<Span>,

@@ -9,31 +9,31 @@ use raft_node::kv::{
 
 use super::accounts::Sender;
 
-/// A moment. Only its order counts, so a history has one unit and need not say which.
+/// A point in time. Only the order matters, so the unit is arbitrary within a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
-/// Who asked. One client may have several operations under way.
+/// Identifies a client, which may have several operations in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// Which operation of its history.
+/// The index of an operation in its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub usize);
 
-/// How fresh a read wants its answer.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Freshness {
     /// It sees every write that was acknowledged before it began.
     Linearizable,
-    /// Any state that the member asked has come through will do.
+    /// It may see any state that the member has had.
     Serializable,
 }
 
-/// What was asked.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Through the log, whether it then changes something or not.
+    /// A command that goes through the log, whether or not it changes anything.
     Write(Command),
     /// A read of a range.
     Range(RangeRequest, Freshness),
@@ -41,18 +41,18 @@ pub enum Request {
     ReadTxn(TxnRequest, Freshness),
 }
 
-/// What was answered. Each carries the revision of its header.
+/// The store's response, with the revision of its header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Of a write.
+    /// The response to a write.
     Written(Response),
-    /// Of a read of a range.
+    /// The response to a range read.
     Range(RangeResponse),
-    /// Of a transaction that only reads.
+    /// The response to a read-only transaction.
     ReadTxn(TxnResponse),
-    /// The store's own refusal: it looked, and did nothing.
+    /// The store evaluated the request and refused it, without effect.
     Refused {
-        /// Why.
+        /// The reason.
         error: Error,
         /// The revision of the store then, if it is known: over gRPC an error has no header.
         revision: Option<i64>,
@@ -60,7 +60,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The revision that it was made at, if it says.
+    /// The revision of the response, if known.
     pub fn revision(&self) -> Option<i64> {
         match self {
             Self::Written(Response::Put(response)) => Some(response.revision),
@@ -82,37 +82,37 @@ impl Answer {
     }
 }
 
-/// How it ended.
+/// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// With an answer of the store.
+    /// The store responded.
     Returned {
-        /// When the client had it.
+        /// When the client received the response.
         at: Time,
         /// The answer.
         answer: Answer,
     },
-    /// With the certainty that it did not happen and never will.
+    /// It certainly had no effect, and never will.
     NoEffect {
         /// When the client knew.
         at: Time,
     },
-    /// With nothing: it may have happened, may happen later, or never.
+    /// No response: it may have taken effect, may do so later, or never.
     Unknown,
 }
 
-/// One request and what became of it.
+/// One request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked.
+    /// The client that sent it.
     pub client: ClientId,
-    /// On whose behalf.
+    /// The identity that it was sent with.
     pub sender: Sender,
     /// When it was sent.
     pub called: Time,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What became of it.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
@@ -129,7 +129,7 @@ impl Operation {
 /// Everything that some clients did, in any order.
 #[derive(Clone, Debug)]
 pub struct History {
-    /// The revision that the store had before all of it, when it held no key: 1 if it was new.
+    /// The revision of the empty store before the first operation: 1 for a new store.
     pub base: i64,
     /// The operations. One without an end has the outcome [`Outcome::Unknown`].
     pub operations: Vec<Operation>,
@@ -142,17 +142,17 @@ impl Default for History {
 }
 
 impl History {
-    /// Nothing yet, on a new store.
+    /// An empty history of a new store.
     pub fn new() -> Self {
         Self { base: 1, operations: Vec::new() }
     }
 
-    /// A request was sent. Until it is said to have ended, its outcome is unknown.
+    /// Records a request. Its outcome is unknown until its end is recorded.
     pub fn call(&mut self, client: ClientId, at: Time, request: Request) -> OperationId {
         self.call_as(Sender::Nobody, client, at, request)
     }
 
-    /// The same, on behalf of `sender`.
+    /// Like `call`, on behalf of `sender`.
     pub fn call_as(
         &mut self,
         sender: Sender,
@@ -165,12 +165,12 @@ impl History {
         OperationId(self.operations.len() - 1)
     }
 
-    /// Its answer came.
+    /// Records the response to an operation.
     pub fn returned(&mut self, id: OperationId, at: Time, answer: Answer) {
         self.end(id, at, Outcome::Returned { at, answer });
     }
 
-    /// It turned out for certain to have had no effect.
+    /// Records that an operation certainly had no effect.
     pub fn refused(&mut self, id: OperationId, at: Time) {
         self.end(id, at, Outcome::NoEffect { at });
     }

@@ -22,14 +22,14 @@ pub use history::{
     Answer, ClientId, Freshness, History, Operation, OperationId, Outcome, Request, Time,
 };
 
-/// What a checker came to.
+/// The result of a checker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains all of it.
+    /// An order exists that explains the whole history.
     Linearizable,
-    /// There is none. The evidence, for a human reader.
+    /// No such order exists. Contains the evidence for a human reader.
     Violation(String),
-    /// The search gave up before it knew: never to be taken for a pass.
+    /// The search gave up without a result. This must never count as a pass.
     Undecided(String),
 }
 

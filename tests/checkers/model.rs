@@ -28,7 +28,7 @@ impl State {
     }
 }
 
-/// What a request does at a state.
+/// The effect of a request in a given state.
 pub struct Outcome {
     /// The answer.
     pub answer: Answer,
@@ -67,7 +67,7 @@ impl Model {
         self.accounts.len() - 1
     }
 
-    /// What an operation does if it meets `state`.
+    /// The outcome of an operation that executes in `state`.
     pub fn outcome(&self, state: State, operation: &Operation) -> Outcome {
         let accepted = self.accept(state, operation);
         let outcome = accepted.and_then(|()| self.execute(state, &operation.request));

@@ -51,7 +51,7 @@ pub fn check_within(history: &History, steps_max: usize) -> Verdict {
     undecided.unwrap_or(Verdict::Linearizable)
 }
 
-/// The operation whose answer has no place any more, and those around it.
+/// Describes the operation whose response cannot be placed, and the operations around it.
 fn explain(history: &History, key: &Bytes, calls: &[Call]) -> String {
     let answered = calls.iter().filter(|call| call.returned.is_some());
     let last =
@@ -130,7 +130,7 @@ fn txn_keys(txn: &TxnRequest, keys: &mut BTreeSet<Bytes>) {
     }
 }
 
-/// What the register `key` met of an operation, if anything.
+/// Projects an operation onto the register `key`, if it touches that key.
 fn call(key: &Bytes, at: usize, operation: &Operation) -> Option<Call> {
     let branches = match &operation.outcome {
         Outcome::Returned { answer, .. } => vec![answered(key, &operation.request, answer)],
@@ -173,14 +173,14 @@ fn answered(key: &Bytes, request: &Request, answer: &Answer) -> Branch {
     met.branch
 }
 
-/// What one key met, in the order in which an operation's parts were done.
+/// The reads and writes of one key, in the order of an operation's parts.
 struct Met<'a> {
     key: &'a Bytes,
     branch: Branch,
 }
 
 impl Met<'_> {
-    /// Something was seen; after a write of its own it says nothing of the register before.
+    /// Records a read. After the operation's own write, it says nothing about the earlier value.
     fn see(&mut self, expect: Expect) {
         if self.branch.effect == Effect::Keep {
             self.branch.expects.push(expect);
@@ -240,7 +240,7 @@ impl Met<'_> {
     }
 
     fn txn(&mut self, txn: &TxnRequest, response: &TxnResponse) {
-        // Comparisons are made on the state before the whole, so before any write of its own.
+        // Comparisons see the state before the transaction, so before any of its own writes.
         let about = |compare: &&Compare| compare.key == *self.key && compare.range_end.is_empty();
         if response.succeeded {
             let holding = txn.compare.iter().filter(about).filter_map(condition);
@@ -270,8 +270,8 @@ impl Met<'_> {
     }
 }
 
-/// What a comparison says of a register's value; none if it is about numbers that only revisions
-/// explain.
+/// The condition that a comparison puts on a register's value; `None` if it compares numbers that
+/// only revisions explain.
 fn condition(compare: &Compare) -> Option<Expect> {
     match (&compare.target, compare.result) {
         (CompareTarget::Value(given), result) => Some(Expect::Compares(result, given.clone())),
@@ -287,7 +287,7 @@ fn condition(compare: &Compare) -> Option<Expect> {
     }
 }
 
-/// How an unanswered operation may have gone, if it happened.
+/// The possible effects of an unanswered operation, if it was applied.
 fn unanswered(key: &Bytes, request: &Request) -> Vec<Branch> {
     let blind = |effect| Branch { expects: Vec::new(), effect };
     match request {
@@ -319,7 +319,7 @@ fn unanswered(key: &Bytes, request: &Request) -> Vec<Branch> {
     }
 }
 
-/// A transaction whose only comparison is of this key's value: what it may do depends on it.
+/// The branches of a transaction whose only comparison is on this key's value.
 fn compare_and_swap(key: &Bytes, txn: &TxnRequest) -> Option<Vec<Branch>> {
     let [compare] = txn.compare.as_slice() else { return None };
     if compare.key != *key || !compare.range_end.is_empty() {
@@ -336,7 +336,7 @@ fn compare_and_swap(key: &Bytes, txn: &TxnRequest) -> Option<Vec<Branch>> {
     Some(branches)
 }
 
-/// What an operation may do to the register, whichever way the transactions within it go.
+/// The possible effects of an operation on the register, over all branches of nested transactions.
 fn effects(key: &Bytes, op: &RequestOp) -> Vec<Effect> {
     match op {
         RequestOp::Put(put) if put.key == *key && !put.ignore_value => {

@@ -49,7 +49,7 @@ pub fn check(history: &History, log: Option<&Log>) -> Verdict {
     Verdict::Linearizable
 }
 
-/// The history but for the reads that were allowed to show a state from before it, and did.
+/// The history without the reads that validly showed a state from before its start.
 fn without_earlier(history: &History) -> History {
     let is_earlier = |operation: &Operation| {
         let shown = operation.returned().and_then(|(_, answer)| answer.revision());
@@ -65,8 +65,8 @@ enum Event {
     Return(usize),
 }
 
-/// Calls and returns in the order of time. Of one moment the calls come first: what is not known
-/// to be over when another begins overlaps it.
+/// Calls and returns in time order. At equal times calls come first: an operation overlaps another
+/// unless it is known to have ended before.
 fn events(operations: &[Operation]) -> Vec<Event> {
     let mut events: Vec<(Time, Event)> = Vec::new();
     for (at, operation) in operations.iter().enumerate() {
@@ -83,15 +83,16 @@ fn events(operations: &[Operation]) -> Vec<Event> {
     events.into_iter().map(|(_, event)| event).collect()
 }
 
-/// Time passing.
+/// The state of a sweep over the events in time order.
 struct Sweep<'a> {
     operations: &'a [Operation],
     timeline: &'a Timeline,
-    /// Of each operation that made a step, that step.
+    /// For each operation that made a step, that step.
     made: Vec<Option<usize>>,
     /// The place that each operation took.
     places: Vec<usize>,
-    /// The last place that an operation knows the store has reached, and which one.
+    /// The latest position that the store is known to have reached, and the operation that shows
+    /// it.
     floor: usize,
     known_by: Option<usize>,
 }
@@ -136,7 +137,7 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// The first place that explains an answer which made no revision.
+    /// The first position that explains a response which created no revision.
     fn find(&self, at: usize, end: Time, answer: &Answer) -> Result<usize, String> {
         let operation = &self.operations[at];
         let all = match answer.revision() {

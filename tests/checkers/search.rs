@@ -28,9 +28,9 @@ pub enum Expect {
     Absent,
     /// There is some value.
     Present,
-    /// The value compares so with the given; no value compares with nothing.
+    /// The value has this relation to the given one; an absent value fails every comparison.
     Compares(CompareResult, Bytes),
-    /// The opposite of another.
+    /// The negation of another expectation.
     Not(Box<Expect>),
 }
 
@@ -58,18 +58,18 @@ impl Expect {
 /// What a call does to the register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Nothing.
+    /// Leaves the value unchanged.
     Keep,
-    /// It holds this, or nothing.
+    /// Sets the value, or deletes it.
     Set(Option<Bytes>),
 }
 
-/// One way in which a call may have gone.
+/// One possible execution of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Branch {
-    /// All of it must be so.
+    /// The preconditions, which must all hold.
     pub expects: Vec<Expect>,
-    /// And then this happens.
+    /// The effect if they hold.
     pub effect: Effect,
 }
 
@@ -79,20 +79,20 @@ impl Branch {
     }
 }
 
-/// One operation as the register met it.
+/// One operation, projected onto the register.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// When it began.
     pub called: Time,
     /// When it ended; none: it may take effect at any time after its call, or never.
     pub returned: Option<Time>,
-    /// How it may have gone: one way, if it was answered.
+    /// Its possible executions: exactly one if it was answered.
     pub branches: Vec<Branch>,
     /// Which operation of the history it is.
     pub operation: usize,
 }
 
-/// What the search came to.
+/// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// There is such an order.
@@ -103,8 +103,8 @@ pub enum Found {
     GaveUp,
 }
 
-/// Takes away what nobody can have seen: an unanswered write of a value that no call accepts
-/// would explain nothing, and there would be ever so many places to try it at.
+/// Removes unanswered writes of values that no call accepts. They explain nothing, and would have
+/// to be tried at very many positions.
 pub fn without_unseen(calls: Vec<Call>) -> Vec<Call> {
     let seen = |value: Option<&Bytes>, but: usize| {
         calls.iter().enumerate().filter(|(at, _)| *at != but).any(|(_, call)| {
@@ -126,7 +126,7 @@ pub fn without_unseen(calls: Vec<Call>) -> Vec<Call> {
     kept.filter(|call| !call.branches.is_empty()).collect()
 }
 
-/// The smallest number of answers, in the order of their times, that already have no order.
+/// The shortest prefix of the responses, in time order, that has no valid order.
 pub fn shortest_failure(calls: &[Call], steps_max: usize) -> Vec<Call> {
     let mut ends: Vec<Time> = calls.iter().filter_map(|call| call.returned).collect();
     ends.sort_unstable();
@@ -144,7 +144,7 @@ pub fn shortest_failure(calls: &[Call], steps_max: usize) -> Vec<Call> {
     ends.get(shortest).map_or_else(|| calls.to_vec(), |end| upto(*end))
 }
 
-/// Searches for an order, in at most `steps_max` steps for each guess.
+/// Searches for an order, in at most `steps_max` steps for each heuristic.
 pub fn search(calls: &[Call], steps_max: usize) -> Found {
     match search_from(calls, Turn::All, steps_max) {
         Found::GaveUp => search_from(calls, Turn::Answered, steps_max),
@@ -172,7 +172,7 @@ enum Entry {
     Return(usize),
 }
 
-/// A call that was placed: how to take it back and go on.
+/// A placed call, with the state needed to backtrack.
 struct Placed {
     entry: usize,
     branch: usize,
@@ -202,8 +202,8 @@ impl Turn {
 
 struct Search<'a> {
     calls: &'a [Call],
-    /// All calls and returns by time, and which of them are left, as a list with one more entry
-    /// for both its ends.
+    /// All calls and returns in time order. The remaining ones form a linked list, with one
+    /// sentinel entry for both ends.
     entries: Vec<Entry>,
     next: Vec<usize>,
     previous: Vec<usize>,
@@ -222,7 +222,7 @@ struct Search<'a> {
     forced: bool,
     first_turn: Turn,
     turn: Turn,
-    /// Of each unanswered call, the one before it that does the same.
+    /// For each unanswered call, the previous one with the same effect.
     twin: Vec<Option<usize>>,
     is_placed: Vec<bool>,
 }
@@ -234,7 +234,7 @@ impl<'a> Search<'a> {
             timed.push((call.called, Entry::Call(number)));
             timed.extend(call.returned.map(|end| (end, Entry::Return(number))));
         }
-        // Of one moment the calls come first: they overlap.
+        // At equal times calls come first, so the operations overlap.
         timed.sort_unstable();
         let entries: Vec<Entry> = timed.into_iter().map(|(_, entry)| entry).collect();
         let mut returns = vec![None; calls.len()];
@@ -292,7 +292,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Places a call, passes one by, or takes one back. False if there is none to take back.
+    /// Places a call, skips one, or backtracks. False if there is nothing to undo.
     fn step(&mut self) -> bool {
         match self.entries.get(self.at) {
             Some(Entry::Call(number)) => {
@@ -352,7 +352,7 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Takes back the last call that was not the only one to try, and those after it.
+    /// Backtracks to the last call that had an alternative, undoing it and all later ones.
     fn take_back(&mut self) -> bool {
         while let Some(placed) = self.placed.pop() {
             let forced = placed.forced;
@@ -396,7 +396,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Of each unanswered call, the last one begun before it that does the same.
+/// For each unanswered call, the latest earlier one with the same effect.
 fn twins(calls: &[Call]) -> Vec<Option<usize>> {
     let mut unanswered: Vec<usize> =
         (0..calls.len()).filter(|at| calls[*at].returned.is_none()).collect();
@@ -409,7 +409,7 @@ fn twins(calls: &[Call]) -> Vec<Option<usize>> {
     twins
 }
 
-/// A number of its own for each call (`SplitMix64`, twice).
+/// A distinct fingerprint for each call (`SplitMix64`, twice).
 fn print(number: usize) -> u128 {
     let mix = |seed: u64| {
         let mut word = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -17,12 +17,11 @@ use super::Verdict;
 use super::history::{Answer, History, Operation, Outcome, Request};
 use super::model::{self, Model, State};
 
-/// What the committed log says, in its order: each command with the revision that the store then
-/// had. All of it, from the first entry on, but for what was refused since its sender might not do
-/// it.
+/// The committed log in order: each command with the store's revision after it. It is complete from
+/// the first entry, except for commands that were denied permission.
 pub type Log = [(i64, Command)];
 
-/// Answers computed before the search gives up.
+/// Maximum number of responses computed before the search gives up.
 const ANSWERS_MAX: usize = 2_000_000;
 
 /// One state that the store went through.
@@ -39,7 +38,7 @@ pub struct Step {
 enum Unnumbered {
     /// A compaction to this revision.
     Compacted(i64),
-    /// A change of users or roles: how many there were with it.
+    /// A change of users or roles, with the number of such changes including it.
     Accounts(usize),
 }
 
@@ -56,9 +55,9 @@ impl State {
 pub struct Timeline {
     pub model: Model,
     pub steps: Vec<Step>,
-    /// Targets of compactions that nobody answered and no log tells of.
+    /// Targets of unanswered compactions that no log confirms.
     pub maybe_compacted: Vec<i64>,
-    /// What was asked for with each change of users and roles.
+    /// The request behind each change of users and roles.
     administered: Vec<AuthRequest>,
 }
 
@@ -70,7 +69,7 @@ impl Timeline {
         from..to
     }
 
-    /// Whether an operation that meets this state is told `answer`.
+    /// Whether `operation` gets `answer` in the state at `place`.
     pub fn explains(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let state = self.steps[place].state;
         let hidden = self.maybe_compacted.iter().filter(|target| {
@@ -82,15 +81,15 @@ impl Timeline {
             .any(|expected| same(&expected, answer))
     }
 
-    /// Whether an operation that meets this state is told `answer` and changes no users or roles.
+    /// Whether `operation` gets `answer` in the state at `place`, and changes no users or roles.
     pub fn explains_unchanged(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let may_administer = matches!(operation.request, Request::Write(Command::Auth(_)));
         let administers = || self.model.outcome(self.steps[place].state, operation).administers;
         self.explains(place, operation, answer) && !(may_administer && administers())
     }
 
-    /// Whether an operation that was told `answer` led to this state by a change of users or roles.
-    /// Of those that asked for the same and were told the same, any may have.
+    /// Whether an operation that got `answer` led to this state by a change of users or roles.
+    /// Operations with equal requests and responses are interchangeable.
     pub fn administered(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let Request::Write(Command::Auth(asked)) = &operation.request else { return false };
         let Some(before) = place.checked_sub(1) else { return false };
@@ -154,26 +153,27 @@ pub fn build(history: &History, log: Option<&Log>) -> Result<Timeline, Verdict> 
 
 struct Builder<'a> {
     operations: &'a [Operation],
-    /// By revision, from 2 on: the operation that says it made it.
+    /// For each revision from 2 on, the operation that claims it.
     claims: BTreeMap<i64, usize>,
-    /// What the log says made each revision.
+    /// The command that made each revision, according to the log.
     logged: Option<BTreeMap<i64, &'a Command>>,
     /// Writes without an answer, by the time of their calls.
     unknown: Vec<usize>,
     used: Vec<bool>,
-    /// Answers that change nothing, by the revision that they say.
+    /// Responses that change nothing, by their revision.
     answered: BTreeMap<i64, Vec<usize>>,
     /// Reads of the past, by the revision that they asked for.
     past: BTreeMap<i64, Vec<usize>>,
-    /// What answers show of each revision: a key, and its value unless it was left out.
+    /// The data that responses show of each revision: a key, and its value unless omitted.
     seen: BTreeMap<i64, Vec<(&'a Bytes, &'a Bytes)>>,
-    /// Changes that take no revision, by the revision they met, with who asked if that is known.
+    /// Changes that create no revision, by the revision at which they applied, with their operation
+    /// if known.
     unnumbered: BTreeMap<i64, Vec<(Unnumbered, Option<usize>)>>,
     maybe_compacted: Vec<i64>,
     first: State,
     last: i64,
     timeline: Timeline,
-    /// Who made each revision, as the search has it now.
+    /// The operation that made each revision, in the current guess of the search.
     makers: Vec<usize>,
     answers: usize,
     /// The furthest that the search came, and what stopped it there.
@@ -238,7 +238,7 @@ impl<'a> Builder<'a> {
                 }
                 (Outcome::Unknown | Outcome::NoEffect { .. }, _) => continue,
             };
-            // What an operation sees of its own writes may be gone when it is done.
+            // An operation may see its own intermediate writes, which are gone when it ends.
             let own = answer.revision().filter(|_| claims_change(answer));
             each_shown(answer, &mut |kv| {
                 if own != Some(kv.mod_revision) {
@@ -273,7 +273,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// The log knows who was not answered; and what was answered must be in it.
+    /// Takes the unanswered writes from the log, and checks that it contains the answered ones.
     fn read_log(&mut self, log: &'a Log) -> Result<(), Verdict> {
         let mut logged = BTreeMap::new();
         let mut now = self.first;
@@ -323,7 +323,7 @@ impl<'a> Builder<'a> {
         self.unnumbered.entry(revision).or_default().push((change, None));
     }
 
-    /// Finds who made each revision, such that every answer comes out as it was.
+    /// Finds the operation that made each revision, such that all responses are explained.
     fn search(&mut self) -> Result<(), Verdict> {
         let revisions = usize::try_from(self.last - self.first.revision);
         let mut next_candidate = vec![0; 1 + revisions.expect("the first is the lowest")];
@@ -352,8 +352,8 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Gives the next revision to the first candidate from `from` on with which all answers at
-    /// that revision fit; which one that was.
+    /// Assigns the next revision to the first candidate from `from` on that explains all responses
+    /// at that revision. Returns that candidate.
     fn advance(&mut self, from: usize) -> Option<usize> {
         let revision = self.timeline.model.keys.revision() + 1;
         let before = self.before(revision);
@@ -381,7 +381,7 @@ impl<'a> Builder<'a> {
         None
     }
 
-    /// Why this operation, of which `outcome` would have come, did not make the revision.
+    /// Why this operation, with `outcome`, cannot have made the revision.
     fn misfit(&self, revision: i64, maker: usize, outcome: &model::Outcome) -> Option<String> {
         let Operation { request, .. } = &self.operations[maker];
         let expected = &outcome.answer;
@@ -396,14 +396,14 @@ impl<'a> Builder<'a> {
         let unseen = |(key, value): &&(&Bytes, &Bytes)| {
             let now = outcome.changes.iter().rfind(|(changed, _)| changed == *key);
             let now = now.and_then(|(_, now)| now.as_ref());
-            // A value that is not shown may be any.
+            // An omitted value matches any.
             now.is_none_or(|kv| kv.value != **value && !value.is_empty())
         };
         let (key, value) = self.seen.get(&revision)?.iter().find(unseen)?;
         Some(format!("it showed {key:?} = {value:?}, which is not by {request:?}"))
     }
 
-    /// Who could have made a revision.
+    /// The operations that could have made a revision.
     fn candidates(&mut self, revision: i64) -> Vec<usize> {
         let logged = self.logged.as_ref().map(|logged| logged[&revision]);
         let fits = |at: &usize| match &self.operations[*at].request {
@@ -437,7 +437,7 @@ impl<'a> Builder<'a> {
         earlier.fold(first, |state, (change, _)| state.after(*change))
     }
 
-    /// Every answer that says this revision is one that the store could give at it.
+    /// Checks that the store could give every response that names this revision.
     fn check_answers(&mut self, first: State) -> Result<(), String> {
         let revision = first.revision;
         self.check_past(revision)?;
@@ -467,8 +467,8 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// What was read of this revision later is so now: a wrong guess is to be seen at once, not
-    /// when the revision of that later read is reached. That comparison is made too, in full.
+    /// Checks later historical reads of this revision now, so that a wrong guess is pruned at once.
+    /// They are compared again, in full, when their own revision is reached.
     fn check_past(&mut self, revision: i64) -> Result<(), String> {
         // Without permissions: whether this one was permitted is decided at the time of its call.
         let state = State { revision, ..self.first };
