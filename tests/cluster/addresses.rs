@@ -25,7 +25,8 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
     member.peer_ur_ls
 }
 
-/// One wrong address costs no quorum, two would: the second is refused, and the first is mended.
+/// One wrong address keeps the quorum, two would lose it: the second is refused, and the first is
+/// corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_address_change_is_refused_while_first_is_unreachable() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -37,7 +38,7 @@ async fn second_address_change_is_refused_while_first_is_unreachable() {
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     client.surely_put("with", "one wrong address").await;
 
-    // Also the addresses in the log are not the last word: all start again, and go on.
+    // The addresses in the log are not final either: all members restart and continue.
     for id in cluster.ids() {
         cluster.stop(id).await;
     }
@@ -70,7 +71,7 @@ async fn an_operator_overrides_addresses_from_the_environment() {
         update(&client, one, NOWHERE).await.map_err(|status| status.to_string())
     })
     .await;
-    // Its machine is another one from now on, at an address that only the operator knows.
+    // The member moves to another machine, whose address only the operator knows.
     cluster.stop(one).await;
     let elsewhere = format!("127.0.0.1:{}", free_port());
     let member = cluster.member(one);
@@ -101,8 +102,8 @@ async fn an_operator_overrides_addresses_from_the_environment() {
     cluster.caught_up(one, lead.id).await;
 }
 
-/// Neither a machine with an empty directory nor a caller of the original service takes the place
-/// of a healthy member.
+/// Neither a machine with an empty directory nor a caller of `NodeRegistration` replaces a healthy
+/// member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_used_id_is_refused_and_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -111,7 +112,7 @@ async fn join_with_used_id_is_refused_and_changes_no_address() {
     let client = cluster.client(lead.id).clone();
     let before = peer_urls(&client, taken).await;
 
-    // As a machine of its own, whose id was set by mistake.
+    // A separate machine, configured with a used id by mistake.
     cluster.join(9, &[lead.id], &[("RAFT_NODE_ID", &taken.to_string())]);
     let status = cluster.member(9).exit(Duration::from_secs(20)).await;
     let log = cluster.member(9).log();
@@ -127,7 +128,7 @@ async fn join_with_used_id_is_refused_and_changes_no_address() {
     assert_eq!(cluster.lead_by(taken).await, Ok(lead), "nobody was disturbed");
 }
 
-/// A machine that cannot listen is not listed.
+/// A machine that cannot listen is not added to the member list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joiner_that_cannot_bind_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
@@ -139,7 +140,7 @@ async fn joiner_that_cannot_bind_is_not_added() {
     cluster.voters(&[1], 1).await;
 }
 
-/// Nor is one with files that it cannot use.
+/// A machine with unusable files is not added to the member list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joiner_with_bad_files_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
@@ -153,7 +154,7 @@ async fn joiner_with_bad_files_is_not_added() {
     cluster.voters(&[1], 1).await;
 }
 
-/// The highest id there is leaves ids for those that come after.
+/// After a member joins with the highest possible id, later members still get ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ids_do_not_run_out() {
     let mut cluster = Cluster::start(Options::single()).await;

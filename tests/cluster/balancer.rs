@@ -38,7 +38,7 @@ impl Balancer {
         Self { _process: process.expect("haproxy is installed"), leader_addr, any_addr }
     }
 
-    /// Waits until the port for writes leads to `leader`.
+    /// Waits until the port for writes forwards to `leader`.
     async fn leads_to(&self, leader: u64) -> Client {
         let client = Client::new(0, &self.leader_addr, &self.leader_addr);
         eventually(&format!("the port for writes to lead to {leader}"), async || {

@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use crate::common::{Cluster, Options, despite_stalls, eventually, http, in_time};
 
-/// How soon every other member shows that one does not answer.
+/// Maximum time until every other member reports an unresponsive one.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// How often idle members have to hear each other in the test of that.
+/// The number of contacts between idle members that the test waits for.
 const CONTACTS: u32 = 6;
 
 async fn status(addr: &str) -> Value {
@@ -24,8 +24,7 @@ async fn contact(addr: &str, peer: u64) -> Value {
     peers.swap_remove(found.unwrap_or_else(|| panic!("{peer} is not in {peers:?}")))
 }
 
-/// Whether each of the members at `addresses` shows everywhere that it reaches `peer`, or that it
-/// does not.
+/// Whether all members at `addresses` report, everywhere, the reachability of `peer` as `reached`.
 async fn all_show(addresses: &[String], peer: u64, reached: bool) -> Result<(), String> {
     let end = format!("Remote=\"{peer}\"}} {}", u8::from(reached));
     for addr in addresses {

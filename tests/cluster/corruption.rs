@@ -1,4 +1,4 @@
-//! A member whose data differs from the others', as after a fault of memory.
+//! A member whose data differs from the others', as after memory corruption.
 
 use raft_node::kv::{Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use crate::versions::{Directory, killed};
 
 const DISK: i32 = 74;
 
-/// The others go on without it, and show why.
+/// The others continue without the diverged member, and report why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_member_exits_and_majority_continues() {
     let options = Options::default().patient().env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
@@ -34,7 +34,7 @@ async fn diverged_member_exits_and_majority_continues() {
     assert_eq!(alarms, [(2, AlarmType::Corrupt)]);
     let addr = cluster.member(lead.id).client_addr.clone();
     assert_eq!(common::http::get(&addr, "/readyz").await.status, 200, "it is to be used");
-    // It ends again at each start, and serves nothing.
+    // It exits again at each start, and serves nothing.
     cluster.restart(2);
     let reader = cluster.new_client(2);
     let reads = async {
@@ -59,7 +59,7 @@ async fn diverged_member_exits_and_majority_continues() {
     .await;
 }
 
-/// With it, the two that agree would be no majority.
+/// If the learner counted, the two members that agree would be no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn divergence_is_detected_while_a_learner_is_down() {
     let (mut cluster, cluster_id) = killed(Options::default().patient()).await;

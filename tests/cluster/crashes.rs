@@ -56,8 +56,8 @@ async fn cluster_recovers_after_all_members_are_killed() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Two of three are down at times, each with another part of the log: only what a majority had is
-/// promised, and all of that.
+/// At times two of three members are down, each with a different part of the log. Exactly the
+/// entries that a majority had are guaranteed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_crashes_lose_no_write() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -89,13 +89,13 @@ async fn thawed_leader_serves_no_stale_read() {
         cluster.member(old.id).freeze();
         let new = cluster.replaced(old).await;
         cluster.client(new.id).surely_put("frozen", "new").await;
-        // Under way while it stands still, answered when it wakes up.
+        // Sent while the leader is frozen, answered when it thaws.
         let client = cluster.client(old.id).clone();
         let early = tokio::spawn(async move { client.value("frozen").await });
         traffic.acknowledged(50).await;
         cluster.member(old.id).thaw();
         let late = cluster.client(old.id).value("frozen").await;
-        // An error is honest; an old value would not be.
+        // An error is acceptable; a stale value is not.
         for value in [early.await.expect("no panic"), late].into_iter().flatten() {
             assert_eq!(value.as_deref(), Some(b"new".as_slice()));
         }

@@ -29,7 +29,7 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     for _ in 0..10 {
         newcomer.put("large", vec![b'x'; 1 << 20]).await.expect("a large write");
     }
-    // A peer is let in.
+    // A peer can still connect.
     let other = cluster.others(lead.id)[0];
     cluster.kill(other);
     cluster.member(other).start_with_descriptors(256);
@@ -46,7 +46,7 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     }
 }
 
-/// Shells and service managers set a low soft limit, for programs that cannot bear more.
+/// Shells and service managers set a low soft limit, for programs that cannot handle more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_raises_descriptor_limit_to_hard_limit() {
     const SOFT_LIMIT: u64 = 64;
@@ -70,7 +70,7 @@ async fn port_enforces_configured_connection_limit() {
     cluster.stop(1).await;
 }
 
-/// No connection is idle, so none gives way.
+/// No connection is idle, so none can be evicted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
     let options = Options::single().env("RAFT_CLIENT_CONNECTIONS_MAX", "20");
@@ -95,7 +95,7 @@ async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
     .await;
 }
 
-/// Whether a client with another address than that of the member gets an answer by gRPC.
+/// Whether a gRPC client from another address than the member's gets a response.
 async fn is_served_elsewhere(addr: &str) -> bool {
     let elsewhere = "127.0.0.2".parse().expect("an address of every Linux");
     let port = Endpoint::from_shared(format!("http://{addr}")).expect("an address");
@@ -103,9 +103,9 @@ async fn is_served_elsewhere(addr: &str) -> bool {
     HealthClient::new(channel).check(HealthCheckRequest::default()).await.is_ok()
 }
 
-/// So few that even the reserve does not last: connections cannot be accepted.
+/// So few descriptors that even the reserve runs out, and connections cannot be accepted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_descriptors_waits_and_serves_again() {
+async fn member_recovers_from_descriptor_exhaustion() {
     take_descriptors();
     let mut cluster = Cluster::prepare(Options::single()).await;
     cluster.member(1).start_with_descriptors(40);

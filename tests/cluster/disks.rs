@@ -21,7 +21,7 @@ fn told(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The end of a process that should not have started.
+/// The output of a process that must refuse to start.
 fn refused(member: &Member) -> Output {
     member.command().output().expect("start raft-node")
 }
@@ -45,7 +45,7 @@ async fn nobody_else_on_the_machine_reads_a_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_directory_is_refused() {
+async fn directory_of_another_member_or_cluster_is_refused() {
     let mut cluster = written().await;
     cluster.stop(1).await;
     for (variable, value) in [("RAFT_CLUSTER_TOKEN", "another"), ("RAFT_NODE_ID", "7")] {
@@ -80,7 +80,7 @@ async fn a_second_process_on_the_same_directory_is_refused() {
     cluster.client(1).surely_put("k", "v").await;
 }
 
-/// The bytes were durable once: to start without them would be to forget acknowledged writes.
+/// The damaged bytes were durable: starting without them would lose acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_damaged_in_the_middle_is_refused() {
     let mut cluster = written().await;
@@ -96,7 +96,7 @@ async fn a_log_damaged_in_the_middle_is_refused() {
     let at: u64 = at.and_then(|at| at.parse().ok()).unwrap_or_else(|| panic!("no offset: {line}"));
     assert!(at <= offset + 20 && offset < at + 4096, "{offset} is not near {at}: {line}");
     assert!(line.contains("RAFT_RESTORE"), "the way out is not named: {line}");
-    // Mended, it is as good as before: the refusal itself changed nothing.
+    // Once repaired, the log works again: the refusal itself changed nothing.
     flip(&file, offset + 20);
     cluster.restart(1);
     cluster.settled().await;
@@ -169,7 +169,7 @@ async fn file_system_without_sizes_takes_writes_and_backups() {
     assert_eq!(gauge(&cluster.member(1).client_addr, "raft_node_disk_full").await, 0);
 }
 
-/// Root may write wherever permissions forbid it, so the place is one where nobody can.
+/// Root ignores permissions, so the test uses a path where nobody can write.
 #[tokio::test]
 async fn a_directory_that_cannot_be_written_is_refused() {
     let mut cluster = Cluster::prepare(Options::single()).await;
@@ -196,7 +196,7 @@ async fn a_read_only_file_system_is_refused() {
     assert!(told.contains("Read-only file system"), "{told}");
 }
 
-/// A member without room waits for some; the others go on.
+/// A member with a full disk waits for space; the others continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
 async fn full_disk_pauses_one_member_and_loses_nothing() {
@@ -212,14 +212,14 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     let addr = cluster.member(2).client_addr.clone();
     let writer = cluster.client(1).clone();
     let filling = tokio::spawn(async move {
-        // More than fills a segment, and less than the disk holds once it has room: however slow
-        // the machine is, a snapshot of it fits.
+        // More than a segment, but less than the disk holds once space is freed: however slow the
+        // machine is, a snapshot of the data fits.
         for count in 0..1000 {
             let key = format!("fill/{}", count % 8);
             drop(writer.put(&key, vec![7; 256 << 10]).await);
         }
     });
-    // It is no longer ready once its log waits; but it lives, and a restart would not help it.
+    // Once its log is blocked it is not ready, but still live: a restart would not help.
     within(Duration::from_mins(2), "member 2 to wait for room", async || match common::http::get(
         &addr, "/readyz",
     )
@@ -236,7 +236,7 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     cluster.settled_among(&[1, 3]).await;
     cluster.client(1).surely_put("after", "v").await;
     cluster.member(2).assert_runs();
-    // With room again it is a member like the others.
+    // With free space again it works like the other members.
     mount.make_room();
     let lead = cluster.settled().await;
     cluster.caught_up(2, lead.id).await;
@@ -247,10 +247,10 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     cluster.member(2).assert_runs();
 }
 
-/// What fills the disk can be deleted, and then there is room again, without any restart.
+/// The data that fills the disk can be deleted, which frees space without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn a_full_disk_takes_deletions_and_compactions_and_then_writes_again() {
+async fn full_disk_accepts_deletions_and_compactions_then_writes_again() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "256m");
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
@@ -289,7 +289,7 @@ async fn a_full_disk_takes_deletions_and_compactions_and_then_writes_again() {
     assert_eq!(client.sure_value("fill/0000").await, None);
 }
 
-/// Another start may go well: the code is not that of a broken disk.
+/// A later start may succeed, so the code differs from that of a broken disk.
 #[tokio::test]
 #[ignore = "needs root, to mount a tmpfs"]
 async fn start_on_full_disk_has_its_own_exit_code() {
@@ -325,8 +325,8 @@ fn fingerprint(directory: &Path) -> Vec<(PathBuf, u32)> {
     files(directory).into_iter().map(|(path, bytes)| (path, crc32fast::hash(&bytes))).collect()
 }
 
-/// The file that holds `bytes`, and where. They should be part of several values: the log stores
-/// few of them masked (docs/wal.md), and those are not found.
+/// The file that contains `bytes`, and their offset. They should occur in several values: the log
+/// stores a few values masked (docs/wal.md), and those are not found.
 pub fn place_of(directory: &Path, bytes: &[u8]) -> (PathBuf, u64) {
     let found = files(directory).into_iter().find_map(|(path, content)| {
         let offset = content.windows(bytes.len()).position(|window| window == bytes)?;

@@ -95,7 +95,7 @@ async fn minority_refuses_writes_and_linearizable_reads() {
     }
     let alone = cluster.client(lead.id).clone();
     steps_down(&alone).await;
-    // Refused, and soon: not after a silence of the client's whole patience.
+    // Refused promptly, not only at the client's deadline.
     let impatient = alone.with_deadline(REFUSED_WITHIN);
     let write = impatient.put("k", "lost").await.expect_err("no majority");
     let read = impatient.get("k").await.expect_err("no majority");
@@ -114,7 +114,7 @@ async fn minority_refuses_writes_and_linearizable_reads() {
     }
 }
 
-/// A leader that hears no quorum says so of itself.
+/// Waits until a leader without a quorum reports that it has stepped down.
 async fn steps_down(leader: &Client) {
     within(PATIENCE, "the leader to see that it leads nobody", async || {
         let status = leader.status().await.map_err(|status| status.to_string())?;

@@ -9,7 +9,7 @@ use crate::common::{Cluster, Member, Options, free_port};
 pub const CONFIGURATION: i32 = 78;
 pub const PORT_UNAVAILABLE: i32 = 69;
 
-/// The end of a process that should not have started.
+/// The output of a process that must refuse to start.
 fn refused(member: &Member, arguments: &[&str]) -> Output {
     member.command().args(arguments).output().expect("start raft-node")
 }
@@ -23,7 +23,7 @@ async fn lone() -> Cluster {
 }
 
 #[tokio::test]
-async fn every_fault_of_the_environment_is_a_line() {
+async fn each_invalid_variable_gets_one_error_line() {
     let mut cluster = lone().await;
     let member = cluster.member(1);
     for (name, value) in [
@@ -51,7 +51,7 @@ async fn every_fault_of_the_environment_is_a_line() {
 }
 
 #[tokio::test]
-async fn an_unknown_variable_alone_is_enough_to_refuse() {
+async fn unknown_variable_alone_prevents_start() {
     let mut cluster = lone().await;
     cluster.member(1).set("RAFT_PEER", "1=127.0.0.1:5001");
     let output = refused(cluster.member(1), &[]);
@@ -60,7 +60,7 @@ async fn an_unknown_variable_alone_is_enough_to_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn variables_of_an_orchestrator_are_no_fault() {
+async fn orchestrator_variables_are_accepted() {
     let mut cluster = lone().await;
     for (name, value) in [
         ("RAFT_SERVICE_HOST", "10.0.0.7"),
@@ -75,7 +75,7 @@ async fn variables_of_an_orchestrator_are_no_fault() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_for_machines_is_json_throughout() {
+async fn json_log_has_only_json_lines() {
     let mut cluster = lone().await;
     cluster.member(1).set("RAFT_LOG_FORMAT", "json");
     cluster.member(1).start();
@@ -93,7 +93,7 @@ async fn a_log_for_machines_is_json_throughout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_of_etcd_are_named_in_the_log() {
+async fn ignored_etcd_variables_are_named_in_the_log() {
     let options = Options::single().env("ETCD_ROOT_PASSWORD", "hunter2").env("ETCDCTL_API", "3");
     let mut cluster = Cluster::start(options).await;
     cluster.member(1).logged("WARN etcd's settings are ignored: ETCD_ROOT_PASSWORD.").await;
@@ -150,7 +150,7 @@ async fn no_flag_configures_a_node() {
 #[tokio::test]
 async fn version_and_help_need_no_environment() {
     let mut cluster = lone().await;
-    // What is wrong with the environment does not matter to whom asks what this program is.
+    // An invalid environment must not affect the version and the help.
     cluster.member(1).set("RAFT_NODEID", "1");
     let asked = |member: &Member, flag: &str| {
         let output = refused(member, &[flag]);
@@ -170,9 +170,9 @@ async fn version_and_help_need_no_environment() {
     }
 }
 
-/// The process that has it may be the one before, which still stops: no supervisor must give up.
+/// The port may be held by the previous process, still shutting down, so a supervisor must retry.
 #[tokio::test]
-async fn a_taken_port_is_named_and_may_be_free_later() {
+async fn port_in_use_is_named_and_exit_code_allows_retry() {
     for variable in ["RAFT_PEER_LISTEN", "RAFT_CLIENT_LISTEN"] {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = taken.local_addr().expect("an address").to_string();
@@ -215,7 +215,7 @@ fn local_cluster_explains_itself_without_starting() {
 }
 
 #[test]
-fn a_local_cluster_on_taken_ports_says_so_in_a_line() {
+fn local_cluster_reports_port_in_use_in_one_line() {
     // Taken by this test, or by whatever else runs here.
     let _taken = TcpListener::bind("127.0.0.1:5001");
     let output = Command::new(env!("CARGO_BIN_EXE_local_cluster"))

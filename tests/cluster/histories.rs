@@ -47,7 +47,7 @@ async fn write(cluster: &Cluster, id: u64, prefix: &str) {
     }
 }
 
-/// Waits until the member has ended for its fence, and says `why`.
+/// Waits until the member has exited because it is fenced, and logged `why`.
 async fn assert_fenced(member: &mut Member, why: &str) {
     let (code, log) = (member.exit(PATIENCE).await.code(), member.log());
     assert!(code == Some(DISK) && log.contains(why), "{code:?}: {log}");
@@ -84,7 +84,7 @@ async fn an_emptied_founder_of_a_grown_cluster_is_rebuilt() {
     cluster.join(3, &[1], &[]);
     cluster.voters(&[1, 2, 3], 1).await;
     let all = [1, 2, 3].map(|id| cluster.member(id).peer_addr.clone()).join(",");
-    // First it knows no address, and is called.
+    // In the first round it knows no address, and the others dial it.
     for join in ["", &all] {
         cluster.lead_with(2, &[1, 2, 3]).await;
         cluster.kill(1);
@@ -130,7 +130,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     assert_eq!(cluster.client(3).sure_value("new").await, Some(b"data".to_vec()));
 }
 
-/// As pods do whose DNS finds the third one last.
+/// Like pods whose DNS resolves the third member last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restarts() {
     let mut cluster = emptied_without_the_third(Options::default()).await;

@@ -12,16 +12,17 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::common::{Cluster, Options};
 
-/// The end of the range of terms.
+/// The highest valid term.
 const TERM_MAX: u64 = 1 << 62;
 
-/// No member ever had it.
+/// An id that no member ever had.
 const STRANGER: u64 = 77;
 
-/// A data directory that no member has; and one that would be later than any.
+/// A directory id that no member has, and one that would be later than any real one.
 const DIRECTORIES: [&str; 2] = ["00000000000000ff", "ffff0000000000ff"];
 
-/// Opens a stream from this data directory and sends these; gives up soon, as nobody has to answer.
+/// Opens a stream as this data directory and sends the messages. Times out soon, since the member
+/// need not respond.
 async fn stream(
     port: &mut RaftClient<Channel>,
     directory: &'static str,
@@ -41,7 +42,7 @@ async fn stream(
     let _ = tokio::time::timeout(Duration::from_millis(200), call).await;
 }
 
-/// Everything at once that would end a cluster which believed it.
+/// Sends all the messages that would break a cluster that trusted them.
 async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
     let route = Some(wire::Route { cluster, from: STRANGER, to });
     let frame = |term, body| wire::AppendRequest { route, term, body };
@@ -64,7 +65,7 @@ async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
     for term in [1, 2, 3, TERM_MAX] {
         transfer(port, route, term).await;
     }
-    // A vote that says which life of a member asks.
+    // Vote requests from made-up members, with a `raft-instance` header.
     for made_up in 100..140 {
         let route = Some(wire::Route { cluster, from: made_up, to });
         let last = Some(wire::EntryId::default());
@@ -83,7 +84,7 @@ async fn transfer(port: &mut RaftClient<Channel>, route: Option<wire::Route>, te
     let _ = port.timeout_now(wire::TimeoutNowRequest { route, term }).await;
 }
 
-/// The files in which members keep whom they met.
+/// The files in which members record the peers that they have met.
 fn met(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("readable").flatten() {
@@ -166,8 +167,8 @@ async fn impostor_with_member_id_changes_no_state() {
     assert_eq!(cluster.settled().await, lead, "the same leader, in the same term");
 }
 
-/// Every host can learn the id and the address of a member that is down, and say that this member
-/// has lost its disk. Believed once, it would shut the member out.
+/// Any host can learn the id and the address of a member that is down, and claim that this member
+/// has lost its disk. If the claim were accepted once, the real member would be locked out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn impostor_cannot_replace_member_that_is_down() {
     let mut cluster = Cluster::start(Options::default().patient()).await;

@@ -1,4 +1,4 @@
-//! `raft-node inspect`, beside a running member and after its end.
+//! `raft-node inspect`, while a member runs and after it has stopped.
 
 use std::process::Command;
 

@@ -71,7 +71,7 @@ fn equal(key: &str, target: CompareTarget, value: TargetUnion) -> pb::Compare {
     }
 }
 
-/// What the only operation of a failed transaction read.
+/// The key that the only operation of a failed transaction read.
 fn read(response: pb::TxnResponse) -> Option<KeyValue> {
     let op = response.responses.into_iter().next().expect("a result for each operation");
     let Some(Done::ResponseRange(range)) = op.response else { panic!("a range, not {op:?}") };
@@ -87,7 +87,7 @@ struct Acknowledged {
     previous: i64,
 }
 
-/// What the tasks of one test have in common.
+/// The state shared by the tasks of one test.
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
@@ -132,8 +132,8 @@ impl ApiServer {
         self.member.timely(self.member.kv().txn(request)).await
     }
 
-    /// `change`, if the last change of the object was at `previous` (0: there is none). Otherwise
-    /// reads the object, except for a creation.
+    /// Applies `change` if the object was last modified at `previous` (0: it does not exist).
+    /// Otherwise reads the object, except for a creation.
     async fn change(&self, key: &str, previous: i64, change: Op) -> Result<(), Status> {
         let failure = if previous == 0 { vec![] } else { vec![op(Op::RequestRange(get(key)))] };
         let unchanged = equal(key, CompareTarget::Mod, TargetUnion::ModRevision(previous));
@@ -231,7 +231,8 @@ impl ApiServer {
         }
     }
 
-    /// Compacts until the end: the first to write the key compacts what was current last time.
+    /// Compacts until the end: the first to write the key compacts to the previous round's
+    /// revision.
     async fn compact_on(self) {
         let (mut version, mut last, mut goal) = (0, 0, 0);
         while !self.shared.stopped() {
@@ -325,7 +326,7 @@ impl ApiServer {
                 let Ok(Some(response)) = response else { break };
                 if !response.events.is_empty() {
                     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                    // One that waits is enough.
+                    // One pending progress request is enough.
                     _ = requests.try_send(pb::WatchRequest { request_union: Some(progress) });
                 }
                 if !cache.take(response) {
@@ -336,19 +337,19 @@ impl ApiServer {
     }
 }
 
-/// What a list and the watch after it said.
+/// The results of one list and of the watch that follows it.
 struct Segment {
     base: i64,
     listed: Objects,
     events: BTreeMap<i64, Event>,
-    /// Complete up to here.
+    /// The revision up to which the segment is complete.
     end: i64,
 }
 
 /// The objects as an API server serves them from memory.
 struct Cache {
     objects: Objects,
-    /// Complete up to here, by events and progress notifications.
+    /// The revision up to which the cache is complete, by events and progress notifications.
     revision: i64,
     must_list: bool,
     segments: Vec<Segment>,
@@ -371,7 +372,7 @@ impl Cache {
         (self.objects, self.revision, self.must_list) = (objects, revision, false);
     }
 
-    /// Whether the watch goes on.
+    /// Applies a response, and returns whether the watch continues.
     fn take(&mut self, response: pb::WatchResponse) -> bool {
         if response.canceled {
             assert!(response.compact_revision > self.revision, "{response:?}");
@@ -408,7 +409,7 @@ impl Cache {
         self.segments.last_mut().expect("a list comes first").events.insert(at, event);
     }
 
-    /// The part that has all changes up to `revision` from a list on.
+    /// The segment that has all changes from its list up to `revision`.
     fn segment(&self, revision: i64) -> Option<&Segment> {
         self.segments.iter().find(|segment| segment.base <= revision && revision <= segment.end)
     }
@@ -427,7 +428,8 @@ impl Cache {
         Some(objects)
     }
 
-    /// Every acknowledged change and every list is as this cache saw it. How many were compared.
+    /// Asserts that every acknowledged change and every list matches this cache. Returns the number
+    /// of comparisons.
     fn compare(&self, shared: &Shared) -> usize {
         let mut compared = 0;
         for change in shared.acknowledged.lock().expect("no task panics").iter() {

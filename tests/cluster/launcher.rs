@@ -320,7 +320,7 @@ async fn certificate_names_a_user_only_with_client_cert_auth() {
     let (root, files) = (directory(), Files::new());
     let mut one = Launched::with_certificates(1, &root, &files);
     one.member.set("RAFT_ROOT_PASSWORD", "secret");
-    // The certificate is valid, and its name is that of no user.
+    // The certificate is valid, but its name matches no user.
     for (flag, refusal) in [("", "user name is empty"), ("--client-cert-auth", "permission denied")]
     {
         one.start(flag);

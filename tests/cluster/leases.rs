@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 
 use crate::common::{Client, Cluster, Options, despite_stalls};
 
-/// Generous: what is waited for takes far less.
+/// A generous timeout: the awaited events take far less.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 fn leases(client: &Client) -> LeaseClient<Channel> {
@@ -40,8 +40,8 @@ pub async fn keep_alive(client: &Client, id: i64) -> Option<i64> {
     answers.message().await.ok()?.map(|answer| answer.ttl)
 }
 
-/// Keeps a lease alive once more; `last` is when the last answered keep-alive began. The error is a
-/// lease that has ended because that is too long ago.
+/// Renews a lease; `last` is the start of the last answered keep-alive. Returns an error if the
+/// lease expired because that was too long ago.
 async fn prolong(client: &Client, id: i64, ttl_s: u64, last: &mut Instant) -> Result<(), String> {
     let began = Instant::now();
     match keep_alive(client, id).await {
@@ -77,7 +77,7 @@ async fn outlive_the_leader() -> Result<(), String> {
     assert_eq!(keep_alive(&kept_at, short).await, Some(2), "a follower passes it on");
 
     cluster.kill(lead.id);
-    // Far longer than it lives by itself.
+    // Far longer than the TTL.
     let until = Instant::now() + Duration::from_secs(6);
     while Instant::now() < until {
         cluster.with_logs(prolong(&kept_at, short, 2, &mut last).await)?;
@@ -88,7 +88,7 @@ async fn outlive_the_leader() -> Result<(), String> {
     let left = time_left(&asked_at, long).await;
     assert!(left.ttl > 3000, "{left:?}");
 
-    // Let go.
+    // No more keep-alives from here on.
     let until = Instant::now() + PATIENCE;
     while asked_at.sure_value("short").await.is_some() {
         assert!(Instant::now() < until, "a lease that is let go ends");
@@ -125,8 +125,7 @@ async fn lock_of_expired_holder_skips_expired_waiter() {
     assert_eq!(time_left(&holds, held).await.ttl, -1);
 }
 
-/// etcd#15247: the clock of a leader that stands still says that all leases are over, once it goes
-/// on.
+/// etcd#15247: when a frozen leader resumes, its clock says that all leases have expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thawed_leader_revokes_no_lease_renewed_at_successor() {
     despite_stalls(freeze_the_leader).await;
@@ -155,7 +154,7 @@ async fn freeze_the_leader() -> Result<(), String> {
     Ok(())
 }
 
-/// An expiry that finds no quorum is decided again: no key outlives its lease for good.
+/// An expiry that finds no quorum is retried: no key outlives its lease permanently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_lease_is_revoked_once_quorum_returns() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -167,7 +166,7 @@ async fn expired_lease_is_revoked_once_quorum_returns() {
     for id in &others {
         cluster.member(*id).freeze();
     }
-    // Its time passes while nobody can decide anything.
+    // The TTL elapses while there is no quorum.
     tokio::time::sleep(Duration::from_secs(4)).await;
     for id in &others {
         cluster.member(*id).thaw();

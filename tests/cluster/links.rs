@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::link::Way;
 use crate::common::{Client, Cluster, Load, Options, eventually};
 
-/// A leader that reaches nobody knows it within an election timeout, and says so.
+/// An isolated leader notices within an election timeout, and reports it.
 async fn knows_that_it_leads_nobody(leader: &Client) {
     eventually("the cut-off leader to step down", async || {
         let status = leader.status().await.map_err(|status| status.to_string())?;
@@ -61,7 +61,7 @@ async fn a_cut_off_leader_is_replaced_and_rejoins() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// A follower alone raises no term: when it is back, the leader still leads.
+/// An isolated follower does not raise its term, so the leader stays when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_follower_rejoins_without_an_election() {
     let mut cluster = Cluster::start(Options::default().patient().linked()).await;
@@ -88,7 +88,7 @@ async fn a_cut_off_follower_rejoins_without_an_election() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// What the leader sends arrives, what it is sent does not: it must not go on leading in name.
+/// The leader can send but not receive: it must not remain leader in name only.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_cannot_receive_steps_down() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -104,8 +104,7 @@ async fn leader_that_cannot_receive_steps_down() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Two members cannot speak with each other and both can with the third. Whichever leads, writes
-/// go on.
+/// Two members cannot reach each other, but both reach the third. Whichever leads, writes continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_serves_through_a_bridge_member() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -122,7 +121,7 @@ async fn cluster_serves_through_a_bridge_member() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Another continent. No member may take slow for dead.
+/// Intercontinental latency. No member may mistake a slow peer for a dead one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_links_delay_writes_without_elections() {
     let mut cluster = Cluster::start(Options::default().patient().linked()).await;

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use crate::common::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
 use crate::membership::two_replaced;
 
-/// All voters are needed after it, so the member is one again.
+/// Shows that the member votes again, by making the quorum depend on it.
 async fn is_voter_again(cluster: &mut Cluster, id: u64) {
     let lead = cluster.settled().await;
     cluster.caught_up(id, lead.id).await;
@@ -67,7 +67,7 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
         client.status().await.map_err(|status| status.to_string())
     })
     .await;
-    // A request whose rest never comes.
+    // A request that is never completed.
     let addr = cluster.member(id).client_addr.clone();
     let mut request = TcpStream::connect(&addr).await.expect("connect");
     let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {addr}\r\nContent-Length: 9\r\n\r\n");
@@ -77,7 +77,7 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
     }
     is_voter_again(&mut cluster, id).await;
     let mut answer = Vec::new();
-    // An error is an end, too.
+    // An error also counts as a close.
     let read = tokio::time::timeout(PATIENCE, request.read_to_end(&mut answer)).await;
     assert!(read.is_ok() && answer.is_empty(), "it was waited for: {}", answer.escape_ascii());
 }
@@ -128,7 +128,7 @@ async fn readmitted_empty_member_finds_current_members() {
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
 }
 
-/// One that was away knows only the lost directories, and the log that it needs names them.
+/// A member that was down knows only the lost directories, and the log that it needs names them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_missed_a_rebuild_accepts_the_rebuilt_peer() {
     let mut cluster = Cluster::start(Options { members: 5, ..Options::default() }).await;
@@ -190,8 +190,8 @@ async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     assert_eq!(client.sure_value("large 0").await, Some(vec![b'x'; 1 << 20]));
 }
 
-/// As on a volume that is emptied: the directory itself stays. The member has open what it needs,
-/// so it has to be told that its next start depends on the others.
+/// As when a volume is emptied: the directory itself stays. The member runs on with its open files,
+/// so it must report that its next start depends on the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_its_next_start() {
     let options = Options::default().env("RAFT_SCRUB_INTERVAL_MS", "500");
@@ -211,7 +211,7 @@ async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_i
     is_voter_again(&mut cluster, id).await;
 }
 
-/// Waits until members without data have asked the others to take them back, and were refused.
+/// Waits until members without data have asked to be readmitted, and were refused.
 pub async fn ask_in_vain(cluster: &mut Cluster, ids: &[u64]) {
     for id in ids {
         cluster.member(*id).logged("not accepted yet").await;
@@ -286,7 +286,7 @@ async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
     cluster.client(id).surely_put("k", "v").await;
 }
 
-/// Some byte that was written, in another kind of file each time.
+/// The position of some written byte, in a different kind of file each round.
 fn written_place(directory: &Path, round: u64) -> (PathBuf, u64) {
     let mut files: Vec<PathBuf> = fs::read_dir(directory)
         .expect("a directory")

@@ -12,7 +12,7 @@ const CONFIGURATION: i32 = 78;
 const DISK: i32 = 74;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The value that makes the member continue alone, which it tells when it is asked.
+/// The confirmation value that makes the member continue alone, as the member prints it.
 async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
     let member = cluster.member(id);
     member.clear_log();
@@ -45,7 +45,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     }
     let confirmed = confirmation(&mut cluster, 1).await;
     cluster.member(1).set(VARIABLE, &confirmed);
-    // Set at every start, as in a template that nobody changes back: it happens once.
+    // Set at every start, as in a template that nobody reverts: it takes effect only once.
     for _ in 0..2 {
         cluster.restart(1);
         cluster.settled_among(&[1]).await;
@@ -68,7 +68,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.voters(&[1, 4, 5], 1).await;
     assert_all_there(&cluster, 4, 200).await;
 
-    // The old members make a quorum of the old cluster, and end when they meet the one that left.
+    // The old members form a quorum of the old cluster, and exit when they meet the one that left.
     for id in [2, 3] {
         cluster.member(id).clear_log();
         cluster.restart(id);
@@ -92,7 +92,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.settled_among(&[1, 4, 5]).await;
     assert_all_there(&cluster, 1, 200).await;
 
-    // Once more, years later: the value is another by then.
+    // A second recovery, much later, needs a different value.
     for id in [5, 1, 4] {
         cluster.kill(id);
     }
@@ -103,8 +103,8 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     assert_all_there(&cluster, 4, 200).await;
 }
 
-/// Its data are the only copy. The members that it left come back meanwhile, and know nothing of
-/// it.
+/// The damaged member has the only copy of the data. The members that it left return meanwhile, and
+/// know nothing of that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_cluster_does_not_readmit_damaged_member() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -126,7 +126,7 @@ async fn abandoned_cluster_does_not_readmit_damaged_member() {
     refused_with_its_data(&mut cluster, 1).await;
 }
 
-/// Waits until no member takes back the damaged member `id`, which has its data still.
+/// Waits until the damaged member `id` is refused readmission, and still has its data.
 async fn refused_with_its_data(cluster: &mut Cluster, id: u64) {
     cluster.member(id).logged("its data are of another cluster").await;
     assert!(cluster.member(id).data_dir.join("wal-0000000001").exists(), "nothing is removed");
@@ -149,7 +149,7 @@ async fn forced_new_cluster_is_refused_while_quorum_exists() {
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("the majority is not lost"), "{log}");
 
-    // With an empty directory it is taken back, and does not leave either.
+    // With an empty directory it is readmitted, and does not leave the cluster either.
     fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
     cluster.restart(1);
     cluster.settled().await;
@@ -225,8 +225,8 @@ async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
         assert_eq!(cluster.client(id).sure_value("k").await, Some(b"v".to_vec()));
     }
 
-    // The first loses its disk in turn, and the others are a majority: not before the joint
-    // configuration, which may need the first, is left. The variable is still set.
+    // Then the first member loses its disk, and the others are a majority. That must wait for the
+    // end of the joint configuration, which may need the first. The variable is still set.
     for id in [2, 3] {
         eventually("the joint configuration to be left", async || {
             let log = cluster.member(id).log();
@@ -259,7 +259,7 @@ async fn one_of_two() -> Cluster {
     cluster
 }
 
-/// What is left of its data may be missed, so only the operator removes it.
+/// The old member's remaining data may still be needed, so only the operator removes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_member_rejoins_once_its_directory_is_empty() {
     let mut cluster = one_of_two().await;
@@ -286,7 +286,7 @@ async fn old_member_rejoins_with_join_setting() {
     cluster.settled().await;
 }
 
-/// The decision is on the disk, and the log does not say it yet.
+/// The decision is on disk, but not yet in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_recovery_finishes_at_next_start() {
     let mut cluster = Cluster::start(Options::default()).await;

@@ -9,7 +9,7 @@ use tonic::Code;
 
 use crate::common::{Cluster, Load, Options, despite_stalls, eventually, http};
 
-/// A planned change costs no more than a hand-over, some 50 ms; a busy machine needs patience.
+/// A planned change costs at most a hand-over, about 50 ms; the rest is margin for a busy machine.
 const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
 
 const CONFIGURATION: i32 = 78;
@@ -46,7 +46,7 @@ async fn grow_and_shrink() -> Result<(), String> {
     cluster.with_logs(planned(gap))
 }
 
-/// One after the other, each dead machine by a new one, with one command.
+/// Each dead machine is replaced by a new one, one at a time, with one command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_initial_members_are_replaced_by_new_machines() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -87,7 +87,7 @@ async fn remove_the_leader() -> Result<(), String> {
     outcome.judge(&mut cluster).await;
     cluster.with_logs(planned(gap))?;
 
-    // It may try again as often as it likes: it ends, and disturbs nobody.
+    // However often it restarts, it exits and disturbs no member.
     for _ in 0..2 {
         cluster.restart(old.id);
         cluster.ended_as_removed(old.id).await;
@@ -97,8 +97,8 @@ async fn remove_the_leader() -> Result<(), String> {
     cluster.with_logs((still == new).then_some(()).ok_or_else(disturbed))
 }
 
-/// The one that goes joined later, so its address stands in the log alone, and its vote is needed
-/// until the cluster has left the joint configuration.
+/// The removed member joined later, so its address is only in the log, and its vote is needed until
+/// the cluster has left the joint configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_second_member_of_two_is_removed_although_it_joined_later() {
     let mut cluster = Cluster::start(Options::single()).await;
@@ -132,7 +132,7 @@ async fn a_joined_member_is_removed_while_its_vote_is_needed() {
     cluster.settled().await;
 }
 
-/// It did not hear of it: the others tell it when it comes back.
+/// The member missed its removal, and learns of it from the others when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_removed_while_down_exits_on_return() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -182,7 +182,7 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     }
 }
 
-/// A learner asks for no votes, so nobody tells it in answer to one.
+/// A learner requests no votes, so it cannot learn of its removal from a vote response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_not_promoted_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -245,7 +245,7 @@ async fn a_member_moves_to_another_address() {
     cluster.restart(mover);
     let lead = cluster.settled().await;
     cluster.caught_up(mover, lead.id).await;
-    // The others do not fall back to what their environment says.
+    // The others do not fall back to the address in their environment.
     for id in cluster.others(mover) {
         cluster.stop(id).await;
         cluster.restart(id);
@@ -263,7 +263,7 @@ async fn a_machine_joins_while_one_voter_is_down() {
     let down = cluster.others(lead.id)[1];
     cluster.kill(down);
     let up = cluster.others(down);
-    // It asks in vain first, and goes on.
+    // Its first request fails, and it tries the next member.
     cluster.join(4, &[down, up[0], up[1]], &[]);
     cluster.voters(&[1, 2, 3, 4], up[0]).await;
     traffic.acknowledged(50).await;
@@ -273,7 +273,7 @@ async fn a_machine_joins_while_one_voter_is_down() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The member that was cut off does not know who leads by then, and is called by a stranger.
+/// The member that was cut off does not know the new leader, so an unknown peer dials it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -294,7 +294,7 @@ async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Registered first by a client of the original service, started later, restarted as it was.
+/// Registered through `NodeRegistration` first, started later, and restarted unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_added_by_client_joins_at_its_start() {
     let mut cluster = Cluster::start(Options::default()).await;

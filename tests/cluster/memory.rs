@@ -17,13 +17,13 @@ const WRITES: u64 = 80_000;
 const VALUE_BYTES: usize = 1 << 10;
 const OPS_PER_TXN: u64 = 100;
 
-/// What a member takes whatever it stores, the log kept for others and buffers included.
+/// A member's fixed memory overhead, including buffers and the log kept for other members.
 const CONSTANT_BYTES: u64 = 64 << 20;
 
-/// From the answer to a compaction until no member has the memory any more.
+/// Maximum time from the response to a compaction until all members have released the memory.
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 
-/// Writes keys in an order without pattern, so that those versions that survive lie scattered.
+/// Writes keys in an irregular order, so that the surviving versions are scattered in memory.
 async fn overwrite(client: &Client) -> i64 {
     let mut revision = 0;
     for batch in 0..WRITES / OPS_PER_TXN {

@@ -18,7 +18,7 @@ const ALERT_TESTS: &str = include_str!("../../deploy/prometheus/alerts_test.yml"
 const DASHBOARD: &str = include_str!("../../deploy/grafana/raft-node.json");
 const RUNBOOKS: &str = include_str!("../../docs/runbooks.md");
 
-/// How metrics of this process are called. A word that begins so in a query must exist.
+/// The prefixes of this process's metrics. A metric with such a prefix in a query must exist.
 const PREFIXES: [&str; 5] = ["etcd_", "raft_node_", "grpc_server_", "process_", "os_fd_"];
 
 /// The names of all alerts.
@@ -72,7 +72,7 @@ async fn promtool_accepts_the_metrics() {
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }
 
-/// A server with the configuration of `deploy/prometheus`, but other targets and less patience.
+/// A server with the configuration of `deploy/prometheus`, but other targets and shorter intervals.
 struct Prometheus {
     _process: Process,
     addr: String,
@@ -106,7 +106,7 @@ impl Prometheus {
         if body["status"] == "success" { Ok(body["data"].clone()) } else { Err(body.to_string()) }
     }
 
-    /// The samples that a query gives now, without those that are no number.
+    /// The current samples of a query, without NaN values.
     async fn query(&self, query: &str) -> Result<Vec<f64>, String> {
         let mut path = "/api/v1/query?query=".to_owned();
         for byte in query.bytes() {
@@ -134,7 +134,7 @@ impl Prometheus {
     }
 }
 
-/// Three members that show each other certificates, so that every metric has a value.
+/// Three members with peer certificates, so that every metric has a value.
 async fn cluster() -> Cluster {
     let mut cluster = Cluster::prepare(Options::default().patient()).await;
     let folder = cluster.root().to_owned();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{Cluster, Options, eventually, within};
 
-/// Lists of ids: with one member they look like a number.
+/// Fields that are lists of ids: with one member they look like a number.
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
 
 /// The lines of a member's log that hold all of `words`.

@@ -12,8 +12,8 @@ use crate::lost_disks::flip;
 const VALUE_BYTES: usize = 128 << 10;
 const KEYS: usize = 16;
 
-/// Overwrites the same keys until `log_bytes` went through the log: the data stays small, so that
-/// snapshots come due and the log before them goes.
+/// Overwrites the same keys until `log_bytes` went through the log. The data stays small, so
+/// snapshots become due and the log before them is discarded.
 pub async fn churn(client: &Client, log_bytes: usize) {
     for count in 0..log_bytes / VALUE_BYTES {
         let key = format!("churn/{}", count % KEYS);
@@ -26,15 +26,15 @@ pub async fn churn(client: &Client, log_bytes: usize) {
 /// More than is kept in memory for stragglers, so that only a snapshot can help.
 pub const FAR_BEHIND_BYTES: usize = 80 << 20;
 
-/// Enough for a snapshot or two, and for the log before them to go.
+/// Enough for a snapshot or two, and for the log before them to be discarded.
 const SNAPSHOTS_BYTES: usize = 40 << 20;
 
-/// What a member sets aside for a full disk, whatever it holds.
+/// The disk space that a member reserves for a full disk, regardless of its data.
 const RESERVE_BYTES: u64 = 16 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    // Not patient: for one that may still be in touch, more of the log would be kept.
+    // Default timeouts: more log would be kept for a follower that may still be reachable.
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let straggler = cluster.others(lead.id)[0];
@@ -49,14 +49,14 @@ async fn a_member_far_behind_gets_a_snapshot() {
     got_a_snapshot(&mut cluster, straggler);
     traffic.acknowledged(50).await;
     traffic.stop().await.judge(&mut cluster).await;
-    // What came by snapshot is as durable as what came by log.
+    // Data from a snapshot is as durable as data from the log.
     cluster.kill(straggler);
     cluster.restart(straggler);
     cluster.settled().await;
     crate::common::load::same_data(&cluster, &cluster.ids()).await;
 }
 
-/// Nothing of what a new machine lacks is in the leader's log any more.
+/// The leader's log no longer has the entries that a new machine needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_that_joins_gets_a_snapshot() {
     let mut cluster = Cluster::start(Options::default().patient()).await;

@@ -8,8 +8,8 @@ use tonic::Code;
 
 use crate::common::{Cluster, Load, Member, Options, despite_stalls};
 
-/// A hand-over takes milliseconds; without one, an election timeout would pass. The limit is for
-/// machines that do much else.
+/// A hand-over takes milliseconds; without one, an election timeout would pass. The limit has a
+/// margin for busy machines.
 const GAP_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,7 +18,7 @@ async fn stopped_leader_hands_over_without_election_timeout() {
 }
 
 async fn stop_three_leaders() -> Result<(), String> {
-    // Without a hand-over these timeouts would show: nothing else could elect a leader in time.
+    // With these long timeouts, only a hand-over can elect a leader in time.
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let traffic = Load::start(cluster.clients());
     let mut wrong: Vec<String> = Vec::new();
@@ -64,7 +64,7 @@ async fn all_members_stop_together_and_come_back() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// A stop may find the node with nobody to hand anything to.
+/// A stopping leader may have no member to hand over to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_without_quorum_stops_within_grace_period() {
     let mut cluster =
@@ -73,7 +73,7 @@ async fn member_without_quorum_stops_within_grace_period() {
     for id in cluster.others(lead.id) {
         cluster.kill(id);
     }
-    // Under way when the signal comes, and with no chance of success.
+    // In flight when the signal arrives, and unable to succeed.
     let client = cluster.client(lead.id).clone();
     let write = tokio::spawn(async move { client.put("k", "v").await });
     let start = Instant::now();
@@ -83,7 +83,7 @@ async fn member_without_quorum_stops_within_grace_period() {
     assert!(matches!(status.code(), Code::Unavailable | Code::Unknown), "{status:?}");
 }
 
-/// A name server that does not answer is waited for by a thread that nothing can interrupt.
+/// A lookup at an unresponsive name server blocks a thread that cannot be interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stop_does_not_wait_for_dns_lookups() {
     let root = tempfile::tempdir().expect("a directory");

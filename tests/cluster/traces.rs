@@ -19,13 +19,13 @@ use crate::common::{Client, Cluster, Options, PATIENCE, eventually};
 /// The span of the caller.
 const CALLER: u64 = 0xca11;
 
-/// A trace whose caller does not record it.
+/// A trace that the caller does not sample.
 const UNSAMPLED: u128 = 1 << 100;
 
-/// A trace for which a member without the variable is asked.
+/// A trace sent to a member that does not have the variable set.
 const UNWANTED: u128 = 2 << 100;
 
-/// Passes on what members export.
+/// Forwards the spans that members export.
 struct Receiver(mpsc::UnboundedSender<ExportTraceServiceRequest>);
 
 #[tonic::async_trait]
@@ -40,7 +40,7 @@ impl TraceService for Receiver {
     }
 }
 
-/// What a collector has got.
+/// The spans that a collector has received.
 struct Collector {
     addr: String,
     exports: mpsc::UnboundedReceiver<ExportTraceServiceRequest>,
@@ -58,7 +58,7 @@ impl Collector {
         Self { addr, exports, seen: BTreeSet::new() }
     }
 
-    /// Waits for a trace. Its spans, with the names of their members.
+    /// Waits for a trace, and returns its spans with the names of their members.
     async fn trace(&mut self, id: u128) -> Vec<(String, Span)> {
         loop {
             let export = tokio::time::timeout(PATIENCE, self.exports.recv()).await;
@@ -83,7 +83,7 @@ fn of_member(resource: ResourceSpans) -> Vec<(String, Span)> {
     spans.map(|span| (name.clone(), span)).collect()
 }
 
-/// Puts a key as a part of the caller's trace, which that records or not.
+/// Puts a key as part of the caller's trace, sampled or not.
 async fn put(client: &Client, trace: u128, is_sampled: bool) -> Result<(), String> {
     let message = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
     let mut request = Request::new(message);
@@ -93,7 +93,7 @@ async fn put(client: &Client, trace: u128, is_sampled: bool) -> Result<(), Strin
     answer.map(drop).map_err(|status| status.to_string())
 }
 
-/// Whose spans of this name there are.
+/// The members that have a span called `name`.
 fn members<'a>(spans: &'a [(String, Span)], name: &str) -> BTreeSet<&'a str> {
     let named = spans.iter().filter(|(_, span)| span.name == name);
     named.map(|(member, _)| member.as_str()).collect()
@@ -141,7 +141,7 @@ async fn trace_of_write_has_spans_of_every_member() {
         assert_eq!(part.parent_span_id, commit.span_id, "{spans:#?}");
     }
 
-    // What ended just before a stop is sent as well.
+    // Spans that ended just before a stop are exported as well.
     let last = trace + 1;
     surely_put(&client, last).await;
     cluster.stop(follower).await;

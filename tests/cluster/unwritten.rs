@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use crate::common::http::get;
 use crate::common::{Cluster, Options, eventually};
 
-/// What every write to it answers: no space left on the device.
+/// A file on which every write fails with "no space left on device".
 fn full_disk() -> File {
     File::options().write(true).open("/dev/full").expect("open /dev/full")
 }
 
-/// A pipe without room, and the end that is not read.
+/// A full pipe, and its unread end.
 fn full_pipe() -> (OwnedFd, PipeReader) {
-    /// What a pipe of Linux holds.
+    /// The capacity of a Linux pipe.
     const PIPE_BYTES: usize = 64 << 10;
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
     writer.write_all(&vec![b'.'; PIPE_BYTES]).expect("fill the pipe");

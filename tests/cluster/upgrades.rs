@@ -110,12 +110,12 @@ async fn opened(format: &str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_392f18e_opens_whole() {
+async fn directory_of_392f18e_opens_with_all_data() {
     opened("392f18e").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_of_c4bd72d_opens_whole() {
+async fn directory_of_c4bd72d_opens_with_all_data() {
     let mut cluster = opened("c4bd72d").await;
     let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
     assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));
@@ -130,8 +130,8 @@ fn earlier_release() -> PathBuf {
     binary.expect("EARLIER_NODE names a binary; .ci/earlier-release builds one").into()
 }
 
-/// A cluster whose members all run the earlier release; and the binary of this one. The members
-/// compare their data all the time: if two releases hashed it differently, one would end.
+/// A cluster whose members all run the earlier release, and the path of the current binary. The
+/// members compare their data continuously: if the releases hashed it differently, one would exit.
 async fn of_the_earlier_release(binary: &PathBuf, options: Options) -> (Cluster, PathBuf) {
     let options =
         options.env("RAFT_BCRYPT_COST", "4").env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");

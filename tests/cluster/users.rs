@@ -18,7 +18,7 @@ async fn call(cluster: &mut Cluster, id: u64, path: &str, token: &str, body: &st
     Exchange::begin(&addr, &format!("/v3/{path}"), header, Some(body)).await.whole().await
 }
 
-/// A call that must succeed; its answer.
+/// Makes a call that must succeed, and returns its response.
 pub async fn done(cluster: &mut Cluster, id: u64, path: &str, token: &str, body: &str) -> String {
     let answer = call(cluster, id, path, token, body).await;
     assert_eq!(answer.status, 200, "{path} {body} at {id}: {}", answer.body);
@@ -51,8 +51,8 @@ async fn with_users(options: Options) -> (Cluster, u64) {
     (cluster, lead.id)
 }
 
-/// Makes a call that is to be refused with `status`. A member that has yet to apply a change of
-/// users says first that its view of them is old, as in etcd, and clients call again.
+/// Makes a call that must be refused with `status`. As in etcd, a member that has yet to apply an
+/// auth change first reports that its auth state is old, and clients retry.
 async fn refused(cluster: &mut Cluster, id: u64, path: &str, token: &str, status: u16) {
     eventually(&format!("{path} at {id} to be refused with {status}"), async || {
         let answer = call(cluster, id, path, token, PUT).await;
@@ -103,8 +103,8 @@ async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
     refused(&mut cluster, one, "kv/put", &ann, 401).await;
 }
 
-/// Each member knows at once, also one that has not applied the deletion when it is asked: it
-/// refuses nothing before it has a read index, and then the token is not valid any more.
+/// This holds at once, even at a member that has not applied the deletion yet: it refuses nothing
+/// before it has a read index, and by then the token is invalid.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
     let (mut cluster, lead) = with_users(Options::default().patient()).await;
@@ -171,7 +171,7 @@ async fn thousand_concurrent_logins_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_in_use_outlasts_its_lifetime_and_a_crash() {
+async fn token_in_use_survives_its_ttl_and_a_crash() {
     const TTL: Duration = Duration::from_secs(6);
     let options = Options::single().env("RAFT_AUTH_TOKEN_TTL_MS", TTL.as_millis().to_string());
     let (mut cluster, _) = with_users(options).await;
@@ -211,7 +211,7 @@ async fn queued_logins_retain_no_long_name_or_password() {
     let (before, long) = (cluster.member(1).memory_bytes(), "x".repeat(LONG_BYTES));
     let mut auth = AuthClient::new(cluster.client(1).channel());
     for _ in 0..LOGINS {
-        // At this cost no hash ends, so it waits for ever.
+        // At this cost the hash never finishes, so the call waits for ever.
         let (mut waiting, password) = (auth.clone(), long.clone());
         let login = AuthenticateRequest { name: "unknown".into(), password };
         tokio::spawn(async move { waiting.authenticate(login).await });

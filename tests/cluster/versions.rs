@@ -54,7 +54,7 @@ impl Directory {
         }
     }
 
-    /// What a later release has proposed, as the last entry of the log.
+    /// Appends a command of a later release as the last entry of the log.
     fn append_unknown(self) {
         let origin = NodeId::new(1).expect("positive");
         let id = RequestId { origin, sequence: u64::MAX >> 1 };
@@ -66,14 +66,14 @@ impl Directory {
         log.sync().expect("a sound disk");
     }
 
-    /// The same, understood, applied and in a snapshot.
+    /// Saves the state of a member that understood and applied that command, as a snapshot.
     fn save_as_understood(self) {
         let last = self.unknown;
         self.save(last);
     }
 
-    /// A snapshot of the state after the last entry, with `command` done besides, which is in no
-    /// log.
+    /// Saves a snapshot of the state after the last entry, with the unlogged `command` also
+    /// applied.
     pub(crate) fn save_altered(mut self, command: Command) {
         let Recovered { machine, restored, wal, .. } = &mut self.recovered;
         let last = wal.last();
@@ -114,13 +114,13 @@ impl Directory {
     }
 }
 
-/// How often members are killed until their logs end alike.
+/// Maximum attempts to kill the members such that their logs end alike.
 const KILLS_MAX: usize = 20;
 
 /// A cluster whose members hold the same log, killed; and its id.
 ///
-/// Members are killed one after the other, and what the last of them append is in their logs alone.
-/// Such a cluster is started again, until nothing was under way.
+/// Members are killed one after the other, so the last ones may append entries that the others
+/// lack. The cluster is then restarted and killed again, until no entry was in flight.
 pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
@@ -149,7 +149,7 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
     panic!("the logs of the members differ each time");
 }
 
-/// Waits until a member says that it stands still, which is no reason to restart it.
+/// Waits until a member reports that it has stalled, which is no reason to restart it.
 async fn stands_still(cluster: &mut Cluster, id: u64) {
     let addr = cluster.member(id).client_addr.clone();
     eventually(&format!("{id} to stand still"), async || {
@@ -193,7 +193,7 @@ async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
     let lead = cluster.settled_among(&[2, 3]).await;
     cluster.client(lead.id).surely_put("after", "it").await;
 
-    // Its start ends like the one before, and it makes the quorum with one other.
+    // It restarts into the same state, and forms a quorum with one other member.
     cluster.kill(old);
     cluster.member(old).clear_log();
     cluster.restart(old);

@@ -12,7 +12,7 @@ use tonic::{Code, Status, Streaming};
 
 use crate::common::{Client, Cluster, Load, Options};
 
-/// Generous: what is waited for takes far less.
+/// A generous timeout: the awaited events take far less.
 const PATIENCE: Duration = Duration::from_mins(1);
 
 /// A change, by its revision: the keys that it put, with their values, or deleted.
@@ -36,7 +36,7 @@ pub fn everything(start_revision: i64) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 
-/// With what the member ends the stream.
+/// The status with which the member ends the stream.
 pub async fn end(mut stream: Streaming<pb::WatchResponse>) -> Status {
     loop {
         let next = tokio::time::timeout(PATIENCE, stream.message()).await;
@@ -48,7 +48,7 @@ pub async fn end(mut stream: Streaming<pb::WatchResponse>) -> Status {
     }
 }
 
-/// Watches everything at one member, again after each break, until it was told of `last`.
+/// Watches all keys at one member, resuming after each break, until it has seen revision `last`.
 fn follow(
     client: Client,
     mut last: watch::Receiver<Option<i64>>,

@@ -14,7 +14,7 @@ pub struct Host {
     pub data_dir: PathBuf,
     pub client_addr: String,
     pub peer_addr: String,
-    /// Beyond its name, directory and addresses.
+    /// Flags other than its name, directory and addresses.
     pub flags: Vec<String>,
     log: PathBuf,
     child: Option<Child>,

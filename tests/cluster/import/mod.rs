@@ -51,7 +51,7 @@ impl Deployment {
         if signal == Signal::KILL {
             self.hosts.iter().for_each(|host| host.signal(signal));
         }
-        // One after the other, since a leader of etcd waits long for a successor that stops too.
+        // One at a time: an etcd leader waits long for a successor that is stopping too.
         for host in &mut self.hosts {
             host.stop(signal).await;
         }
@@ -96,7 +96,7 @@ impl User {
         request
     }
 
-    /// Puts `key` with the lease and raises a counter, at one revision, which is returned.
+    /// Puts `key` with the lease and increments a counter, in one revision. Returns that revision.
     async fn write(&self, key: &str) -> Result<i64, Status> {
         let put = |key: &str, lease| {
             let put = pb::PutRequest { key: key.to_owned().into(), lease, ..Default::default() };
@@ -322,7 +322,7 @@ async fn import_repeats_if_interrupted_and_never_after_it_has_finished() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn running_etcd_is_not_read_and_one_that_ran_again_is_noticed() {
+async fn import_waits_for_running_etcd_and_detects_its_later_restart() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let etcd = &mut deployment.hosts[0];
     let mut swapped = etcd.sharing("swapped");

@@ -6,7 +6,7 @@ use crate::common::{Cluster, Options, despite_stalls, eventually};
 
 use super::browser::Browser;
 
-/// How late the page may be.
+/// Maximum delay until the page shows a change.
 const DELAY_MAX_MS: u64 = 1000;
 
 const LANES: &str = "#timeline > .lanes > svg";
@@ -37,7 +37,7 @@ async fn leader_death_is_on_the_time_line_within_a_second() {
             first.id, first.term
         );
         browser.run(&note_the_time).await;
-        // The clock of the browser, too.
+        // The browser uses the same clock.
         let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
         cluster.kill(first.id);
         let second = cluster.settled().await;
@@ -60,7 +60,7 @@ async fn leader_death_is_on_the_time_line_within_a_second() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn key_list_goes_on_at_another_member() {
+async fn key_list_fails_over_to_another_member() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;

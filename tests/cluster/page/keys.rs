@@ -120,7 +120,7 @@ async fn tree_pages_through_large_folders() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn reader_of_one_prefix_sees_only_that() {
+async fn reader_of_one_prefix_sees_no_other_keys() {
     let (browser, cluster, addr) = single().await;
     for key in ["/app/colour", "/private/code", "top"] {
         cluster.client(1).surely_put(key, format!("value of {key}")).await;

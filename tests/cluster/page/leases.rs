@@ -10,7 +10,7 @@ use super::{base64, call};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn lock_shows_its_holder_and_its_waiter() {
-    // As numbers of JavaScript, they are equal.
+    // As JavaScript numbers, these ids are equal.
     const HOLDER: i64 = i64::MAX;
     const WAITER: i64 = i64::MAX - 1;
     let browser = Browser::start().await;

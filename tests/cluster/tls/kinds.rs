@@ -30,9 +30,9 @@ fn text(name: &str) -> String {
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Accepted,
-    /// With these words.
+    /// Refused, with this text in the error.
     Refused(&'static str),
-    /// The same, but etcd accepts it.
+    /// Refused with this text, although etcd accepts it.
     OnlyEtcd(&'static str),
 }
 use Verdict::{Accepted, OnlyEtcd, Refused};
@@ -154,7 +154,7 @@ fn presenting(name: &str) -> Dialling {
     Dialling::Fixed(config.expect(name))
 }
 
-/// What the server and the client make of a handshake.
+/// The result of a handshake at the server and at the client.
 async fn handshake(port: &Port, client: &Dialling) -> [Result<(), String>; 2] {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let dialled = TcpStream::connect(listener.local_addr().expect("an address")).await;
@@ -186,7 +186,7 @@ async fn both_ports_and_dialler_verify_certificates_alike() {
                 }
                 Err(fault) => Err(fault.replace("certificate expired", "has expired")),
             };
-            // Version 1 has no place for a host.
+            // X.509 version 1 has no field for a host name.
             let has_no_host = ["version-1", "pinned-v1"].contains(name);
             let verdict = if has_no_host { Refused("not valid for 127.0.0.1") } else { *verdict };
             verdict.assert(&format!("the server {name}, {list:?}"), dialled);
@@ -200,7 +200,7 @@ fn crl_of_unknown_ca_is_refused() {
     Refused("stranger.crl\": the list of \"CN=ca\" is signed by no CA").assert("a list", fault);
 }
 
-/// A member or an etcd that is alone in its cluster, and ends when this is dropped.
+/// A single-member cluster of this program or of etcd, stopped on drop.
 struct Server {
     process: Process,
     addr: String,
@@ -241,7 +241,7 @@ impl Server {
         client.with_deadline(Duration::from_secs(20)).status().await.is_ok()
     }
 
-    /// Waits until it serves over TLS. Its log, if it ends instead.
+    /// Waits until it serves over TLS. If it exits instead, the error is its log.
     async fn started(&mut self) -> Result<(), String> {
         eventually("the server to serve or to end", async || {
             if self.process.try_wait().expect("a child").is_some() {

@@ -35,7 +35,7 @@ async fn started(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Where member 1 is reached by clients, and by members.
+/// The client address and the peer address of member 1.
 fn addresses(cluster: &mut Cluster) -> (String, String) {
     let member = cluster.member(1);
     (member.client_addr.clone(), member.peer_addr.clone())
@@ -112,7 +112,7 @@ async fn peer_certificate_is_valid_for_its_own_id_only() {
     let refused = MembershipClient::new(port).join(join).await;
     assert_eq!(refused.expect_err("nor for a new one").code(), Code::PermissionDenied);
 
-    // In its own name it is refused as well, since it does not say which directory it has.
+    // Its own id is refused as well, because the request has no directory id.
     let refused = raft.request_vote(vote(3)).await.expect_err("without a directory");
     assert!(!refused.message().contains("does not speak"), "{refused}");
 }
@@ -166,7 +166,7 @@ async fn client_port_serves_curl_and_etcdctl_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_connection_of_a_probe_serves_health_checks_only() {
+async fn probe_connection_serves_health_checks_only() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::single()).await).await;
     let (client_addr, peer_addr) = addresses(&mut cluster);
@@ -179,7 +179,7 @@ async fn the_connection_of_a_probe_serves_health_checks_only() {
     }
 }
 
-/// As kubeadm makes them: each is valid for a host, and says nothing of an id.
+/// Certificates as kubeadm makes them: each names a host, but no member id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_can_be_identified_by_host_name() {
     let files = Files::new();
@@ -236,7 +236,7 @@ async fn stalled_tls_handshake_times_out() {
     // The head of a record, and the beginning of the message in it.
     stream.write_all(&[22, 3, 1, 1, 0, 1]).await.expect("send");
     let mut rest = Vec::new();
-    // An error is an end as well.
+    // An error also counts as a close.
     let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest));
     drop(ended.await.expect("closed in time"));
 }
@@ -273,7 +273,7 @@ async fn certificates_are_renewed_while_a_member_runs() {
     let mut cluster = started(cluster).await;
     let (client_addr, peer_addr) = addresses(&mut cluster);
     let serves = async |ca: &str| {
-        // A client of its own, so that no connection of before is used.
+        // A new client, so that no earlier connection is reused.
         let client = Client::dialling(&files.dialer(ca), 1, &client_addr, &peer_addr);
         client.with_deadline(Duration::from_secs(2)).serves("ready").await
     };
