@@ -13,14 +13,14 @@ use raft_node::storage::testing::SimDisk;
 
 use super::Rng;
 
-/// What a member should know of the others.
+/// The model of what a member should know about its peers' directories.
 #[derive(Default)]
 struct Known {
-    /// By the configuration.
+    /// The directories that the configuration names.
     named: BTreeMap<NodeId, DirectoryId>,
-    /// First.
+    /// The first directory that each peer presented.
     met: BTreeMap<NodeId, DirectoryId>,
-    /// Since the last restart.
+    /// Later directories, presented since the last restart.
     later: BTreeMap<NodeId, DirectoryId>,
 }
 
@@ -83,7 +83,7 @@ impl Known {
         }
     }
 
-    /// Notes the directory of a member that has shown who it is.
+    /// Records the directory of a member that has proved its identity.
     fn record(&mut self, claim: &Claim) {
         let (id, Some(directory)) = (claim.id, claim.directory) else { return };
         let all = [self.named.get(&id), self.met.get(&id), self.later.get(&id)];

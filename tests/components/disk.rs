@@ -7,7 +7,7 @@ use raft_node::storage::{Error, SnapshotInfo};
 
 const LIVES: usize = 6;
 
-/// Whether a log of this seed kept its promises.
+/// Checks that the log keeps its durability guarantees in the run of `seed`.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut member = Member { life: Life::new(seed), late: None };
     for _ in 0..LIVES {
@@ -98,14 +98,14 @@ impl Member {
         }
     }
 
-    /// On a copy: one bit turned over is refused, or changes nothing.
+    /// On a copy of the disk: a flipped bit is detected, or changes nothing.
     fn rot(&mut self) -> Result<(), String> {
         let life = &mut self.life;
         let copy = life.disk.fork();
         let mut names = copy.names();
         names.retain(|name| copy.content(name) != Some(vec![]));
         let name = &names[life.rng.below(names.len() as u64) as usize];
-        // Most of a segment is blank: look where something is.
+        // Most of a segment is blank, so choose a written byte.
         let bytes = copy.content(name).expect("it is there");
         let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
         let bit = life.rng.below(8 * written as u64) as usize;
@@ -117,8 +117,8 @@ impl Member {
     }
 }
 
-/// Of two copies of a disk that went on apart, one gets the other's last write: the place and the
-/// checksum are right, but it continues another past.
+/// Two copies of a disk diverge, and one gets the other's last write: its position and checksum are
+/// valid, but it continues a different history.
 fn mixed_up(seed: u64) -> Result<(), String> {
     let mut life = Life::new(seed);
     start(&mut life)?;

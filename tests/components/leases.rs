@@ -9,7 +9,7 @@ use raft_node::kv::{
 
 use super::Rng;
 
-/// Whether the expiries of this seed end what they may end.
+/// Checks that only valid expiries end leases in the run of `seed`.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut machine = Machine::new();

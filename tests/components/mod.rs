@@ -15,12 +15,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_node::testpoints::{self, Mark, Mutant};
 
-/// How a mutant died.
+/// How a mutant was killed.
 #[derive(Clone, Debug)]
 pub struct Kill {
-    /// With which seed.
+    /// The seed that exposed it.
     pub seed: u64,
-    /// What was seen.
+    /// The observed failure.
     pub how: String,
 }
 
@@ -55,17 +55,17 @@ pub const DISK: &[Mutant] = &[
     Mutant::StaleSnapshotAdopted,
 ];
 
-/// Bugs of what a leader looks at before it changes the voters: who is dead does not come back in
-/// a run that has time for it.
+/// Bugs in the leader's checks before it changes the voters. They show only if dead members stay
+/// dead, and a long run brings them back.
 pub const QUORUM: &[Mutant] = &[Mutant::QuorumGivenUp, Mutant::MovedCounted];
 
-/// Bugs of what becomes of commands and snapshots that nobody can read.
+/// Bugs in the handling of undecodable commands and snapshots.
 pub const POISON: &[Mutant] = &[Mutant::PoisonProposed, Mutant::SnapshotUnread];
 
-/// Bugs of what ends a lease: the leaders of the simulation propose no expiry of another's.
+/// Bugs in lease expiry: in the simulation no leader proposes the expiry of another leader.
 pub const LEASES: &[Mutant] = &[Mutant::StaleExpiryTaken];
 
-/// Bugs of how a member knows another again.
+/// Bugs in how a member recognises a peer.
 pub const CALLERS: &[Mutant] = &[
     Mutant::AnyCallerRecorded,
     Mutant::LaterDirectoryRefused,
@@ -75,11 +75,11 @@ pub const CALLERS: &[Mutant] = &[
     Mutant::DirectoryIdRevealed,
 ];
 
-/// Bugs of what a member does that lost its disk: the simulation rarely rebuilds one from the very
-/// beginning of its log.
+/// Bugs of a member that lost its disk: the simulation rarely rebuilds one from the very beginning
+/// of its log.
 pub const REBUILD: &[Mutant] = &[Mutant::OldRequestsClaimed];
 
-/// Bugs of what users may do.
+/// Bugs in permission checks.
 pub const USERS: &[Mutant] = &[
     Mutant::PermissionUnapplied,
     Mutant::AuthRevisionStale,
@@ -111,8 +111,8 @@ pub const MARKS: &[Mark] = &[
     Mark::SnapshotAbandoned,
 ];
 
-/// Runs the mutant's component with it in up to `seeds` random ways, until one of them shows it;
-/// none if it survives them all, or is of none of these components.
+/// Runs the mutant's component with up to `seeds` seeds, until one exposes the mutant. `None` if it
+/// survives them all, or belongs to none of these components.
 pub fn killed(mutant: Mutant, seeds: u64) -> Option<Kill> {
     let check: fn(u64) -> Result<(), String> = if STORE.contains(&mutant) {
         store::check
@@ -135,7 +135,7 @@ pub fn killed(mutant: Mutant, seeds: u64) -> Option<Kill> {
     };
     testpoints::set_mutant(Some(mutant));
     let killed = (0..seeds).find_map(|seed| {
-        // What the store and the log assert of themselves counts too.
+        // Assertions inside the store and the log count too.
         let outcome = catch_unwind(AssertUnwindSafe(|| check(seed)));
         let how = outcome.unwrap_or_else(|panic| Err(said(panic.as_ref()))).err()?;
         Some(Kill { seed, how })
@@ -177,12 +177,12 @@ impl Rng {
         self.next() % bound
     }
 
-    /// True once in so many times.
+    /// True with a probability of one in `times`.
     pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 
-    /// One of these.
+    /// A random element of `items`.
     pub fn of<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len() as u64) as usize].clone()
     }

@@ -11,7 +11,7 @@ use raft_node::raft::{
 
 /// The members 1 and 2. Every write and application succeeds at once.
 pub struct Pair {
-    /// In order.
+    /// The replicas, in the order of their ids.
     pub members: [Replica<u32>; 2],
     /// The commands that were given to callers as their own.
     pub answers: Vec<(u32, Bytes)>,
@@ -22,7 +22,7 @@ pub fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("counted from one")
 }
 
-/// What a member begins with that never ran.
+/// The initial state of a member that never ran.
 pub fn blank() -> Restored {
     let config = Configuration::of_voters([id(1), id(2)]);
     Restored {
@@ -35,13 +35,13 @@ pub fn blank() -> Restored {
 }
 
 impl Pair {
-    /// With these settings, and this on their disks.
+    /// Creates the members from their settings and their disk contents.
     pub fn new(members: [(ReplicaConfig, Restored); 2]) -> Self {
         let members = members.map(|(config, restored)| Replica::new(config, restored, Index(0), 0));
         Self { members, answers: Vec::new() }
     }
 
-    /// Lets so many ticks pass, with all that follows from each.
+    /// Advances by `ticks` ticks, and processes all effects of each.
     pub fn run(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.members.iter_mut().for_each(|member| member.handle(Event::Tick));
@@ -54,7 +54,7 @@ impl Pair {
         }
     }
 
-    /// Both do what there is to do. What they say comes back.
+    /// Processes the pending work of both members, and returns their messages.
     fn work(&mut self) -> VecDeque<Message> {
         let mut said = VecDeque::new();
         for member in &mut self.members {

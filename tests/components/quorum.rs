@@ -17,7 +17,7 @@ use super::Rng;
 /// The shortest election time-out.
 const ELECTION_TICKS: u32 = 10;
 
-/// The members that live; what is said to the others is lost.
+/// The live members; messages to the others are lost.
 struct Cluster {
     alive: BTreeMap<NodeId, RaftNode>,
     refused: Vec<Refusal>,
@@ -76,8 +76,8 @@ impl Cluster {
         Self { alive: alive.iter().map(node).collect(), refused: Vec::new() }
     }
 
-    /// Voters are said to be where the leader did not reach them: done exactly if the others that
-    /// are alive make a quorum.
+    /// Moves voters to addresses at which the leader has not reached them. This must succeed
+    /// exactly if the other live voters form a quorum.
     fn check_moves(&mut self, leader: NodeId, ids: &[NodeId], rng: &mut Rng) -> Result<(), String> {
         let alive: Vec<NodeId> = self.alive.keys().copied().collect();
         let node = self.alive.get_mut(&leader).expect("it leads");
@@ -107,7 +107,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Until a member leads, and knows who is dead.
+    /// Runs until a member leads, and knows which members are dead.
     fn settle(&mut self) -> Result<NodeId, String> {
         for _ in 0..40 * ELECTION_TICKS {
             self.tick();
@@ -117,7 +117,7 @@ impl Cluster {
         leader.ok_or_else(|| "a majority lives, and nobody leads".to_owned())
     }
 
-    /// Time passes, and everything that is said arrives.
+    /// Advances time, and delivers all messages.
     fn tick(&mut self) {
         self.alive.values_mut().for_each(RaftNode::tick);
         let mut said = self.work();
@@ -131,7 +131,7 @@ impl Cluster {
         }
     }
 
-    /// Everybody does what there is to do. What they say comes back.
+    /// Processes the pending work of all members, and returns their messages.
     fn work(&mut self) -> Vec<Message> {
         let mut said = Vec::new();
         for node in self.alive.values_mut() {
@@ -151,7 +151,7 @@ impl Cluster {
                 }
             }
         }
-        // Nobody forgets a log here, so nobody needs a snapshot.
+        // No log is compacted here, so no member needs a snapshot.
         said.retain(|message| !matches!(message.body, Body::InstallSnapshot { .. }));
         said
     }

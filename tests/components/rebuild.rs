@@ -15,7 +15,7 @@ use super::pair::{Pair, blank, id, settings};
 /// The directory that took the place of the lost one.
 const SECOND: DirectoryId = DirectoryId(2);
 
-/// One log, and callers that turn to the member at any time.
+/// Replays one log while callers send requests to the member at random times.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let mut second = settings(2, seed);
@@ -40,7 +40,7 @@ pub fn check(seed: u64) -> Result<(), String> {
     }
 }
 
-/// The leader takes nothing but valid commands from other members.
+/// The leader accepts only valid commands from other members.
 fn write_of(directory: &str, count: u64) -> Bytes {
     let key = format!("{directory} {count}").into();
     let command = Command::Put(PutRequest { key, ..PutRequest::default() });

@@ -14,19 +14,19 @@ use crate::checkers::{
     Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
 };
 
-/// How much is done in one run.
+/// The number of steps in one run.
 const STEPS: usize = 250;
 const KEYS: [&str; 6] = ["a", "ab", "b", "c", "d", "e"];
 
-/// A history with its log, of a store of this seed.
+/// The history and the log of one run.
 pub struct Told {
     /// What clients saw.
     pub history: History,
-    /// What was applied, with the revision after it.
+    /// The applied commands, each with the revision after it.
     pub log: Vec<(i64, Command)>,
 }
 
-/// Whether both checkers accept what the store of this seed did, and all its copies agree.
+/// Checks that both checkers accept the run of `seed`, and that all copies of the store agree.
 pub fn check(seed: u64) -> Result<(), String> {
     let told = tell(seed)?;
     for verdict in
@@ -40,7 +40,7 @@ pub fn check(seed: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Lets a store live and tells of it; an error if its copies differ.
+/// Runs a store and returns its history; an error if its copies differ.
 pub fn tell(seed: u64) -> Result<Told, String> {
     let mut pair = Pair::new(seed);
     for _ in 0..STEPS {
@@ -55,7 +55,7 @@ struct Pair {
     follower: Machine,
     log: Vec<(i64, Command)>,
     history: History,
-    /// The moment at which things take effect.
+    /// The logical time at which operations take effect.
     now: u64,
     values: u64,
     scan: Option<(RangeScan, RangeRequest)>,
@@ -173,13 +173,13 @@ impl Pair {
         while self.follower.applied() < upto.min(self.log.len() as u64) {
             let index = self.follower.applied() + 1;
             let (_, command) = self.log[index as usize - 1].clone();
-            // The answer is the leader's client's.
+            // Only the leader's result goes to the client.
             let _ = self.follower.apply(LogPosition { term: 1, index }, command);
         }
     }
 
-    /// A snapshot of the leader's or the follower's, taken in pieces; then the follower begins
-    /// again with it, unless it is further already.
+    /// Takes a snapshot of the leader or the follower in pieces. The follower then restarts from
+    /// it, unless it is already further.
     fn snapshot(&mut self) -> Result<(), String> {
         let Some((mut cursor, mut import, applied)) = self.export.take() else {
             let cursor = SnapshotCursor::new(self.follower.store());
@@ -190,7 +190,7 @@ impl Pair {
             match cursor.next_chunk(self.follower.store(), 100) {
                 Ok(Some(chunk)) => import.chunk(&chunk).map_err(|error| error.to_string())?,
                 Ok(None) => break,
-                // The follower began again in the middle of it.
+                // The follower restarted during the snapshot.
                 Err(SnapshotError::Replaced) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             }
@@ -247,7 +247,7 @@ impl Pair {
         if hashes[0] != hashes[1] {
             return Err(format!("the copies differ: {hashes:?}"));
         }
-        // What is left to be read, at every revision that can be.
+        // Compare the remaining data at every readable revision.
         for revision in 0..=self.leader.store().revision() {
             let request = RangeRequest { key: key("a"), range_end: key("z"), ..past(revision) };
             let answer = match self.leader.store().range(&request) {
@@ -371,8 +371,7 @@ fn compare(rng: &mut Rng, now: i64, values: u64) -> Compare {
     Compare { key: key(rng.of(&KEYS)), range_end, result: rng.of(&results), target }
 }
 
-/// Alters one answer of a history so that it cannot be explained any more; false if there is none
-/// to alter.
+/// Alters one response so that the history becomes invalid; false if there is none to alter.
 pub fn spoil(told: &mut Told, seed: u64) -> bool {
     let mut rng = Rng::new(seed);
     let shows = |answer: &Answer| match answer {

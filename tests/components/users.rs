@@ -21,7 +21,7 @@ use super::Rng;
 const STEPS: usize = 120;
 const USERS: [&str; 5] = ["root", "ann", "bob", "ghost", ""];
 const ROLES: [&str; 3] = ["root", "r", "s"];
-/// Keys are single letters: the place of one, and the place of all keys between it and the next.
+/// Keys are single letters. The model has a place for each, and one for the keys between two.
 const LETTERS: u8 = 6;
 
 /// One store with its users, and one watch.
@@ -41,7 +41,7 @@ fn places(key: u8, end: Option<u8>) -> Places {
     }
 }
 
-/// A range by its first letter, and the letter at its end; one beyond the last is no end.
+/// A range by its first letter and its end letter; an end beyond the last letter means unbounded.
 #[derive(Clone, Copy, Debug)]
 struct Range(u8, Option<u8>);
 
@@ -73,7 +73,7 @@ impl Range {
     }
 }
 
-/// What a request needs: places to read, and places to write.
+/// The permissions that a request needs: places to read, and places to write.
 #[derive(Default)]
 struct Needs {
     reads: Places,
@@ -188,7 +188,7 @@ impl Accounts {
         if outcome.is_ok() == done { Ok(()) } else { Err(format!("{request:?}: {outcome:?}")) }
     }
 
-    /// Goes on from a snapshot.
+    /// Restarts from a snapshot.
     fn restart(&mut self) -> Result<(), String> {
         let store = self.machine.store();
         let (mut cursor, mut import) = (SnapshotCursor::new(store), SnapshotImport::new());
@@ -248,7 +248,7 @@ impl Accounts {
             let expected = self.expected(&identity, &needs);
             let outcome = self.apply(Envelope { origin, command: command.clone() });
             let outcome = match outcome {
-                // A refusal for another reason than who wants it.
+                // A refusal that is unrelated to permissions.
                 Err(Error::DuplicateKey) => expected,
                 outcome => outcome.map(drop),
             };
