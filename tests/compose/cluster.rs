@@ -21,24 +21,24 @@ pub const PREFERRED: u64 = 1;
 /// The network that Raft runs over.
 const PEERS: &str = "raft_peers";
 
-/// Throws everything away, the machines of the profile included. Nothing is kept that an orderly
-/// stop could save, and the last leader would wait for a successor.
+/// Removes everything, including the machines of the profile. No graceful stop: no data is kept,
+/// and the last leader would wait for a successor.
 const DOWN: [&str; 7] =
     ["--profile", "grow", "down", "--volumes", "--remove-orphans", "--timeout", "0"];
 
-/// A member that does not answer for so long does not answer.
+/// A member that is silent for this long counts as unreachable.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Between two looks at docker's health checks, which run once a second. Each look starts a
+/// The polling interval for docker's health checks, which run once a second. Each poll starts a
 /// process, and the members need the same cores.
 const HEALTH_LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Containers start, join and catch up within it.
+/// Timeout for containers to start, join and catch up.
 const GROWN_WITHIN: Duration = Duration::from_mins(1);
 
 /// The cluster of the compose file.
 pub struct Containers {
-    /// The members of now.
+    /// The current members.
     ids: Vec<u64>,
 }
 
@@ -91,7 +91,7 @@ impl Containers {
         }
     }
 
-    /// What the members said last.
+    /// Prints the end of the members' logs.
     pub fn print_logs(&self) {
         for id in self.ids() {
             let log = docker(&["logs", "--timestamps", "--tail", "100", &name(id)]);
@@ -109,7 +109,7 @@ impl Containers {
         self.ids.iter().copied().filter(|other| *other != id).collect()
     }
 
-    /// A machine of the profile comes, in the place of another where one is named, and votes.
+    /// Starts a machine of the profile, replacing `replaces` if given, and waits until it votes.
     pub async fn grow(&mut self, id: u64, replaces: Option<u64>) {
         let variables: Vec<String> =
             replaces.iter().map(|old| format!("NODE{id}_REPLACES={old}")).collect();
@@ -120,12 +120,12 @@ impl Containers {
         self.votes(id).await;
     }
 
-    /// Waits until these very members vote, as `by` has it.
+    /// Waits until `by` lists exactly the current members as voters.
     pub async fn votes(&self, by: u64) {
         self.voters(&self.ids, by).await;
     }
 
-    /// Waits until those with `ids` vote, as the member on machine `by` has it.
+    /// Waits until the member on machine `by` lists `ids` as voters.
     pub async fn voters(&self, ids: &[u64], by: u64) {
         let client = self.client(by);
         within(GROWN_WITHIN, &format!("{ids:?} to be the voters"), async || {
@@ -139,14 +139,14 @@ impl Containers {
         .await;
     }
 
-    /// Another member is asked to remove it. It ends, and its container goes.
+    /// Removes member `id` through another member, waits for its exit, and removes its container.
     pub async fn remove(&mut self, id: u64) {
         self.ids.retain(|member| *member != id);
         let client = self.client(self.ids[0]);
         eventually(&format!("{id} to be removed"), async || {
             let request = pb::MemberRemoveRequest { id };
             match client.timely(client.members().member_remove(request)).await {
-                // An earlier try may have had its effect.
+                // An earlier attempt may have succeeded.
                 Err(status) if status.code() != tonic::Code::NotFound => Err(status.to_string()),
                 Ok(_) | Err(_) => Ok(()),
             }
@@ -169,8 +169,8 @@ impl Containers {
         self.has_the_files_policy(id);
     }
 
-    /// Waits until docker has started this member so often again, and starts it no more after it
-    /// ended with `code`.
+    /// Waits until docker has restarted the member `restarts` times, and leaves it stopped after an
+    /// exit with `code`.
     pub async fn ends(&self, id: u64, code: i32, restarts: u32) {
         let wanted = format!("exited {code} {restarts}");
         eventually(&format!("{id} to have {wanted}"), async || {
@@ -180,16 +180,16 @@ impl Containers {
         .await;
     }
 
-    /// docker tells code 0 from the others, and tries again ten times after those.
+    /// Asserts the restart policy of the compose file: ten retries after a non-zero exit code.
     fn has_the_files_policy(&self, id: u64) {
         let policy = "{{.HostConfig.RestartPolicy.Name}} \
                       {{.HostConfig.RestartPolicy.MaximumRetryCount}}";
         assert_eq!(self.inspect(id, policy), "on-failure 10");
     }
 
-    /// Makes a member's container again, with its data and another variable, and starts it. docker
-    /// starts it again only `restarts` times: it waits twice as long before each, so the ten times
-    /// of the file would take two minutes.
+    /// Recreates a member's container with its data and another variable, and starts it. Docker
+    /// restarts it only `restarts` times: with its exponential backoff, the ten retries of the
+    /// compose file would take two minutes.
     pub fn start_with(&self, id: u64, variable: String, restarts: u32) {
         self.discard(id);
         compose_in(&[variable], &["up", "--no-start", "--no-build", &name(id)])
@@ -240,13 +240,13 @@ impl Containers {
         docker(&words).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// What docker knows about a container.
+    /// Runs `docker inspect` on a member's container with `format`.
     pub fn inspect(&self, id: u64, format: &str) -> String {
         docker(&["inspect", "--format", format, &name(id)])
             .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// The same about each of some containers, in their order.
+    /// Runs `docker inspect` on the containers of `ids`, in their order.
     pub fn inspect_all(&self, ids: &[u64], format: &str) -> Vec<String> {
         let names: Vec<String> = ids.iter().map(|id| name(*id)).collect();
         let mut words = vec!["inspect", "--format", format];
@@ -255,12 +255,12 @@ impl Containers {
         found.lines().map(str::to_owned).collect()
     }
 
-    /// What docker's own probe found last: `starting`, `healthy` or `unhealthy`.
+    /// The latest result of docker's health check: `starting`, `healthy` or `unhealthy`.
     pub fn docker_health(&self, id: u64) -> String {
         self.inspect(id, "{{.State.Health.Status}}")
     }
 
-    /// Waits until docker calls these members `wanted`.
+    /// Waits until docker reports the health of these members as `wanted`.
     pub async fn docker_says(&self, ids: &[u64], wanted: &str) {
         eventually(&format!("docker to call {ids:?} {wanted}"), async || {
             let found = self.inspect_all(ids, "{{.State.Health.Status}}");
@@ -273,7 +273,7 @@ impl Containers {
         .await;
     }
 
-    /// Undoes whatever was done, and waits until all are healthy under one leader.
+    /// Heals all faults, and waits until all members are healthy under one leader.
     pub async fn settled(&self) -> Lead {
         let state_and_networks = "{{.State.Status}} \
             {{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}";

@@ -7,12 +7,12 @@ use crate::docker::{compose, docker};
 const DISK: i32 = 74;
 const CONFIGURATION: i32 = 78;
 
-/// How often docker is to try.
+/// The number of restarts that docker attempts.
 const RESTARTS: u32 = 3;
 
 pub async fn docker_gives_up(containers: &mut Containers) {
     containers.begin_anew().await;
-    // The second has the data of member 3, and is not that one any more.
+    // In the second case the container has the data of member 3, but another identity.
     for (id, variable, code, told) in [
         (2, "NODE2_ID=none", CONFIGURATION, "RAFT_NODE_ID"),
         (3, "NODE3_ID=9", DISK, "belongs to node 3"),

@@ -15,11 +15,11 @@ use crate::common::despite_stalls;
 use crate::health::{self, Truth};
 use crate::traffic::Traffic;
 
-/// Something that happens to one member.
+/// A fault of one member.
 pub struct Fault {
     hit: fn(&Containers, u64),
     undo: fn(&Containers, u64),
-    /// Docker's word for the container meanwhile, and its exit code.
+    /// Docker's state of the container during the fault, and its exit code.
     state: (&'static str, &'static str),
     /// Whether its clients still reach it.
     reachable: bool,
@@ -57,7 +57,7 @@ pub const CUT: Fault = Fault {
     reachable: true,
 };
 
-/// A member that can do nothing says so, instead of keeping its clients waiting.
+/// A member that cannot serve refuses within this time, instead of keeping its clients waiting.
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 
 impl Fault {
@@ -85,8 +85,8 @@ impl Fault {
         .await;
     }
 
-    /// The lead after the fault, and whether it outlived the member's return. An election that
-    /// should not have been is an error; a lie, a lost write or a stale read fails at once.
+    /// Returns the leader after the fault, and whether it outlasted the member's return. An
+    /// unexpected election is an error; a wrong health report, a lost write or a stale read panics.
     async fn inject_and_heal(
         &self,
         containers: &Containers,
@@ -140,7 +140,7 @@ async fn is_cut_off(containers: &Containers, id: u64) {
     assert_eq!(nodes.expect("an answer").nodes.len(), 3);
 }
 
-/// Nothing that was acknowledged needs a member to have been alive.
+/// Acknowledged writes survive even if all members are killed.
 pub async fn kill_all(containers: &Containers) {
     let lead = containers.settled().await;
     let traffic = Traffic::start(containers).await;

@@ -26,10 +26,10 @@ const STEPS: [&str; 11] = [
     "shrink",
 ];
 
-/// Longer than it takes, by far. In seconds.
+/// A generous timeout for the run, in seconds.
 const LIMIT_S: &str = "420";
 
-/// No step costs a second; a busy machine needs patience.
+/// No step interrupts writes for a second; the rest is margin for a busy machine.
 const GAP_MAX_MS: &str = "3000";
 
 pub async fn every_step(containers: &mut Containers) {

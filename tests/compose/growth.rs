@@ -8,10 +8,10 @@ use crate::cluster::Containers;
 use crate::common::{despite_stalls, eventually};
 use crate::traffic::Traffic;
 
-/// A planned change costs no more than a hand-over, some 50 ms; a busy machine needs patience.
+/// A planned change costs at most a hand-over, about 50 ms; the rest is margin for a busy machine.
 const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
 
-/// One more, and another one; then they go, one after the other.
+/// Two members join, and then leave, one at a time.
 pub async fn to_five_and_back(containers: &mut Containers) {
     despite_stalls(async || grow_and_shrink(containers).await).await;
 }
@@ -31,7 +31,7 @@ async fn grow_and_shrink(containers: &mut Containers) -> Result<(), String> {
     planned(traffic.judge(containers).await)
 }
 
-/// One after the other, each dead machine by a new one. At each time three of six answer the load.
+/// Replaces each dead machine by a new one in turn. At any time three of the six serve the load.
 pub async fn all_replaced(containers: &mut Containers) {
     containers.begin_anew().await;
     let traffic = Traffic::start_at(containers, &[1, 2, 3, 4, 5, 6]).await;
@@ -46,7 +46,7 @@ pub async fn all_replaced(containers: &mut Containers) {
     traffic.judge(containers).await;
 }
 
-/// One of four, so that three go on.
+/// Removes the leader of four members, so that three remain.
 pub async fn leader_removed(containers: &mut Containers) {
     despite_stalls(async || remove_the_leader(containers).await).await;
 }
@@ -88,7 +88,7 @@ pub async fn address_changed(containers: &mut Containers) {
     traffic.judge(containers).await;
 }
 
-/// It leads when the one who was cut off comes back, and has never heard of it.
+/// The new member leads when the partition heals, and the cut-off member has never heard of it.
 pub async fn joined_in_a_partition(containers: &mut Containers) {
     let lead = containers.begin_anew().await;
     let traffic = Traffic::start(containers).await;
@@ -115,7 +115,7 @@ pub async fn joined_in_a_partition(containers: &mut Containers) {
     traffic.judge(containers).await;
 }
 
-/// The first that it asks does not answer.
+/// The first member that the joiner asks does not respond.
 pub async fn joined_beside_the_dead(containers: &mut Containers) {
     containers.begin_anew().await;
     let traffic = Traffic::start(containers).await;

@@ -11,7 +11,7 @@ use crate::cluster::{Containers, name};
 use crate::common::{http, within};
 use crate::docker::docker;
 
-/// What is true of a running member.
+/// The actual state of a running member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Truth {
     /// It can be sent requests.
@@ -30,8 +30,8 @@ enum Probes {
     Light,
 }
 
-/// A change shows in every probe this soon, on a busy machine too. Two of docker's probes may pass
-/// before it believes.
+/// Timeout for a change to show in every probe, even on a busy machine. Docker may need two probes
+/// before it changes its verdict.
 const SOON: Duration = Duration::from_secs(30);
 
 pub async fn all_probes_agree(containers: &Containers) {
@@ -39,7 +39,7 @@ pub async fn all_probes_agree(containers: &Containers) {
     lead_is_told(containers, &containers.ids(), Probes::All).await;
 }
 
-/// Waits until the light probes of these members tell that they are ready, and which one leads.
+/// Waits until the light probes of these members report that they are ready, and which one leads.
 pub async fn tell_the_lead(containers: &Containers, ids: &[u64]) {
     lead_is_told(containers, ids, Probes::Light).await;
 }
@@ -58,7 +58,7 @@ async fn lead_is_told(containers: &Containers, ids: &[u64], probes: Probes) {
     .await;
 }
 
-/// Waits until every probe of a running member tells the truth, and nothing else.
+/// Waits until every probe of a running member reports exactly `truth`.
 pub async fn tells(containers: &Containers, id: u64, truth: Truth) {
     within(SOON, &format!("member {id} to tell that {truth:?}"), async || {
         let lies = lies(containers, id, truth, Probes::All).await;

@@ -54,7 +54,7 @@ const TESTS: [(&str, Test); 25] = [
     ("cut_of_the_leader_from_its_peers", |c| Box::pin(faults::CUT.of_the_leader(c))),
     ("cut_of_a_follower_from_its_peers", |c| Box::pin(faults::CUT.of_a_follower(c))),
     ("kill_of_all_at_once", |c| Box::pin(faults::kill_all(c))),
-    // These begin with a new cluster each. Last: they use ids up.
+    // Each of these starts a new cluster. They run last, because they use up member ids.
     ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
     ("docker_stops_restarting_a_member_that_cannot_start", |c| Box::pin(exits::docker_gives_up(c))),
     ("a_game_day_loses_no_write_and_health_is_right", |c| Box::pin(game_day::every_step(c))),

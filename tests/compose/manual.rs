@@ -32,7 +32,8 @@ fn commands() -> Vec<&'static str> {
     section.lines().filter_map(|line| line.strip_prefix("$ ")).collect()
 }
 
-/// The users' file, with election timeouts that no busy machine reaches: this is about commands.
+/// The shipped compose file, with election timeouts that no busy machine reaches: only the commands
+/// are under test.
 fn patient_compose_file() -> String {
     const ANCHOR: &str = "  RAFT_CLUSTER_TOKEN: compose\n";
     assert!(COMPOSE_FILE.contains(ANCHOR), "the file has its environment");
@@ -42,7 +43,7 @@ fn patient_compose_file() -> String {
     COMPOSE_FILE.replacen(ANCHOR, &format!("{ANCHOR}{timeouts}"), 1)
 }
 
-/// Runs them in a directory of the project's name, whose `.env` is nobody else's.
+/// Runs the commands in a directory that is named after the project and has its own `.env`.
 pub async fn grow_shrink_replace(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
@@ -92,7 +93,7 @@ pub async fn grow_shrink_replace(containers: &mut Containers) {
     assert_eq!([created(2), created(5)], before, "machines were made anew");
 }
 
-/// A member may still be on its way in, or a leader be elected: etcdctl is asked again then.
+/// Retries the command, since a member may still be joining, or an election be in progress.
 async fn run(command: &str, directory: &Path) {
     let shell =
         [("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", ENDPOINTS), ("COMPOSE_PROJECT_NAME", PROJECT)];

@@ -26,7 +26,7 @@ pub async fn in_time(containers: &mut Containers) {
     Traffic::start(containers).await.judge(containers).await;
 }
 
-/// Starts a new cluster, and says how long that took.
+/// Starts a new cluster, and returns how long that took.
 async fn start(containers: &mut Containers) -> Duration {
     containers.create_anew().expect("new containers");
     let starting = tokio::task::spawn_blocking(|| compose(&["start"]));
@@ -66,7 +66,7 @@ pub async fn confined(containers: &Containers) {
     }
 }
 
-/// By the command of the manual, and by its name alone.
+/// Runs the image's tool with the command of the manual, and by its name alone.
 pub async fn tool_of_the_image(containers: &Containers) {
     const MANUAL: &str = include_str!("../../docs/drills.md");
     containers.settled().await;
@@ -84,7 +84,7 @@ pub async fn node_registration(containers: &Containers) {
     despite_stalls(async || answers_truly(containers).await).await;
 }
 
-/// The error is an election meanwhile, which none of these calls may cause.
+/// Returns an error if there was an election meanwhile, which none of these calls may cause.
 async fn answers_truly(containers: &Containers) -> Result<(), String> {
     let lead = containers.settled().await;
     let members: Vec<NodeInfo> = containers

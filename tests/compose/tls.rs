@@ -12,7 +12,7 @@ const MANUAL: &str = include_str!("../../docs/security.md");
 /// The section, by its heading.
 const SECTION: &str = "### With compose";
 
-/// What the commands need, beside each other as in the repository.
+/// The files that the commands need, laid out as in the repository.
 const FILES: [(&str, &str); 4] = [
     ("docker-compose.yml", include_str!("../../docker-compose.yml")),
     ("deploy/tls/compose.yml", include_str!("../../deploy/tls/compose.yml")),
@@ -37,7 +37,7 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     assert_eq!(commands.len(), 3, "{commands:?}");
     for command in commands {
         println!("    $ {command}");
-        // The copy has lost its permission to be run.
+        // The copy is no longer executable.
         let command =
             command.replace("deploy/tls/certificates.sh", "bash deploy/tls/certificates.sh");
         until_done(&command, &directory).await;
@@ -75,7 +75,7 @@ fn shell(member: u64) -> [(&'static str, &'static str); 3] {
     [("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", endpoint), ("COMPOSE_PROJECT_NAME", PROJECT)]
 }
 
-/// Nothing leads yet when the first command to a new cluster is typed.
+/// Retries the command: a new cluster has no leader yet when the first command is typed.
 async fn until_done(command: &str, directory: &Path) {
     if command.contains("etcdctl") {
         let done = async || typed(command, directory, &shell(1));

@@ -25,7 +25,7 @@ impl Traffic {
         Self::start_at(containers, &containers.ids()).await
     }
 
-    /// At these members, of whom some may be yet to come.
+    /// Starts the load at the members `ids`, some of which may join later.
     pub async fn start_at(containers: &Containers, ids: &[u64]) -> Self {
         let clients: Vec<Client> = ids.iter().map(|id| containers.client(*id)).collect();
         let recorder = Recorder::since(forget_earlier(&clients[0]).await);
@@ -41,8 +41,8 @@ impl Traffic {
         self.load.acknowledged(count).await;
     }
 
-    /// No acknowledged write is lost, no linearizable read was stale, all members hold the same.
-    /// How long no write was acknowledged, at the worst.
+    /// Asserts that no acknowledged write is lost, no linearizable read was stale, and all members
+    /// hold the same data. Returns the longest time without an acknowledged write.
     pub async fn judge(self, containers: &Containers) -> Duration {
         let history = self.load.stop().await.history;
         let mut held: Option<(u64, Held)> = None;
@@ -63,7 +63,7 @@ impl Traffic {
     }
 }
 
-/// The judges begin with a store that holds nothing; the revision that it has then.
+/// Empties the store, as the checkers assume, and returns its revision.
 async fn forget_earlier(client: &Client) -> i64 {
     let everything = pb::DeleteRangeRequest {
         key: vec![0].into(),
@@ -84,8 +84,8 @@ async fn forget_earlier(client: &Client) -> i64 {
 /// A member's own revision and data.
 type Held = (i64, Vec<KeyValue>);
 
-/// What a member holds itself, once two looks with a linearizable read between them agree: writes
-/// that nobody waits for any more may still be under way.
+/// A member's local data, once two reads agree that have a linearizable read between them:
+/// abandoned writes may still be in flight.
 async fn held_by(client: &Client) -> Held {
     eventually(&format!("member {} to come to rest", client.id), async || {
         let before = own(client).await?;
