@@ -12,7 +12,7 @@ const VALUE_BYTES: [usize; 3] = [1_572_000, 1_572_864, 2_200_000];
 /// As many operations as a transaction may have, and one more.
 const TXN_OPS: [usize; 2] = [128, 129];
 
-/// Each with its path.
+/// All requests, each with its path.
 pub fn requests() -> Vec<(String, String)> {
     let written = include_str!("borderline.txt").lines();
     let written = written.filter(|line| !line.starts_with('#')).map(|line| {

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use crate::common::http::Answer;
 
-/// Two answers that should be alike.
+/// A difference between two responses that should be equal.
 pub struct Difference {
-    /// What of them.
+    /// The part that differs.
     pub what: &'static str,
     /// etcd's.
     pub theirs: String,
@@ -43,7 +43,7 @@ pub fn differ(path: &str, theirs: &Answer, ours: &Answer) -> Option<Difference> 
     if of_theirs == of_ours { None } else { whole("the body") }
 }
 
-/// The values of a body, without what may differ.
+/// The JSON values of a body, without the fields that may differ.
 pub fn comparable(path: &str, body: &str) -> Vec<Value> {
     let values = serde_json::Deserializer::from_str(body).into_iter::<Value>();
     let values: Result<Vec<Value>, _> = values.collect();
@@ -59,9 +59,9 @@ fn allowed(path: &str, mut value: Value) -> Value {
     }
     let Some(object) = value.as_object_mut() else { return value };
     if object.contains_key("code") {
-        // etcd 3.5 says the message twice; 3.6, whose form we have, says it once.
+        // etcd 3.5 has the message in two fields; 3.6, whose format we follow, in one.
         object.remove("error");
-        // The parser's own words.
+        // The text of a parser error depends on the parser.
         if object["code"] == 3 && is_of_parser(&object["message"]) {
             object.insert("message".to_owned(), Value::from("not understood"));
         }
@@ -74,7 +74,7 @@ fn allowed(path: &str, mut value: Value) -> Value {
         }
     }
     for list in ["leases", "keys", "perm"] {
-        // In the order of a hash map; permissions on one key, in the order in which they came.
+        // These lists are in hash map order, and permissions on one key in insertion order.
         if let Some(Value::Array(rows)) = object.get_mut(list) {
             rows.sort_by_key(ToString::to_string);
         }
@@ -82,7 +82,7 @@ fn allowed(path: &str, mut value: Value) -> Value {
     value
 }
 
-/// Ids and terms are each cluster's own.
+/// Masks ids and terms, which differ between clusters.
 fn neutral(value: &mut Value) {
     match value {
         Value::Object(fields) => {

@@ -12,7 +12,7 @@ const LEASES: [i64; 4] = [7, 8, 9, -3];
 /// Long enough that none expires.
 const TTL_S_MIN: i64 = 10_000;
 
-/// Makes requests from a seed, and from what was answered.
+/// Generates requests from a seed and from earlier responses.
 pub struct Generator {
     rng: StdRng,
     revision: i64,
@@ -27,7 +27,7 @@ impl Generator {
         Self { rng, revision: 1 }
     }
 
-    /// Takes the revision from an answer, to ask for such ones.
+    /// Takes the revision from a response, so that later requests use realistic revisions.
     pub fn learn(&mut self, body: &str) {
         let answer: Value = serde_json::from_str(body).unwrap_or_default();
         let revision = answer["header"]["revision"].as_str().and_then(|text| text.parse().ok());
@@ -84,7 +84,7 @@ impl Generator {
 
     fn number(&mut self) -> Value {
         let number = self.small(4);
-        // Both forms are lawful.
+        // Both forms are valid.
         if self.chance(2) { number.into() } else { number.to_string().into() }
     }
 

@@ -33,7 +33,7 @@ struct Pair {
     _cluster: Cluster,
     theirs: Gateway,
     ours: Gateway,
-    /// All that was sent, for the message of a failure.
+    /// All requests so far, for the failure message.
     sent: Vec<(String, String)>,
 }
 
@@ -46,7 +46,7 @@ impl Pair {
         Self { _etcd: etcd, _cluster: cluster, theirs, ours, sent: Vec::new() }
     }
 
-    /// Sends a request to both: etcd's answer, and how ours differs by more than is allowed.
+    /// Sends a request to both. Returns etcd's response, and any difference that is not allowed.
     async fn ask(&mut self, path: &str, body: &str) -> (Answer, Option<Difference>) {
         self.sent.push((path.to_owned(), body.to_owned()));
         let theirs = self.theirs.post(path, body).await;
@@ -55,7 +55,7 @@ impl Pair {
         (theirs, difference)
     }
 
-    /// The same, which fails the test if they differ.
+    /// Like `ask`, but fails the test on a difference.
     async fn send(&mut self, path: &str, body: &str) -> Answer {
         let (theirs, difference) = self.ask(path, body).await;
         if let Some(difference) = difference {
@@ -110,7 +110,7 @@ async fn auth_requests_match_etcd() {
     users::compare(&mut pair, StdRng::seed_from_u64(3), 700).await;
 }
 
-/// What no client library would send.
+/// Requests that no client library would send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn malformed_and_borderline_requests_match_etcd() {

@@ -18,7 +18,7 @@ const ROLES: [&str; 2] = ["r", "s"];
 const KEYS: [&str; 8] = ["a", "ab", "b", "b/1", "b/2", "c", "d", "e"];
 const KINDS: [&str; 3] = ["READ", "WRITE", "READWRITE"];
 
-/// Who sends the next request: a user with the tokens of both servers.
+/// A user, with its tokens for both servers.
 #[derive(Clone)]
 struct Login {
     user: &'static str,
@@ -31,7 +31,7 @@ struct Users {
     logins: Vec<Login>,
 }
 
-/// Sends so many requests to both.
+/// Sends `requests` requests to both servers.
 pub async fn compare(pair: &mut Pair, mut rng: StdRng, requests: usize) {
     let mut generator = Generator::new(StdRng::from_rng(&mut rng));
     let passwords = USERS.map(str::to_owned);
@@ -82,7 +82,7 @@ impl Users {
         values[self.below(values.len())]
     }
 
-    /// The next requests are of this user, or of nobody.
+    /// Sends the next requests as this user, or anonymously.
     fn become_user(pair: &mut Pair, login: Option<&Login>) {
         let tokens = login.map_or([None, None], |login| login.tokens.clone());
         [pair.theirs.token, pair.ours.token] = tokens;
@@ -132,7 +132,7 @@ impl Users {
         json!({"name": role, "perm": {"permType": kind, "key": key, "range_end": range_end}})
     }
 
-    /// Mostly the root user does it.
+    /// Sends an administrative request, mostly as the root user.
     async fn administer(&mut self, pair: &mut Pair) {
         if self.below(4) == 0 {
             self.become_anybody(pair);
