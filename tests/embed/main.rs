@@ -77,7 +77,7 @@ async fn member_takes_little_disk_and_drop_deletes_it() {
 #[tokio::test]
 async fn drop_ends_all_threads() {
     let _alone = ALONE.lock().await;
-    // Those of the harness bear the names of tests, which have an underscore, or of this binary.
+    // The harness's threads are named after tests, which have an underscore, or after this binary.
     let threads = || {
         let names = fs::read_dir("/proc/self/task").unwrap();
         let names =
