@@ -55,8 +55,8 @@ fn misplaced() -> Vec<u8> {
     frame(frames::DATA, 0, 0, &[])
 }
 
-/// Requests of a megabyte each, whose rest never comes. All of them together fit into the window
-/// that a connection begins with.
+/// Incomplete requests of a megabyte each. The bytes sent for all of them fit into the initial
+/// flow-control window of a connection.
 fn requests_without_end(path: &str) -> Vec<u8> {
     let request = |number| {
         let head = [&[0][..], &(1_u32 << 20).to_be_bytes(), &[7; 500]].concat();
@@ -81,7 +81,7 @@ fn no_record(_: u32) -> Vec<u8> {
     vec![0; 1 << 14]
 }
 
-/// No flood at all, and the defaults of the others.
+/// No flood; also the defaults for the other attacks.
 pub const NONE: Attack = Attack {
     name: "none",
     at_peer_port: false,

@@ -18,10 +18,10 @@ use crate::loads::{cluster_that_ships, started_as_it_ships};
 /// How long a flood goes on once all of its connections are open, and it has reached its limit.
 const ATTACKED_FOR: Duration = Duration::from_secs(2);
 
-/// The most that a flood may add to a member. The unread responses alone ask for 5 GiB.
+/// Maximum memory growth of a member in a flood. The unread responses alone ask for 5 GiB.
 const GROWTH_BYTES_MAX: u64 = 1 << 30;
 
-/// The most that a member may keep after a flood: buffers, and pages that the allocator holds.
+/// Maximum memory that a member keeps after a flood: buffers, and pages that the allocator holds.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
 /// The members may open further connections to each other meanwhile.
 const DESCRIPTORS_LEFT: usize = 8;
@@ -107,7 +107,7 @@ async fn run_attack(
     tokio::join!(hostile, meanwhile).1
 }
 
-/// Whether a client that comes once all connections of the attack have begun can write and read.
+/// Whether a client that connects after all attack connections have begun can write and read.
 async fn is_served(newcomer: &Client, attack: Attack, begun: &AtomicUsize) -> Result<(), String> {
     let Attack { name, connections, .. } = attack;
     in_time(PATIENCE, &format!("{name} to begin"), async || {
@@ -134,7 +134,7 @@ impl Resources {
     }
 }
 
-/// Waits until the member has released what the flood made it take.
+/// Waits until the member has released the resources that the flood took.
 async fn given_back(name: &str, before: Resources, member: &Member) -> Result<(), String> {
     in_time(RELEASE_TIMEOUT, &format!("the resources of {name} to be released"), async || {
         let now = Resources::of(member);

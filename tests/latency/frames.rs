@@ -23,7 +23,7 @@ pub const SETTINGS: u8 = 4;
 pub const PING: u8 = 6;
 pub const CONTINUATION: u8 = 9;
 
-/// Flags: the block of headers is whole.
+/// Flag: the header block is complete.
 pub const END_HEADERS: u8 = 4;
 
 /// Flags: the client sends nothing more on this stream.
@@ -31,12 +31,12 @@ pub const END_STREAM: u8 = 1;
 
 const INITIAL_WINDOW_SIZE: u8 = 4;
 
-/// How HTTP/2 begins.
+/// The HTTP/2 connection preface.
 pub fn preface() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// How TLS begins. It is made once: a client that means harm spends no time on it.
+/// The TLS `ClientHello`. It is built once: an attacker would spend no time on it.
 pub fn tls_hello() -> Vec<u8> {
     static HELLO: LazyLock<Vec<u8>> = LazyLock::new(new_tls_hello);
     HELLO.clone()
@@ -80,7 +80,7 @@ pub fn call(stream: u32, path: &str) -> Vec<u8> {
     ];
     let mut block = Vec::new();
     for (name, value) in fields {
-        // A literal that enters no table.
+        // An HPACK literal without indexing.
         block.push(0);
         for text in [name, value] {
             block.push(u8::try_from(text.len()).expect("short"));
@@ -97,7 +97,7 @@ pub fn data(stream: u32, flags: u8, message: &impl Message) -> Vec<u8> {
     frame(DATA, flags, stream, &[&[0][..], &length, &message].concat())
 }
 
-/// The number of a client's stream.
+/// The stream id of a client's stream `number`.
 pub fn stream(number: u32) -> u32 {
     2 * number + 1
 }
@@ -106,7 +106,7 @@ pub fn stream(number: u32) -> u32 {
 #[derive(Clone, Copy)]
 pub struct Attack {
     pub name: &'static str,
-    /// Otherwise it goes to the client port.
+    /// Whether it targets the peer port rather than the client port.
     pub at_peer_port: bool,
     pub connections: usize,
     /// The preface of the protocol.

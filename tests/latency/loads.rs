@@ -10,20 +10,20 @@ use tokio::task::JoinSet;
 use crate::common::latency::{self, Asks, LatencyProbe};
 use crate::common::{Client, Cluster, Options, bulk, despite_stalls, silent};
 
-/// 90 MB on their way, more than a leader takes in at once.
+/// Enough for 90 MB in flight, more than a leader admits at once.
 const WRITERS: usize = 64;
 const VALUE_BYTES: usize = 1_400_000;
 /// How long the writers write.
 const WRITTEN_FOR: Duration = Duration::from_secs(5);
 
-/// What each member may open, and more silent connections than that.
+/// The descriptor limit of each member, and a number of silent connections above it.
 const DESCRIPTORS: u32 = 256;
 const SILENT: usize = 600;
 const SILENT_PEERS: usize = 300;
 const SILENT_FOR: Duration = Duration::from_secs(2);
 
-/// All of the values go through the log of each member, while that member's heartbeats must too:
-/// the writers are slowed, and not refused. Small requests are served beside them.
+/// The values go through each member's log, and its heartbeats must still get through. The writers
+/// get backpressure, not refusals, and small requests are still served.
 pub async fn large_values() {
     let mut cluster = cluster_that_ships(Options::default()).await;
     despite_stalls(async || {
@@ -44,13 +44,13 @@ pub async fn large_values() {
     .await;
 }
 
-/// Members of the binary that ships, if `SHIPPED_NODE` names it: the one under test is built for
+/// A cluster of the release binary, if `SHIPPED_NODE` names it: the one under test is built for
 /// assertions, not for speed.
 pub async fn cluster_that_ships(options: Options) -> Cluster {
     started_as_it_ships(Cluster::prepare(options).await).await
 }
 
-/// The same, for a cluster that is yet to be started.
+/// Starts a prepared cluster with the release binary, if `SHIPPED_NODE` names it.
 pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
     for id in cluster.ids() {
         if let Some(shipped) = std::env::var_os("SHIPPED_NODE") {
@@ -62,7 +62,7 @@ pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// [`large_puts`] at these members. Their load calls no election.
+/// Runs [`large_puts`] at these members, and checks that the load causes no election.
 async fn calls_no_election(ids: &[u64], cluster: &mut Cluster) -> Result<(), String> {
     let addrs = ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
     let before = cluster.settled().await;
@@ -72,7 +72,7 @@ async fn calls_no_election(ids: &[u64], cluster: &mut Cluster) -> Result<(), Str
     if after == before { Ok(()) } else { Err(format!("{after:?} followed {before:?}")) }
 }
 
-/// How many values the members at `addrs` have taken when the time is over. None may be refused.
+/// Returns how many values the members at `addrs` accept in the given time. None may be refused.
 async fn large_puts(addrs: Vec<String>) -> Result<usize, String> {
     let over = Instant::now() + WRITTEN_FOR;
     let mut writers = JoinSet::new();
@@ -101,13 +101,13 @@ async fn put_until(over: Instant, client: Client, key: String) -> Result<usize, 
     }
 }
 
-/// Those of all rounds would take gigabytes.
+/// Compacts the history: the values of all rounds would take gigabytes.
 async fn forget_old_values(addr: &str) {
     let client = Client::new(0, addr, addr);
     let status = client.status().await.expect("the status");
     let revision = status.header.expect("every answer has a header").revision;
     let compaction = pb::CompactionRequest { revision, physical: false };
-    // If it fails, that of the next round does it.
+    // If this compaction fails, the next round's covers it.
     client.timely(client.kv().compact(compaction)).await.ok();
 }
 
