@@ -12,8 +12,8 @@ use raft_node::proto::mvccpb;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// A request, in milliseconds. The store is one list of writes; where it is at fault, a request
-/// has its place in it before it was made.
+/// A planned request, with times in milliseconds. The store is one list of writes; a fault places a
+/// request in that list before its call.
 #[derive(Clone, Debug)]
 struct Plan {
     is_write: bool,
@@ -133,7 +133,7 @@ fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     let outcome = TestRunner::new(config).run(&plans(), |plans| {
         let (stale, by_revisions, by_values) = judged(&plans);
         prop_assert_eq!(stale == 0, by_revisions == Verdict::Linearizable, "{:?}", by_revisions);
-        // Values alone show less.
+        // The checker by values detects fewer violations.
         let is_violation = matches!(by_values, Verdict::Violation(_));
         prop_assert!(!is_violation || stale > 0, "{:?}", by_values);
         let count = if stale == 0 { &sound } else { &broken };

@@ -15,7 +15,7 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// A history being told: each line is an operation with its begin and end.
+/// A history under construction: each call adds an operation with its start and end.
 #[derive(Default)]
 struct Example(History);
 
@@ -63,21 +63,21 @@ impl Example {
         self.answered(span, delete(key), answer)
     }
 
-    /// Both accept it.
+    /// Asserts that both checkers accept the history.
     #[track_caller]
     fn holds(&self) {
         revisions::check(&self.0, None).expect_linearizable();
         register::check(&self.0).expect_linearizable();
     }
 
-    /// The checker by revision sees it.
+    /// Asserts that the checker by revision finds a violation.
     #[track_caller]
     fn breaks_the_order(&self) {
         let verdict = revisions::check(&self.0, None);
         assert!(matches!(verdict, Verdict::Violation(_)), "{verdict:?}");
     }
 
-    /// The checker by key sees it.
+    /// Asserts that the checker by key finds a violation.
     #[track_caller]
     fn breaks_the_register(&self) {
         let verdict = register::check(&self.0);
@@ -207,7 +207,7 @@ fn definitely_refused_write_has_no_effect() {
 
 #[test]
 fn later_responses_disambiguate_unanswered_writes() {
-    // Revision 4 is of the one or the other; the version of the key afterwards says which.
+    // Either put may have made revision 4; the key's later version decides which.
     let example = || two_writes().lost_put(31, "k", "c").lost_put(31, "other", "x");
     let written = ("k", Some(("d", 2, 5, 4)));
     let passed_by = ("k", Some(("d", 2, 5, 3)));
@@ -365,8 +365,8 @@ fn violation_names_key_and_nearby_responses() {
     assert!(!what.contains("later"), "what came after the fault is left out: {what}");
 }
 
-/// Revisions 4 to 23 were made by twenty of forty unanswered writes; each is read later, all at
-/// once. Looked at only then, there would be too many orders to try.
+/// Twenty of forty unanswered writes made revisions 4 to 23, which are all read later. If those
+/// reads were checked only at their own time, there would be too many orders to try.
 #[test]
 fn historical_reads_disambiguate_unanswered_writes() {
     let mut example = two_writes();

@@ -12,7 +12,7 @@ use crate::checkers::{
     Accounts, Answer, ClientId, Freshness, History, Request, Sender, Time, Verdict, revisions,
 };
 
-/// A history being told, with its log. Ann may read and write `k` from the beginning.
+/// A history under construction, with its log. Ann may read and write `k` from the beginning.
 struct Example {
     history: History,
     log: Vec<(i64, Command)>,
@@ -20,7 +20,7 @@ struct Example {
     revision: i64,
 }
 
-/// When something was asked for, and when it was answered.
+/// The times of a request and of its response.
 type Span = (u64, u64);
 
 fn user(name: &str) -> Sender {
@@ -193,7 +193,7 @@ fn unanswered_auth_change_applies_once_observed() {
     let mut told = example();
     let request = self::grant("ann", "r");
     told.accounts.change(&request).expect("it can be done");
-    // The second time it changes nothing, and says that it is so.
+    // The repeated request changes nothing, and reports the existing state.
     let response = AuthResponse {
         revision: told.revision,
         auth_revision: told.accounts.revision(),
