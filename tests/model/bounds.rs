@@ -9,28 +9,28 @@ use raft_node::raft::{Change, Config, Configuration, DirectoryId, Entry, NodeId,
 /// Ticks without an answer after which a leader steps down, where single ticks are not searched.
 const SILENCE_TICKS: u32 = 64;
 
-/// How the disk comes along.
+/// When writes become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskPace {
     /// Each write is durable before anything else happens.
     AtOnce,
-    /// A write is durable when that is its turn among all other events, or never.
+    /// A write becomes durable as a separate event in any order, or never.
     InItsTime,
 }
 
-/// How fine elections are searched.
+/// The granularity at which elections are searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Elections {
     /// Timers fire, and every message travels by itself.
     EachMessage,
     /// A pre-vote is asked and granted in one step; the election itself goes by messages.
     PreVoteAtOnce,
-    /// A few members agree on a leader in one step, as they do when nothing comes between. What
-    /// they say to others meanwhile is lost.
+    /// A few members elect a leader in one step, as if undisturbed. Their messages to others
+    /// meanwhile are lost.
     AtOnce,
 }
 
-/// What is allowed only so many times.
+/// The kinds of events whose number is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Budget {
     Timeouts,
@@ -54,15 +54,15 @@ pub const BUDGETS: usize = Budget::Ticks as usize + 1;
 /// A change of the membership that may be requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestedChange {
-    /// A new voter, which learns first.
+    /// Adds a voter, as a learner first.
     Add(u64),
-    /// A learner is to vote.
+    /// Promotes a learner.
     Promote(u64),
-    /// A member is to go.
+    /// Removes a member.
     Remove(u64),
     /// A new voter takes the place of the second.
     Replace(u64, u64),
-    /// A member lost its disk, and is to begin again.
+    /// Readmits a member that lost its disk.
     Rejoin(u64),
 }
 
@@ -73,7 +73,7 @@ pub const FIRST_DIRECTORY: DirectoryId = DirectoryId(1);
 pub const SECOND_DIRECTORY: DirectoryId = DirectoryId::new(1, 2);
 
 impl RequestedChange {
-    /// What is asked for.
+    /// The membership changes that this requests.
     pub fn changes(self) -> Vec<Change> {
         vec![match self {
             Self::Add(raw) => Change::Add {
@@ -93,10 +93,10 @@ impl RequestedChange {
     }
 }
 
-/// How often each may happen.
+/// The maximum number of events of each kind.
 pub type Budgets = [u8; BUDGETS];
 
-/// A step towards where the search starts.
+/// A step towards the initial state of the search.
 #[derive(Clone, Copy, Debug)]
 pub enum SetupStep {
     /// The first becomes leader by the votes of the others.
@@ -109,7 +109,7 @@ pub enum SetupStep {
     Change(u64, RequestedChange),
     /// Its disk is lost.
     LoseDisk(u64),
-    /// Everything that these two say to each other arrives, until they have no more to say.
+    /// Delivers all messages between these two, until there are no more.
     Talk(u64, u64),
     /// One message arrives.
     Deliver(u64, u64),
@@ -122,7 +122,7 @@ pub enum SetupStep {
 pub struct Rules {
     pub members: u64,
     pub initial: Configuration,
-    /// Who led term 1 before the start, and the entries that it has on its disk.
+    /// The leader of term 1 before the start, and the entries on its disk.
     pub logs: Option<(NodeId, Vec<Entry>)>,
     pub disk: DiskPace,
     pub ticks: Ticks,
@@ -131,13 +131,14 @@ pub struct Rules {
     pub keeps_stale: bool,
     /// Entries travel one by one.
     pub single_entries: bool,
-    /// How many votes besides its own a candidate gets, where they come at once.
+    /// The number of votes besides its own that a candidate gets in a one-step election.
     pub helpers: RangeInclusive<u32>,
     pub terms_max: u64,
     pub in_flight_max: usize,
     pub budgets: Budgets,
     pub opening: Vec<SetupStep>,
-    /// What may be wanted of the membership. Who is no member at first begins under none then.
+    /// The changes that may be requested. With any, a node that is not an initial member starts
+    /// without a configuration.
     pub changes: Vec<RequestedChange>,
     /// Every renaming of the members under which the initial configuration stays what it is; the
     /// first changes no name.
@@ -145,7 +146,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// `initial`, in which every number from 1 to `members` takes part or waits to.
+    /// Rules for the nodes 1 to `members`, each of which is in `initial` or waits to join.
     pub fn new(members: u64, initial: Configuration) -> Self {
         Self {
             permutations: renamings(members, &initial),

@@ -20,7 +20,7 @@ const PROGRESS: Duration = Duration::from_secs(10);
 /// Model checking of the core.
 #[derive(Debug, Parser)]
 pub enum Command {
-    /// Searches, and fails if a promise is broken or something that must be met is not.
+    /// Searches, and fails if an invariant is violated or a goal is not reached.
     Check {
         /// Only these searches, with commas between them.
         #[arg(long, value_delimiter = ',')]
@@ -35,7 +35,7 @@ pub enum Command {
         #[arg(long)]
         json: Option<PathBuf>,
     },
-    /// Looks whether every bug of the core is found.
+    /// Checks that every bug of the core is found.
     Mutants {
         /// One bug; all of them without it.
         #[arg(long)]
@@ -46,14 +46,14 @@ pub enum Command {
         /// Threads.
         #[arg(long, default_value_t = 2)]
         threads: usize,
-        /// Tells how each was found.
+        /// Prints how each was found.
         #[arg(long)]
         stories: bool,
         /// Where to write the figures.
         #[arg(long)]
         json: Option<PathBuf>,
     },
-    /// Permutation the searches and the bugs, or shows where one search starts.
+    /// Lists the searches and the bugs, or shows where one search starts.
     List {
         /// The search.
         preset: Option<String>,

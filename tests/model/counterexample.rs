@@ -12,12 +12,12 @@ use crate::server::Server;
 use crate::setup;
 use crate::system_state::{Action, SystemState};
 
-/// What happened, step by step; how it stood before the last step; and what that broke.
+/// Describes each step, the state before the last one, and the violated invariant.
 pub fn tell(rules: &Rules, example: &Counterexample) -> String {
     tell_of(rules, example, None)
 }
 
-/// The same, of a deliberate bug.
+/// Like `tell`, with a mutant enabled.
 pub fn tell_of(rules: &Rules, example: &Counterexample, mutant: Option<Mutant>) -> String {
     testpoints::set_mutant(mutant);
     let text = retrace(rules, example);
@@ -44,7 +44,7 @@ fn retrace(rules: &Rules, example: &Counterexample) -> String {
     text
 }
 
-/// Where a search starts.
+/// Describes the initial state of a search.
 pub fn tell_opening(rules: &Rules) -> String {
     match setup::play(&Interner::new(rules.clone())) {
         Ok(system) => format!("after {:?}\n{}", rules.opening, picture(&system)),

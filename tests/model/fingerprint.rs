@@ -6,7 +6,7 @@
 
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// What stands for a state, or a part of one.
+/// The hash that identifies a state, or a part of one.
 pub type Fingerprint = u128;
 
 const LANES: [(u64, u64); 2] = [
@@ -14,7 +14,7 @@ const LANES: [(u64, u64); 2] = [
     (0xa409_3822_299f_31d0, 0xd6e8_feb8_6659_fd93),
 ];
 
-/// Of `numbers`, in their order.
+/// The fingerprint of `numbers`, in their order.
 pub fn of(numbers: &[u64]) -> Fingerprint {
     let [(seed_a, by_a), (seed_b, by_b)] = LANES;
     let (mut a, mut b) = (seed_a ^ numbers.len() as u64, seed_b);
@@ -27,14 +27,14 @@ pub fn of(numbers: &[u64]) -> Fingerprint {
     u128::from(mix(a)) << 64 | u128::from(mix(b))
 }
 
-/// Spreads every bit over all.
+/// Mixes the bits, so that each affects all others.
 fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
-/// Fingerprints are as good as hashed: tables take them as they are.
+/// An identity hasher: fingerprints are already hashes.
 #[derive(Default)]
 pub struct AsIs(u64);
 

@@ -10,7 +10,7 @@ use raft_node::raft::{Configuration, EntryId, Index, NodeId, Role, Term};
 
 use crate::server::{Event, Server};
 
-/// The past, as far as it matters for what may come.
+/// The history that the invariants need (ghost state).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ghost {
     leaders: Leaders,
@@ -19,7 +19,7 @@ pub struct Ghost {
 }
 
 impl Ghost {
-    /// `servers` after the one at `at` has taken a step.
+    /// Checks and records a step of the server at `at`; `servers` is the state after it.
     pub fn observe(
         &mut self,
         servers: &[&Server],
@@ -50,7 +50,7 @@ impl Ghost {
         self.still_durable(servers, initial)?;
         let base = &server.planned.base;
         check(
-            // Before the log, one that joins has no configuration.
+            // A joining member has no configuration until it has a log.
             base.last.index == Index(0)
                 || base.config == *self.committed.configuration_at(base.last.index, initial),
             "a snapshot's membership is that of its last entry",
@@ -58,8 +58,8 @@ impl Ghost {
         )
     }
 
-    /// What is committed first is committed by a leader, on a quorum of the membership by which it
-    /// counts.
+    /// Checks that an entry is first committed by a leader, on a quorum of that leader's
+    /// configuration.
     fn commits(&mut self, servers: &[&Server], at: usize, initial: &Configuration) -> Checked {
         let Server { id, node, planned, .. } = servers[at];
         for index in planned.base.last.index.0 + 1..=node.committed().0 {
@@ -76,17 +76,19 @@ impl Ghost {
                 let before = self.committed.configuration_at(entry.id.index.prev(), initial);
                 configuration_follows(before, next)?;
             }
-            // A configuration decides on itself: it may have been left by now.
+            // A configuration entry is committed under itself, although it may have been left by
+            // now.
             let config = configuration_in(entry).unwrap_or(node.membership());
             self.committed.commit(*id, entry, || is_durable(servers, config, entry.id))?;
         }
         self.committed.contains(*id, planned.base.last)
     }
 
-    /// Nothing that was committed leaves the disks of a quorum.
+    /// Checks that committed entries stay on the disks of a quorum.
     fn still_durable(&self, servers: &[&Server], initial: &Configuration) -> Checked {
         let last = self.committed.last();
-        // What follows a joint configuration, and may have decided, needs its incoming half alone.
+        // The successor of a joint configuration, which may have committed entries, needs only its
+        // incoming half.
         let voters = &self.committed.configuration_at(last.index, initial).voters;
         let config = Configuration::of_voters(voters.iter().copied());
         let durable = last.index == Index(0) || is_durable(servers, &config, last);
@@ -95,15 +97,15 @@ impl Ghost {
         })
     }
 
-    /// What of the past can matter in a cluster whose disks all know at least `term`: no server can
-    /// come to lead an earlier one.
+    /// Encodes the history that still matters if all disks have at least `term`: no server can
+    /// become leader of an earlier term.
     pub fn encode(&self, out: &mut StateEncoder<'_>, term: Term) {
         let leaders: Vec<_> = self.leaders.since(term).collect();
         out.list_of(leaders.into_iter(), |out, (term, id)| {
             out.number(term.0);
             out.member(id);
         });
-        // One name, one history: the last entry stands for all of it.
+        // Equal entry ids imply equal logs, so the last entry represents the whole log.
         out.number(self.committed.entries().len() as u64);
         out.entry_id(self.committed.last());
         out.bag_of(self.requests.refused.iter(), |out, id| out.request(*id));

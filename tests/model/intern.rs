@@ -19,7 +19,7 @@ use crate::sync::MutexExt;
 
 const SHARDS: usize = 64;
 
-/// So many remembered reactions per shard; then all of them are forgotten.
+/// Maximum number of cached reactions per shard; beyond it the shard's cache is cleared.
 const REMEMBERED_MAX: usize = 100_000;
 
 /// A table that two threads share.
@@ -51,7 +51,7 @@ pub struct Packet {
     pub fingerprints: Vec<Fingerprint>,
 }
 
-/// What a server did with an input.
+/// A server's reaction to an input.
 pub struct Done {
     pub part: Arc<Interned>,
     pub sent: Vec<Arc<Packet>>,
@@ -183,7 +183,7 @@ thread_local! {
     static SAID: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Runs the core, whose assertions are properties: what a panic says is kept, not printed.
+/// Runs the core, whose assertions are properties: a panic's message is captured, not printed.
 fn quietly<T>(work: impl FnOnce() -> Checked<T>) -> Checked<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

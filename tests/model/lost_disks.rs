@@ -71,8 +71,8 @@ pub fn lost_disk_of_five() -> Preset {
     }
 }
 
-/// The third led term 1 and heard nothing since: it counts by the first three members. The others
-/// have put the fourth in its place, and the second has lost the disk that confirmed that.
+/// Member 3 led term 1 and has heard nothing since, so it still uses the initial configuration. The
+/// others have replaced it with member 4, and member 2 has lost the disk that confirmed that.
 pub fn lost_disk_and_old_members() -> Preset {
     Preset {
         name: "lost-disk-and-old-members",

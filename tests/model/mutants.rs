@@ -67,8 +67,8 @@ pub fn all() -> impl Iterator<Item = Mutant> {
     WHERE.iter().map(|(mutant, _)| *mutant)
 }
 
-/// The first search that finds `mutant`, each within `states`. None: it lives, or is not of the
-/// core.
+/// The first search that finds `mutant`, each within `states`. `None` if it survives, or is not a
+/// mutant of the core.
 pub fn kill(mutant: Mutant, states: usize, threads: usize) -> Option<Kill> {
     let (_, searches) = WHERE.iter().find(|(one, _)| *one == mutant)?;
     searches.iter().find_map(|name| {

@@ -33,13 +33,13 @@ pub enum Goal {
     SnapshotInstalled,
     /// The member that was to take over leads.
     TransferCompleted,
-    /// A leader steps down, and nobody has made it.
+    /// A leader steps down on its own.
     SteppedDown,
     /// A membership is committed.
     ConfigurationCommitted,
-    /// One that needs both majorities is committed.
+    /// A joint configuration is committed.
     JointCommitted,
-    /// A member that was none at first votes for another.
+    /// A member that joined later votes for another.
     NewcomerVotes,
     /// A member that lost its disk votes again.
     RejoinedVotes,
@@ -47,7 +47,7 @@ pub enum Goal {
     RemovedLeaderFollowed,
 }
 
-/// Those met.
+/// The goals that were reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Goals(BTreeSet<Goal>);
 
@@ -60,7 +60,7 @@ impl Goals {
         self.0.extend(more.0);
     }
 
-    /// Looks at one step.
+    /// Records the goals that one step reaches.
     pub fn note(&mut self, before: &SystemState, after: &SystemState, events: &Events) {
         for (at, event) in events {
             self.note_event(before, after, *at, event);

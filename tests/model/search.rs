@@ -24,24 +24,24 @@ use crate::system_state::{Action, SystemState};
 /// States that a thread takes at a time.
 const CHUNK: usize = 128;
 
-/// How far to go.
+/// The limits of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub states: usize,
     pub threads: usize,
     pub mutant: Option<Mutant>,
-    /// Tells how it goes every so often.
+    /// The interval of progress reports.
     pub progress: Option<Duration>,
 }
 
-/// What was seen.
+/// The result of a search.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     pub states: usize,
     pub transitions: usize,
-    /// Length of the longest way looked at.
+    /// The length of the longest path explored.
     pub depth: usize,
-    /// There was nothing left to look at.
+    /// The whole state space was explored.
     pub exhausted: bool,
     pub seconds: f64,
     pub goals: Goals,
@@ -49,14 +49,14 @@ pub struct Found {
     pub violation: Option<Counterexample>,
 }
 
-/// A way to a state that breaks an invariant.
+/// A path to a state that violates an invariant.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub violation: Violation,
     pub actions: Vec<Action>,
 }
 
-/// The way to a state, back from it.
+/// The path to a state, linked backwards.
 struct Trail {
     action: Action,
     before: Option<Arc<Trail>>,
@@ -151,7 +151,7 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// One step further, everywhere.
+    /// Expands all states of one level.
     fn level(&self, edge: Vec<Edge>) -> Vec<Share> {
         let mut edge = edge.into_iter();
         let chunks: Vec<Vec<Edge>> =

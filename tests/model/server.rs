@@ -23,26 +23,26 @@ pub struct Server {
     pub id: NodeId,
     pub node: RaftNode,
     pub durable: Durable,
-    /// What the disk will hold once all writes under way are done: the log in memory, whole.
+    /// The disk's content once all pending writes are done, which equals the log in memory.
     pub planned: Durable,
     pub writes: VecDeque<Persist>,
     /// The latest request that came in here.
     pub sequence: u64,
     /// Its data directory.
     pub directory: DirectoryId,
-    /// What a lost directory held. Quorums count on it until the member votes again.
+    /// The content of a lost directory. Quorums count on it until the member votes again.
     pub lost: Option<Durable>,
     /// Its disk is lost, and the cluster has not taken it back yet.
     pub down: bool,
-    /// In which term it began again.
+    /// The term in which it rejoined.
     pub rejoined_in: Option<Term>,
-    /// Its leader was heard since the way to it broke.
+    /// It has heard its leader since the connection to it broke.
     pub hears: bool,
-    /// The way to its leader broke, and it was not heard since.
+    /// The connection to its leader broke, and it has not heard the leader since.
     pub cut_off: bool,
 }
 
-/// What can happen to one server.
+/// An input to one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     Message(Message),
@@ -56,17 +56,17 @@ pub enum Input {
     Read,
     /// The oldest write is durable.
     DiskDone,
-    /// Power fails and comes back: so many writes reached the disk.
+    /// A power failure and restart; this many pending writes reached the disk.
     Crash(usize),
     LinkLost(NodeId),
     Transfer(NodeId),
     /// A change of the membership is requested.
     Change(RequestedChange),
-    /// Everything applied goes into a snapshot, and the log forgets it.
+    /// Snapshots all applied entries, and removes them from the log.
     Compact,
     /// The disk is lost, and the process with it.
     LoseDisk,
-    /// It begins again with an empty disk, in this term.
+    /// It rejoins with an empty disk, in this term.
     Rejoin(Term),
     SnapshotSent {
         to: NodeId,
@@ -75,7 +75,7 @@ pub enum Input {
     },
 }
 
-/// What the system sees of a reaction.
+/// The externally visible effects of a reaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Proposed,
@@ -88,7 +88,7 @@ pub enum Event {
     Crashed,
 }
 
-/// The server afterwards, and what came out.
+/// The server after an input, and its outputs.
 pub struct Reaction {
     pub server: Server,
     pub sent: Vec<Message>,
@@ -171,7 +171,7 @@ impl Server {
     }
 }
 
-/// Lets `input` happen. None: it cannot happen here.
+/// Applies `input`. `None` if it is impossible in this state.
 pub fn react(before: &Server, input: &Input, rules: &Rules) -> Checked<Option<Reaction>> {
     let mut reaction = Reaction { server: before.clone(), sent: Vec::new(), events: Vec::new() };
     if before.down != matches!(input, Input::Rejoin(_)) {
@@ -197,7 +197,7 @@ impl Reaction {
             Input::Timeout if node.role() == Role::Leader => return false,
             Input::Timeout => node.campaign(),
             Input::Tick => {
-                // How long a follower is content with what it heard is the core's to know.
+                // Only the core knows how long a follower trusts its last contact with the leader.
                 server.hears = false;
                 server.node.tick();
             }
@@ -206,7 +206,7 @@ impl Reaction {
             // A member that votes alone always hears a quorum.
             Input::Silence if votes_alone(node) => return false,
             Input::Silence => {
-                // What it says meanwhile reaches nobody.
+                // Its messages meanwhile are lost.
                 while node.role() == Role::Leader {
                     node.tick();
                     node.ready();
@@ -234,7 +234,7 @@ impl Reaction {
                 server.node.peer_lost(*peer);
             }
             Input::Transfer(to) => {
-                // Whether it is possible is the core's to judge.
+                // The core decides whether the transfer is possible.
                 let _ = node.transfer_leadership(Some(*to));
             }
             Input::Change(change) => {
@@ -277,7 +277,7 @@ impl Reaction {
         true
     }
 
-    /// Does what the core wants done, until it wants no more.
+    /// Performs the core's requests, until there are no more.
     fn settle(&mut self, rules: &Rules) -> Checked<()> {
         let Self { server, sent, events } = self;
         loop {
@@ -311,7 +311,7 @@ impl Reaction {
                 steps::of_a_grant(server)?;
                 events.push(Event::Granted(grant));
             }
-            // Of a change that is refused nobody hears but its operator.
+            // Only the operator learns of a refused change.
             let requests =
                 refused.into_iter().filter(|(_, why)| !matches!(why, Refusal::Change(_)));
             events.extend(requests.map(|(id, _)| Event::Refused(id)));
@@ -336,8 +336,7 @@ impl Reaction {
 }
 
 impl Server {
-    /// Time passes, in which every member answers but `lost`. What is said meanwhile changes
-    /// nothing.
+    /// Advances time while every member but `lost` responds. The messages meanwhile change nothing.
     fn hear_all_but(&mut self, lost: u64, rules: &Rules) {
         let others = rules.ids().filter(|id| *id != self.id && id.get() != lost);
         let others: Vec<NodeId> = others.collect();
@@ -372,7 +371,7 @@ impl Server {
 
     fn compact(&mut self) -> bool {
         let applied = self.node.applied_index();
-        // While an older batch is under way, what it writes could reach behind the snapshot.
+        // An older batch that is still pending could write entries before the snapshot.
         if !self.writes.is_empty() || applied <= self.durable.base.last.index {
             return false;
         }
@@ -385,7 +384,7 @@ impl Server {
         true
     }
 
-    /// The newest snapshot, on its way with its content.
+    /// A message that carries the newest snapshot and its content.
     fn snapshot_for(&self, to: NodeId) -> Option<Message> {
         let meta = self.durable.base.clone();
         let body = Body::InstallSnapshot { meta: Box::new(meta) };

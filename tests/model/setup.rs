@@ -10,7 +10,7 @@ use crate::intern::Interner;
 use crate::server::Input;
 use crate::system_state::{Step, SystemState};
 
-/// A conversation that takes longer is none that ends.
+/// An exchange with more messages than this is taken to be endless.
 const MESSAGES_MAX: usize = 200;
 
 /// The state at the start of the search.
@@ -52,7 +52,7 @@ impl Step<'_> {
         }
     }
 
-    /// False: there was nothing to say.
+    /// Exchanges messages between two members; false if there were none.
     fn talk(&mut self, one: u64, other: u64) -> Checked<bool> {
         for count in 0..MESSAGES_MAX {
             for at in [one, other] {
@@ -66,7 +66,7 @@ impl Step<'_> {
         Ok(false)
     }
 
-    /// The oldest message on that way.
+    /// Delivers the oldest message from `from` to `to`.
     fn deliver_one(&mut self, from: u64, to: u64) -> Checked<bool> {
         let is_it = |packet: &Arc<crate::intern::Packet>| {
             packet.message.from.get() == from && packet.message.to.get() == to

@@ -17,19 +17,19 @@ pub struct Preset {
     pub name: &'static str,
     pub what: &'static str,
     pub rules: Rules,
-    /// Enough states to meet all that must be met, in a plain `cargo test`.
+    /// Enough states to reach all goals, in a plain `cargo test`.
     pub states: usize,
     pub goals: &'static [Goal],
     pub marks: &'static [Mark],
 }
 
 impl Preset {
-    /// What must be met.
+    /// The number of goals and marks that the search must reach.
     pub fn wanted(&self) -> usize {
         self.goals.len() + self.marks.len()
     }
 
-    /// What of that `found` did not meet, by name.
+    /// The names of the goals and marks that `found` did not reach.
     pub fn missed(&self, found: &Found) -> Vec<String> {
         let goals = self.goals.iter().filter(|goal| !found.goals.has(**goal));
         let marks = self.marks.iter().filter(|mark| !found.marks.contains_key(*mark));
@@ -476,7 +476,8 @@ fn late_snapshots() -> Preset {
                 SetupStep::Elect(1, &[2]),
                 SetupStep::Talk(1, 2),
                 SetupStep::Talk(1, 3),
-                // Both are on their way to both; the first is committed, and forgotten.
+                // Both entries are in flight to both followers; the first is committed and
+                // compacted.
                 SetupStep::Propose(1),
                 SetupStep::Propose(1),
                 SetupStep::Deliver(1, 2),

@@ -9,7 +9,7 @@ use raft_node::raft::{Body, Entry, Message, Payload, Role};
 
 use crate::server::{Input, Reaction, Server};
 
-/// What a message reveals is on its sender's disk.
+/// Checks that the state which a message reveals is durable at its sender.
 pub fn of_a_message(durable: &Durable, message: &Message) -> Checked {
     revealed_is_durable(&durable.hard_state, durable.last(), message)
 }
@@ -26,7 +26,7 @@ pub fn of_an_apply(server: &Server, entry: &Entry) -> Checked {
     })
 }
 
-/// A leader knows what is committed before it allows a read.
+/// Checks that a leader knows the commit index before it allows a read.
 pub fn of_a_grant(server: &Server) -> Checked {
     let node = &server.node;
     let own_term =
@@ -51,7 +51,7 @@ pub fn of_a_step(before: &Server, input: &Input, after: &Reaction) -> Checked {
     Ok(())
 }
 
-/// Nothing goes back: on disk ever, in memory until a crash.
+/// Checks that no state regresses: on disk never, in memory only by a crash.
 fn monotone(before: &Server, input: &Input, after: &Server) -> Checked {
     if matches!(input, Input::LoseDisk) {
         return Ok(());
@@ -63,7 +63,7 @@ fn monotone(before: &Server, input: &Input, after: &Server) -> Checked {
     Watermarks::of(&before.node).advance(&after.node)
 }
 
-/// The log in memory is the one that the writes under way make, membership included.
+/// Checks that the log in memory equals the result of the pending writes, membership included.
 fn log_in_memory(server: &Server) -> Checked {
     let Server { node, planned, .. } = server;
     let same = node.last_index() == planned.last().index
@@ -103,8 +103,8 @@ fn leader(before: &Server, input: &Input, after: &Reaction) -> Checked {
     })
 }
 
-/// A member that may be needed as leader campaigns when its timer ends: every voter of what is
-/// committed, though a change that is not may leave it out (thesis §4.2.2).
+/// A member that may be needed as leader campaigns when its timer fires: every voter of the
+/// committed configuration, even if an uncommitted change removes it (thesis §4.2.2).
 fn campaigns(before: &Server, after: &Reaction) -> Checked {
     let (old, new) = (&before.node, &after.server.node);
     let needed = old.membership_at(old.committed()).is_voter(before.id);
@@ -140,7 +140,8 @@ fn vote_given(before: &Server, message: &Message, after: &Reaction) -> Checked {
     check(!due || given, "votes are not withheld", || format!("{message:?} to {:?}", old.status()))
 }
 
-/// What the term of a message commands (§5.1), and who may be helped to lead (thesis §4.2.3, §9.6).
+/// Checks the handling of a message's term (§5.1), and which candidates may be supported (thesis
+/// §4.2.3, §9.6).
 fn message_obeyed(before: &Server, message: &Message, after: &Reaction) -> Checked {
     let (old, new) = (&before.node, &after.server.node);
     let told = || format!("{message:?} to {:?}", old.status());

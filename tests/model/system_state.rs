@@ -20,13 +20,13 @@ use crate::server::{Event, Input, Server};
 #[derive(Clone)]
 pub struct SystemState {
     pub servers: Vec<Arc<Interned>>,
-    /// In flight, in no order that means anything.
+    /// The messages in flight; their order has no meaning.
     pub net: Vec<Arc<Packet>>,
     pub ghost: Arc<Ghost>,
     spent: Budgets,
 }
 
-/// Something that happens. Servers and messages go by their place in the system.
+/// A transition. Servers and messages are identified by their index in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Deliver(u8),
@@ -44,7 +44,7 @@ pub enum Action {
     Propose(u8),
     Read(u8),
     DiskDone(u8),
-    /// So many of its writes reached the disk.
+    /// A crash, with the number of pending writes that reached the disk.
     Crash(u8, u8),
     LinkLost(u8, u8),
     Transfer(u8, u8),
@@ -52,11 +52,11 @@ pub enum Action {
     /// One of the changes of the rules.
     Change(u8, u8),
     LoseDisk(u8),
-    /// The first begins again, as the second tells it.
+    /// The first rejoins, as instructed by the second.
     Rejoin(u8, u8),
 }
 
-/// What happened, for those who look for something: to whom, and what.
+/// The events of a step, each with its server's index, for the reachability goals.
 pub type Events = Vec<(usize, Event)>;
 
 impl SystemState {
@@ -123,8 +123,8 @@ impl SystemState {
         actions
     }
 
-    /// Whether `at` takes the sender of `packet` for the member that it says it is. Nobody has met
-    /// any member's first directory, so only the configuration can tell.
+    /// Whether `at` accepts the sender of `packet` as the member that it claims to be. No member
+    /// has recorded another's first directory, so only the configuration decides.
     fn listens(&self, at: usize, packet: &Packet) -> bool {
         let named = &self.server(at).node.membership().directories;
         is_current(named, None, packet.message.from, Some(packet.directory))
@@ -209,8 +209,8 @@ impl SystemState {
         Ok(fits.then_some((system, events)))
     }
 
-    /// Forgets messages that can have no effect any more: answers of a term that their receiver's
-    /// disk is past.
+    /// Drops messages that can no longer have an effect: responses from a term older than the one
+    /// on their receiver's disk.
     fn sweep(&mut self) {
         let servers = &self.servers;
         self.net.retain(|packet| {
@@ -299,13 +299,13 @@ impl Step<'_> {
         }
     }
 
-    /// The same, at the cost of what there is only so much of.
+    /// Feeds an input that uses up one unit of `budget`.
     fn paid(&mut self, budget: Budget, at: u8, input: &Input) -> Checked<bool> {
         self.system.spent[budget as usize] += 1;
         self.feed_and_send(at, input)
     }
 
-    /// False: nothing came of it.
+    /// Feeds `input` and sends the resulting messages; false if it had no effect.
     pub fn feed_and_send(&mut self, at: u8, input: &Input) -> Checked<bool> {
         let before = self.system.servers[usize::from(at)].clone();
         let Some(sent) = self.feed(usize::from(at), input)? else { return Ok(false) };
@@ -315,7 +315,7 @@ impl Step<'_> {
         Ok(matters)
     }
 
-    /// False: nothing came of it.
+    /// Delivers `packet`; false if it had no effect.
     pub fn deliver(&mut self, packet: &Packet) -> Checked<bool> {
         let to = packet.message.to.get() - 1;
         if !self.system.listens(to as usize, packet) {
@@ -334,8 +334,8 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Lets `input` happen to the server at `at`, and looks whether every promise holds. What it
-    /// sends comes back. None: it cannot happen.
+    /// Applies `input` to the server at `at`, checks the invariants, and returns the messages that
+    /// it sends. `None` if the input is impossible.
     fn feed(&mut self, at: usize, input: &Input) -> Checked<Option<Vec<Arc<Packet>>>> {
         let Some(done) = self.interner.react(&self.system.servers[at], input)? else {
             return Ok(None);
@@ -363,8 +363,8 @@ impl Step<'_> {
         Ok(Some(done.sent.clone()))
     }
 
-    /// Members agree: the timers of all have run out, those of the set `with` give `at` their
-    /// pre-votes, and if that is not all, their votes. What else is said of it is lost.
+    /// An election in one step: all timers have expired, and the set `with` gives `at` its
+    /// pre-votes and, unless `pre_vote_only`, its votes. All other messages of it are lost.
     pub fn elect(&mut self, at: usize, with: u8, pre_vote_only: bool) -> Checked<bool> {
         let concerned = with | 1 << at;
         for one in (0..self.system.servers.len()).filter(|one| concerned & 1 << one != 0) {
@@ -375,11 +375,11 @@ impl Step<'_> {
                 Some(leader) => Input::LinkLost(leader),
                 None => continue,
             };
-            // Of what it says to that, nothing arrives.
+            // Its reply is lost.
             self.feed(one, &input)?;
         }
         let wanted = if pre_vote_only { Role::Candidate } else { Role::Leader };
-        // A member that is a term behind learns of that the first time.
+        // A member that is a term behind only learns the term in the first attempt.
         for _ in 0..2 {
             self.campaign(at, concerned, pre_vote_only)?;
             if self.system.server(at).node.role() == wanted {
@@ -412,7 +412,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// All writes under way become durable. What they allow to be sent comes back.
+    /// Makes all pending writes durable, and returns the messages that this releases.
     pub fn flush(&mut self, at: usize) -> Checked<Vec<Arc<Packet>>> {
         let mut said = Vec::new();
         while let Some(sent) = self.feed(at, &Input::DiskDone)? {
