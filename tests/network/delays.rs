@@ -9,9 +9,9 @@ use crate::common::latency::{self, Asks, LatencyProbe};
 use crate::common::{Client, Cluster, Load, Options, despite_stalls, http, within};
 use crate::namespaces::Namespaces;
 
-/// A packet to another continent takes that long.
+/// The one-way delay to another continent.
 const CONTINENT: Duration = Duration::from_millis(40);
-/// A packet across an ocean, and from there on.
+/// The one-way delay across an ocean and beyond.
 const OCEAN: Duration = Duration::from_millis(100);
 
 /// How long the one member is far away.
@@ -46,8 +46,8 @@ async fn others_are_served() -> Result<(), String> {
     cluster.with_logs(latency::all_served(clients, "a member on slow links").await)
 }
 
-/// Writes and reads at every member; a member that starts again and one that joins get ready; the
-/// log and the metrics tell how slow it is.
+/// With `delay`, every member serves writes and reads, a restarted and a joining member become
+/// ready, and the log and the metrics report the latency.
 async fn serves_with(delay: Duration) {
     let namespaces = Namespaces::new(4);
     let mut cluster = Cluster::start(namespaces.options(Options::default())).await;

@@ -11,21 +11,20 @@ use crate::common::{Client, Load, despite_stalls};
 use crate::namespaces::Namespaces;
 use crate::wire::Cut;
 
-/// Longer than the 3 s after which a silent connection counts as dead, and than a lease lives that
-/// is not kept alive.
+/// Longer than the 3 s after which a silent connection counts as dead, and than the TTL of a lease.
 const HOW_LONG: Duration = Duration::from_secs(5);
 /// The time to live of a lease.
 const TTL_S: i64 = 3;
 /// Clients keep a lease alive three times in that time.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Members that dial the leader are told that nothing listens there.
+/// Connections to the leader are refused.
 pub async fn rejected() {
     let name = "a leader that rejects connections";
     despite_stalls(async || followers_serve(name, Cut::Rejected).await).await;
 }
 
-/// What is dialled to the leader gets lost, and nobody is told.
+/// Connections to the leader are silently dropped.
 pub async fn silent() {
     let name = "a leader that cannot be dialled";
     despite_stalls(async || followers_serve(name, Cut::Dialled).await).await;
@@ -80,7 +79,7 @@ async fn keep_alive(client: Client, id: i64) {
     }
 }
 
-/// What is left of a lease, in seconds; -1 if it has ended.
+/// The remaining TTL of a lease, in seconds; -1 if it has expired.
 async fn ttl_left(client: &Client, id: i64) -> i64 {
     let request = pb::LeaseTimeToLiveRequest { id, keys: false };
     let mut leases = LeaseClient::new(client.channel());

@@ -50,7 +50,7 @@ const INSIDE: &str = "NETWORK_INSIDE";
 /// Moves a process into new namespaces: as root, and as another user where that is permitted.
 const UNSHARE: [&[&str]; 2] = [&["--net", "--"], &["--user", "--map-root-user", "--net", "--"]];
 
-/// Fails where a member's networks cannot be made.
+/// A script that fails where a member's networks cannot be created.
 const TRIAL: &str = "ip link set lo up && ip link add v0 type veth peer name v1 \
     && ip link add v2 type vxlan id 1 remote 127.0.0.1 dstport 4789 \
     && unshare --net nsenter --net=/proc/self/ns/net true";
@@ -75,7 +75,7 @@ fn main() {
     libtest_mimic::run(&arguments, trials.into()).exit();
 }
 
-/// How `unshare` is called here, or what it says where no way works.
+/// The `unshare` arguments that work here, or its error if none do.
 fn way_in() -> Result<&'static [&'static str], String> {
     let mut why = String::new();
     for words in UNSHARE {
@@ -89,7 +89,7 @@ fn way_in() -> Result<&'static [&'static str], String> {
     Err(why)
 }
 
-/// Runs this very program in a new namespace; gives its exit code.
+/// Runs this program again in a new namespace, and returns its exit code.
 fn again(unshare: &[&str]) -> i32 {
     let own = std::env::current_exe().expect("a program has a path");
     let mut command = Command::new("unshare");

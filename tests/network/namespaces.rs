@@ -13,20 +13,20 @@ use crate::common::member::Site;
 use crate::common::{Cluster, Options};
 use crate::wire::{Port, Wire};
 
-/// The port on which members reach each other: what goes there was dialled by its sender.
+/// The peer port: packets to it belong to connections that their sender dialled.
 pub const PEER_PORT: u16 = 2380;
 const CLIENT_PORT: u16 = 2379;
 
-/// Packets are large where no network is under them: fewer of them cost less.
+/// A large MTU, since there is no physical network: fewer packets cost less.
 const LINK_MTU: &str = "33000";
 const PEERS_MTU: &str = "32000";
 
-/// Namespaces for so many members, the network between them, and this process beside them.
+/// The members' namespaces, the network between them, and this process's links to them.
 pub struct Namespaces {
-    /// What lies between the members.
+    /// The network between the members.
     pub wire: Wire,
     sites: Vec<Site>,
-    // Last: the processes that hold the namespaces.
+    // The processes that hold the namespaces; dropped last.
     _holders: Vec<Process>,
 }
 
@@ -60,13 +60,13 @@ impl Namespaces {
         Options { sites: self.sites.clone(), ..options }
     }
 
-    /// A cluster of three with the product's own timing.
+    /// A cluster of three with the default timing.
     pub async fn cluster(&self) -> Cluster {
         Cluster::start(self.options(Options::default())).await
     }
 }
 
-/// A new namespace begins without it.
+/// Brings the loopback interface up: it is down in a new namespace.
 pub fn raise_loopback() {
     ip(None, &["link", "set", "dev", "lo", "up"]);
 }
@@ -136,7 +136,7 @@ fn hold() -> Process {
     holder
 }
 
-/// `ip` with these words, in that namespace.
+/// Runs `ip` with `words` in `namespace`.
 fn ip(namespace: Option<&PathBuf>, words: &[&str]) {
     let mut command = match namespace {
         None => Command::new("ip"),

@@ -17,7 +17,7 @@ use crate::namespaces::Namespaces;
 use crate::wire::{Cut, Way};
 
 const SECONDS_SHORT: u64 = 20;
-/// From here on the clients take it slowly: their history must be judged.
+/// In runs at least this long the clients slow down, so that their history can still be checked.
 const SECONDS_LONG: u64 = 60;
 const FIRST_MEMBERS: u64 = 3;
 /// Machines that may join, one after the other: an id is used once.
@@ -64,7 +64,7 @@ struct Nemesis {
     cluster: Cluster,
     began: Instant,
     heals: Vec<(Instant, Heal)>,
-    /// Whose process is down or frozen.
+    /// The member whose process is down or frozen.
     down: Option<u64>,
     joiner: Joiner,
     faults: u32,
@@ -76,7 +76,7 @@ enum Heal {
     Thaw(u64),
     /// A process that was asked to stop is waited for, and starts again.
     Return(u64),
-    /// A link that flaps is cut again, so many times more.
+    /// Cuts a flapping link again, with the number of remaining cuts.
     Flap(u64, u32),
 }
 
@@ -236,7 +236,7 @@ impl Nemesis {
         };
     }
 
-    /// Nobody ends who was not asked to.
+    /// Asserts that no process exited without being stopped.
     fn nobody_ended(&mut self) {
         let leaving = match &self.joiner {
             Joiner::Leaving { id, .. } => Some(*id),
@@ -249,7 +249,7 @@ impl Nemesis {
         }
     }
 
-    /// Everything is well again, and all changes of the membership are finished.
+    /// Heals all faults, and finishes all membership changes.
     async fn end(mut self) -> (Cluster, Namespaces) {
         while let Some((at, _)) = self.heals.iter().max_by_key(|(at, _)| *at) {
             tokio::time::sleep(at.saturating_duration_since(Instant::now())).await;
@@ -282,7 +282,7 @@ async fn remove(clients: Vec<Client>, id: u64) {
         let client = client.with_deadline(Duration::from_secs(2));
         let request = pb::MemberRemoveRequest { id };
         match client.timely(client.members().member_remove(request)).await {
-            // An earlier try may have had its effect.
+            // An earlier attempt may have succeeded.
             Err(status) if status.code() != tonic::Code::NotFound => {
                 tokio::time::sleep(STEP).await;
             }

@@ -13,7 +13,7 @@ const SYN: u8 = 2;
 const RST: u8 = 4;
 const ACK: u8 = 16;
 
-/// An IPv4 packet in its envelopes.
+/// An IPv4 packet with its VXLAN and Ethernet headers.
 pub struct Packet<'a> {
     bytes: &'a mut [u8],
     /// Where TCP begins, if it is TCP.
@@ -21,7 +21,7 @@ pub struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// The packet in a datagram of the tunnel; nothing where it is none that this network carries.
+    /// Parses a datagram of the tunnel; `None` if this network does not carry such packets.
     pub fn parse(bytes: &'a mut [u8]) -> Option<Self> {
         if bytes.len() < IP + IP_BYTES || bytes[IP - 2..IP] != [8, 0] {
             return None;
@@ -46,15 +46,14 @@ impl<'a> Packet<'a> {
         self.tcp.is_some_and(|tcp| self.bytes[tcp + 2..tcp + 4] == port.to_be_bytes())
     }
 
-    /// Fills in TCP's checksum, which the sender left to hardware that is not there.
+    /// Fills in the TCP checksum, which the sender left to checksum offloading.
     pub fn sum_up(&mut self) {
         if let Some(tcp) = self.tcp {
             sum_up_tcp(self.bytes, tcp);
         }
     }
 
-    /// The datagram by which the receiver of this packet would say that no such connection is
-    /// open, unless it is itself such an answer.
+    /// The TCP reset with which the receiver would refuse this packet, unless it is a reset itself.
     pub fn reset(&self) -> Option<Vec<u8>> {
         let tcp = self.tcp?;
         let old = &self.bytes[tcp..];

@@ -7,7 +7,7 @@ use crate::common::{Load, eventually};
 use crate::namespaces::Namespaces;
 use crate::wire::{Cut, Way};
 
-/// A write takes one round trip, so as long as two delays at least; and a cut is one.
+/// A write takes a round trip, so at least two delays; and a cut link really blocks.
 pub async fn as_told() {
     let namespaces = Namespaces::new(3);
     let options = namespaces.options(crate::common::Options::default().patient());

@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 use crate::namespaces::PEER_PORT;
 use crate::packet::Packet;
 
-/// What one direction between two members does to packets.
+/// The faults of one direction between two members.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Way {
-    /// How long each takes.
+    /// The delay of each packet.
     pub delay: Duration,
-    /// How many of a thousand are lost.
+    /// The loss rate, per thousand packets.
     pub lost_of_1000: u32,
-    /// Which do not pass.
+    /// The packets that are blocked.
     pub cut: Cut,
 }
 
@@ -33,11 +33,12 @@ pub enum Cut {
     /// All pass.
     #[default]
     Nothing,
-    /// None passes, and nobody is told.
+    /// All packets are silently dropped.
     All,
-    /// None to the receiver's peer port passes: whatever the sender dialled. Nobody is told.
+    /// Packets to the receiver's peer port, so of connections that the sender dialled, are silently
+    /// dropped.
     Dialled,
-    /// The same, and the sender is told with a reset.
+    /// Like `Dialled`, but the sender gets a reset.
     Rejected,
 }
 
@@ -74,7 +75,7 @@ struct State {
     count: u64,
 }
 
-/// A packet that is due some time. The earliest is the greatest.
+/// A delayed packet, ordered so that the earliest is the greatest.
 #[derive(PartialEq, Eq)]
 struct InProgress {
     due: Instant,
@@ -95,9 +96,9 @@ impl PartialOrd for InProgress {
     }
 }
 
-/// What bursts of packets need, or the kernel loses some.
+/// The socket buffer size; with less, the kernel drops packets in bursts.
 const BUFFER_BYTES: usize = 32 << 20;
-/// How soon the threads notice that it is over.
+/// How often the threads check for shutdown.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Wire {
@@ -124,20 +125,20 @@ impl Wire {
         Self { shared, members: members.iter().map(|member| member.id).collect(), threads }
     }
 
-    /// What `from` sends to `to` goes this way from now on.
+    /// Applies `way` to packets from `from` to `to`.
     pub fn set(&self, from: u64, to: u64, way: Way) {
         let key = (from as u8, to as u8);
         self.shared.state.lock().expect("no thread panics").ways.insert(key, way);
     }
 
-    /// Everything between every two members goes this way from now on.
+    /// Applies `way` to all packets.
     pub fn set_all(&self, way: Way) {
         for (from, to) in self.pairs() {
             self.set(from, to, way);
         }
     }
 
-    /// Changes what is on the way to `to`, from all others.
+    /// Changes the directions from all other members to `to`.
     pub fn change_to(&self, to: u64, change: impl Fn(&mut Way)) {
         for (from, _) in self.pairs().filter(|(_, other)| *other == to) {
             let mut state = self.shared.state.lock().expect("no thread panics");
@@ -145,7 +146,7 @@ impl Wire {
         }
     }
 
-    /// Changes what is on the way from `from`, to all others.
+    /// Changes the directions from `from` to all other members.
     pub fn change_from(&self, from: u64, change: impl Fn(&mut Way)) {
         for (_, to) in self.pairs().filter(|(other, _)| *other == from) {
             let mut state = self.shared.state.lock().expect("no thread panics");
@@ -158,7 +159,7 @@ impl Wire {
         self.set_all(Way { delay, ..Way::default() });
     }
 
-    /// As at first.
+    /// Removes all faults.
     pub fn heal(&self) {
         self.set_all(Way::default());
     }
@@ -256,7 +257,7 @@ impl Shared {
 
     fn send(&self, to: u8, datagram: &[u8]) {
         if let Some(address) = self.addresses.get(&to) {
-            // What cannot be sent is lost, as packets may be.
+            // A packet that cannot be sent counts as lost.
             self.socket.send_to(datagram, address).ok();
         }
     }
