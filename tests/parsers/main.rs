@@ -30,7 +30,7 @@ static LIMITED: LazyLock<()> = LazyLock::new(|| {
     setrlimit(Resource::As, limit).expect("a limit may always be lowered");
 });
 
-/// One way in which bytes change.
+/// A mutation of the input.
 #[derive(Clone, Debug)]
 enum Change {
     Flip {
@@ -45,7 +45,7 @@ enum Change {
         at: usize,
         bytes: Vec<u8>,
     },
-    /// A piece of it comes again somewhere else.
+    /// Copies a piece of the input to another position.
     Splice {
         from: usize,
         to: usize,
@@ -71,7 +71,7 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// Applies changes; where they point is taken modulo the length.
+/// Applies the mutations; their positions are taken modulo the length.
 fn changed(valid: &[u8], changes: &[Change]) -> Vec<u8> {
     let mut bytes = valid.to_vec();
     for change in changes {
@@ -119,7 +119,7 @@ fn throw(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// What was found is the beginning of what was written, or all of it.
+/// Asserts that the recovered entries are a prefix of the written ones.
 fn assert_prefix(found: Option<Vec<Entry>>) {
     if let Some(found) = found {
         let written = &targets::ENTRIES;
@@ -156,7 +156,7 @@ fn arbitrary_directory_files_cause_no_panic() {
 
 #[test]
 fn arbitrary_checksummed_records_cause_no_panic() {
-    // Bodies of groups as they were written: behind a header each, until the next one.
+    // The bodies of the written groups: each runs from its header to the next one.
     let content = content_of(&targets::last_segment());
     let starts: Vec<usize> =
         (0..content.len()).step_by(64).filter(|at| content[at + 4..at + 8] == *b"RWAL").collect();

@@ -112,7 +112,7 @@ fn recover(disk: &SimDisk) -> Result<(DataDir<SimDisk>, Vec<Entry>), Error> {
     Ok((dir, entries))
 }
 
-/// Recovers a directory in which one file was replaced; what it then holds.
+/// Recovers a directory in which one file was replaced, and returns its entries.
 pub fn recovered(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let disk = DIRECTORY.fork();
     if disk.content(name).is_some() {
@@ -122,11 +122,11 @@ pub fn recovered(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     file.write_at(content, 0).expect("a healthy disk");
     drop(file);
     let (mut dir, entries) = recover(&disk).ok()?;
-    // What was accepted can be gone on with, and is found again.
+    // An accepted log must take further writes, and recover again.
     let hard_state = dir.wal.hard_state();
     let index = dir.wal.last().index.next();
     let term = hard_state.term.max(dir.wal.last().term);
-    // A number near the end of its range is believed, for the log's owner is trusted.
+    // An index near the end of its range is accepted, because the log's owner is trusted.
     if index.0 < u64::MAX / 2 {
         let entry = Entry { id: EntryId { index, term }, payload: Payload::Noop };
         let same_term = term == hard_state.term;
@@ -148,12 +148,12 @@ pub fn last_segment() -> String {
     names.max().expect("there is a log")
 }
 
-/// The last segment is any bytes.
+/// Uses arbitrary bytes as the last segment.
 pub fn wal(bytes: &[u8]) {
     recovered(&last_segment(), bytes);
 }
 
-/// The last segment goes on with a group that has good checksums and any bytes for records.
+/// Appends a group with valid checksums and arbitrary record bytes to the last segment.
 pub fn records(bytes: &[u8]) {
     let name = last_segment();
     let mut content = DIRECTORY.content(&name).expect("it is there");
@@ -181,7 +181,7 @@ pub fn records(bytes: &[u8]) {
     recovered(&name, &content);
 }
 
-/// One file of the directory, which the first byte chooses, is any bytes.
+/// Uses arbitrary bytes as one file of the directory, which the first byte selects.
 pub fn directory(bytes: &[u8]) {
     let Some((choice, content)) = bytes.split_first() else { return };
     let mut names = DIRECTORY.names();
@@ -199,12 +199,12 @@ pub fn snapshot_name() -> String {
     names.filter(|name| name.starts_with("snapshot-")).max().expect("there is one")
 }
 
-/// The snapshot file is any bytes.
+/// Uses arbitrary bytes as the snapshot file.
 pub fn snapshot(bytes: &[u8]) {
     recovered(&snapshot_name(), bytes);
 }
 
-/// A store to do things to.
+/// A sample store.
 fn some_machine() -> Machine {
     let mut machine = Machine::new();
     for index in 1..=9_u64 {
@@ -238,7 +238,7 @@ fn image_of(store: &Store) -> Vec<u8> {
     content
 }
 
-/// The content of a snapshot, as it comes from a file or another member, is any bytes.
+/// Uses arbitrary bytes as the content of a snapshot from a file or another member.
 pub fn content(bytes: &[u8]) {
     let mut import = snapshot_stream::Import::default();
     if bytes.chunks(7).any(|piece| import.take(piece).is_err()) {
@@ -262,7 +262,7 @@ pub fn content(bytes: &[u8]) {
     let _ = apply_to(machine, 8, Command::Compact(CompactionRequest { revision: i64::MAX }));
 }
 
-/// A committed entry is any bytes.
+/// Uses arbitrary bytes as a committed entry.
 pub fn command(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(command) = Envelope::decode(&bytes) else { return };
@@ -273,7 +273,7 @@ pub fn command(bytes: &[u8]) {
     assert_eq!(first, second, "every member comes to the same");
 }
 
-/// What came of a command, and the store's hash after it, before and after physical compaction.
+/// The result of a command, and the store's hash after it, before and after physical compaction.
 fn apply_to(
     mut machine: Machine,
     index: u64,
@@ -289,8 +289,8 @@ fn apply_to(
     (result, after.hash)
 }
 
-/// A frame of another member is any bytes; the first says of which kind it is. Its address is made
-/// good, for a wrong one is refused before anything else is looked at.
+/// Uses arbitrary bytes as a peer's frame; the first selects its kind. Its address is corrected,
+/// because a wrong one is refused before anything else is parsed.
 pub fn frame(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let decoder = Decoder { cluster: CLUSTER, me: node(1), peer: node(2) };
@@ -323,7 +323,7 @@ pub fn frame(bytes: &[u8]) {
             assert_eq!(transport::snapshot(&again), Ok((term, meta)), "the same meaning");
             None
         }),
-        // As it came, with whatever address it has.
+        // Unchanged, with whatever address it has.
         _ => wire::AppendRequest::decode(bytes)
             .ok()
             .and_then(|frame| decoder.append_request(frame).ok()),
@@ -342,7 +342,7 @@ pub fn frame(bytes: &[u8]) {
     assert_eq!(again, Ok(message), "what was let in is what would be sent");
 }
 
-/// A request of a client is any bytes; the first says of which kind it is.
+/// Uses arbitrary bytes as a client request; the first selects its kind.
 pub fn request(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let command = match kind % 5 {
@@ -379,7 +379,7 @@ pub fn request(bytes: &[u8]) {
     let _ = apply_to(some_machine(), 11, command);
 }
 
-/// The environment is any lines of `NAME=value`.
+/// Uses arbitrary `NAME=value` lines as the environment.
 pub fn environment(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let pairs = text.lines().filter_map(|line| line.split_once('='));
@@ -414,8 +414,8 @@ pub static CHAINS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     })
 });
 
-/// A client presents any bytes as its chain. It gets in only with all that the CA has signed for
-/// one of the known certificates.
+/// Uses arbitrary bytes as a client's certificate chain. It may be accepted only if it has the
+/// whole CA-signed part of a known certificate.
 pub fn certificate(bytes: &[u8]) {
     let is_accepted = tls::accepts(CA, None, bytes, PKI_NOW_S).is_ok();
     assert!(is_accepted || !CHAINS.iter().any(|chain| chain == bytes), "a valid chain is refused");
@@ -430,8 +430,7 @@ pub fn certificate(bytes: &[u8]) {
     assert!(!is_accepted || CHAINS.iter().any(has_signed_part), "a forgery is accepted");
 }
 
-/// Any bytes are a file of revocation lists, of CAs or with a key, or the first record of a
-/// connection.
+/// Uses arbitrary bytes as a CRL file, a CA file, a key file, and the first record of a connection.
 pub fn tls_input(bytes: &[u8]) {
     let _ = tls::accepts(CA, Some(bytes), &CHAINS[0], PKI_NOW_S);
     let _ = tls::accepts(bytes, None, &CHAINS[0], PKI_NOW_S);
@@ -442,7 +441,8 @@ pub fn tls_input(bytes: &[u8]) {
     }
 }
 
-/// Any bytes are a JSON Web Token, which is refused, or the claims of one that is signed.
+/// Uses arbitrary bytes as a JSON Web Token, which must be refused, and as the claims of a signed
+/// one.
 pub fn token(bytes: &[u8]) {
     static TOKENS: LazyLock<[Tokens; 2]> = LazyLock::new(|| {
         [("HS256", CA), ("ES256", include_bytes!("../pki/files/plain-old.key"))].map(
