@@ -2,6 +2,7 @@
 //! at the end.
 //!
 //! Only so many disks are damaged that the voters with good disks remain a quorum. A disk may be
+//! Disks are damaged only as long as the voters with good disks remain a quorum. A disk may be
 //! damaged while no change is in progress. While the cluster does not know of a damaged disk yet,
 //! only single changes that leave a good quorum are requested. Once a member has been silent for
 //! some time, the members themselves must refuse dangerous changes. The disk of a removed member
@@ -19,14 +20,14 @@ use crate::process::CallId;
 use crate::processes::Termination;
 use crate::simulator::{SimEvent, Simulator};
 
-/// After so long without a word of it, a change that nobody waits for is not under way.
+/// An abandoned change counts as no longer in progress after this time without news of it.
 const CALM_US: u64 = 10_000_000;
 
-/// For so long the others may count on a member whose disk turned out to be damaged.
+/// How long the others may still count on a member whose disk turned out to be damaged.
 const MISSED_US: u64 = 15_000_000;
 
-/// So long an operator waits before it takes a member by the hand: what members can tell each other
-/// they have told by then.
+/// How long an operator waits before intervening: by then the members have exchanged all that they
+/// know.
 const UNHEARD_US: u64 = 20_000_000;
 
 /// Where each machine listens.
@@ -37,7 +38,7 @@ const VOTER: TargetRole = TargetRole::Voter { replaces: None };
 /// A requested change.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// What.
+    /// The requested changes.
     pub changes: Vec<Change>,
     /// Nobody waits for it any more.
     pub ended: bool,
@@ -48,7 +49,7 @@ pub struct Asked {
 }
 
 impl Simulator {
-    /// An operator asks the member at `at`, if that can be without harm.
+    /// An operator requests a change at the member `at`, if that is safe.
     pub fn ask_change(
         &mut self,
         at: usize,
@@ -80,7 +81,8 @@ impl Simulator {
         self.give(at, Event::Change { changes, reply: call_id });
     }
 
-    /// What a request comes to, as the members are now. If it is impossible, a member moves.
+    /// The changes for a request under the current membership; an address change if it is
+    /// impossible.
     fn changes_for(&self, wanted: MembershipRequest, (one, other): (usize, usize)) -> Vec<Change> {
         let standing = self.checker.configurations.standing();
         let members: Vec<NodeId> = standing.members().into_iter().collect();
@@ -127,7 +129,7 @@ impl Simulator {
         ids.filter(|id| !standing.is_member(*id) && !standing.removed.contains(id)).collect()
     }
 
-    /// Two things in one step, where there are enough voters for both.
+    /// Two changes in one step, if there are enough voters for both.
     fn several(&self, waiting: &[NodeId], one: usize, other: usize) -> Vec<Change> {
         let standing = self.checker.configurations.standing();
         let voters: Vec<NodeId> = standing.voters.iter().copied().collect();
@@ -143,7 +145,7 @@ impl Simulator {
         }
     }
 
-    /// Whether asking for `changes` can do no harm that would be the nemesis's own fault.
+    /// Whether `changes` are safe to request: any harm must not be the nemesis's own fault.
     fn may_change(&self, changes: &[Change]) -> bool {
         let latent = (0..self.members.len()).any(|at| {
             let member = &self.members[at];
@@ -187,7 +189,7 @@ impl Simulator {
             && standing.promoting.keys().all(ruined)
     }
 
-    /// Whether the disks of most of `voters` are good, and will be if that of `more` is not.
+    /// Whether a majority of `voters` has good disks, even if the disk of `more` fails.
     pub fn has_good_quorum(&self, voters: &BTreeSet<NodeId>, more: Option<usize>) -> bool {
         let good = |id: &&NodeId| {
             let at = Self::place(**id);
@@ -196,13 +198,13 @@ impl Simulator {
         voters.iter().filter(good).count() > voters.len() / 2
     }
 
-    /// Whether a member was removed, for good: nobody relies on it.
+    /// Whether a member was removed permanently, so that no member relies on it.
     pub fn is_of_no_account(&self, at: usize) -> bool {
         self.checker.configurations.has_removed(Self::id(at))
     }
 
-    /// Whether a machine is to run once everything is well: members, those that are requested to
-    /// be, and about half of those that were removed, who must disturb nobody.
+    /// Whether a machine should run after healing: members, requested members, and about half of
+    /// the removed ones, which must not disturb the cluster.
     pub fn has_a_place(&self, at: usize) -> bool {
         let id = Self::id(at);
         if self.checker.configurations.has_removed(id) {
@@ -215,7 +217,7 @@ impl Simulator {
             || self.asked.iter().flat_map(|asked| &asked.changes).any(adds)
     }
 
-    /// A machine that is there: this one, or another.
+    /// The machine `at` if it is present, or else another one.
     pub fn somebody(&self, at: usize) -> usize {
         let there = |at: &usize| {
             let member = &self.members[*at];
@@ -255,7 +257,7 @@ impl Simulator {
         self.settle(at, call_id);
     }
 
-    /// A change was refused, or nobody knows what became of it.
+    /// A change was refused, or its outcome is unknown.
     pub fn change_failed(&mut self, asked: usize, why: RequestError) {
         if why.is_definite() {
             self.asked[asked].refused = true;
@@ -313,8 +315,8 @@ impl Simulator {
         }
     }
 
-    /// What was said to have no effect has none. A machine joins by one request as a rule, and then
-    /// its id tells.
+    /// Checks that a refused change had no effect. A machine usually joins by a single request, so
+    /// its id shows that.
     fn had_no_effect(&self, refused: &Asked) {
         let standing = self.checker.configurations.standing();
         for change in &refused.changes {
@@ -331,8 +333,8 @@ impl Simulator {
         }
     }
 
-    /// In the end: all that was said to be done is, what was refused is not, and who was to become
-    /// a voter has.
+    /// The final check: every change reported as done is in force, no refused one is, and every
+    /// intended voter is one.
     pub fn changes_hold(&self) {
         self.asked.iter().filter(|asked| asked.refused).for_each(|asked| self.had_no_effect(asked));
         let standing = self.checker.configurations.standing();
@@ -350,7 +352,7 @@ impl Simulator {
         }
     }
 
-    /// Whether a configuration is one to end with: nothing is under way in it, nor could be.
+    /// Whether a run may end with this configuration: no change is or could be in progress.
     pub fn is_final(&self, config: &Configuration) -> bool {
         let ruined = |id: &NodeId| self.members[Self::place(*id)].ruined;
         !config.is_joint() && config.promoting.keys().all(ruined)
@@ -376,9 +378,9 @@ impl Simulator {
             || answers && contacts.callers.contains(&message.to)
     }
 
-    /// What a member is told of addresses when it starts. The environment of a first member names
-    /// all of them; a machine that joins hears them from the cluster, once. One that `rejoins`
-    /// hears them at each start until it has data.
+    /// The addresses that a member gets at its start. An initial member has all of them in its
+    /// environment; a joining machine gets them from the cluster, once. One that `rejoins` gets
+    /// them at each start until it has data.
     pub fn told_addresses(&self, at: usize, rejoins: bool) -> BTreeMap<NodeId, String> {
         let joins = at >= self.plan.members;
         if rejoins || self.named.contains(&at) || joins && self.members[at].life == 0 {
@@ -392,8 +394,8 @@ impl Simulator {
         }
     }
 
-    /// All members that one knew may be gone by now, so that nobody it believes can tell it of
-    /// the leader. After `since_us`, its operator names those who are there, as the manual says.
+    /// All peers that a member knew may be gone, so that no trusted peer can tell it the leader.
+    /// After `since_us` its operator names the current members, as the manual says.
     pub fn name_members(&mut self, since_us: &mut BTreeMap<usize, u64>) {
         let Some(leader) = self.leader().map(Self::id) else { return };
         for at in self.sound() {
@@ -413,8 +415,7 @@ impl Simulator {
         }
     }
 
-    /// A member learns that a connection which it dialled stands: over it, a message just went to
-    /// a peer that runs.
+    /// A member learns that a connection it dialled is up: a message just reached a running peer.
     pub fn notice_reached(&mut self, at: usize, peer: usize) {
         let id = Self::id(peer);
         let life = self.members[at].life;
@@ -428,7 +429,7 @@ impl Simulator {
         self.queue.push(self.now_us, SimEvent::Give { at, life, event });
     }
 
-    /// Whether a member lets another one in. Who was removed is told so.
+    /// Whether `at` accepts a connection from `from`. A removed member is told of its removal.
     pub fn lets_in(&mut self, at: usize, from: usize) -> bool {
         let id = Self::id(from);
         let contacts = &mut self.process(at).contacts;
@@ -446,10 +447,9 @@ impl Simulator {
         true
     }
 
-    /// A member speaks with every other one whose answer a quorum may need: those in force, and
-    /// those of the committed configuration. One that joined and was restarted knows nobody's
-    /// address until the log says it: the leader dials it. One that rejoined does not know first
-    /// members that were removed.
+    /// Checks that a member has every peer that a quorum may need: those of the current and of the
+    /// committed configuration. A restarted joiner knows no address until the log has it, so the
+    /// leader dials it. A rejoined member does not know removed initial members.
     pub fn speaks_with_all_needed(&self, at: usize) {
         let process = self.members[at].process.as_ref().expect("it acts");
         let (raft, table) = (process.replica.raft(), &process.contacts.table);
@@ -467,8 +467,7 @@ impl Simulator {
         assert_eq!(left_out, None, "member {at} does not speak with a member: {table:?}");
     }
 
-    /// A member speaks with those of `table` from now on. The connections with those who were
-    /// removed end, and so do those with one that is elsewhere now.
+    /// Sets a member's peer table. Connections to removed or moved peers are closed.
     pub fn speak_with(&mut self, at: usize, table: PeerTable) {
         let contacts = &mut self.process(at).contacts;
         let before = std::mem::replace(&mut contacts.table, table).peers;
@@ -524,7 +523,7 @@ fn listens(id: NodeId, address: &str) -> bool {
     (0..ADDRESSES).any(|which| *address == plan::address(Simulator::place(id), which))
 }
 
-/// Where a member is reached: where the log says, or else where its operator did at first.
+/// A member's address: the one in the log, or else the one that its operator first configured.
 fn found(id: NodeId, logged: Option<&String>) -> String {
     logged.cloned().unwrap_or_else(|| address(Simulator::place(id), 0))
 }
@@ -547,7 +546,7 @@ fn publication(id: NodeId, which: usize) -> Change {
     Change::Publish { id, attributes: Attributes { name, client_addr } }
 }
 
-/// What must be refused, or does nothing.
+/// Changes that must be refused, or have no effect.
 fn nonsense(standing: &Configuration, one: usize, other: usize) -> Vec<Change> {
     let members: Vec<NodeId> = standing.members().into_iter().collect();
     let voters: Vec<NodeId> = standing.voters.iter().copied().collect();

@@ -26,16 +26,15 @@ use crate::log::Log;
 use crate::simulator::Simulator;
 use crate::versions;
 
-/// The terms of a log: what its members agree on is named by them. And its configurations, for
-/// those say who the members are.
+/// A log reduced to its terms, which identify the entries, and its configurations.
 #[derive(Clone, Debug, Default)]
 struct Terms {
-    /// What it begins after.
+    /// The last entry before the log.
     base: EntryId,
     after: VecDeque<Term>,
     /// The membership as of the base.
     first: Rc<Configuration>,
-    /// What came after it, ascending.
+    /// The later configurations, in ascending order.
     configs: VecDeque<(Index, Rc<Configuration>)>,
 }
 
@@ -45,29 +44,29 @@ impl Terms {
         EntryId { index, term: self.after.back().copied().unwrap_or(self.base.term) }
     }
 
-    /// The term at `index`, if it lies behind the base.
+    /// The term at `index`, if that is after the base.
     fn at(&self, index: Index) -> Option<Term> {
         let place = index.0.checked_sub(self.base.index.0 + 1)?;
         self.after.get(place as usize).copied()
     }
 
-    /// Whether it holds that entry; what lies at or before the base is covered by it.
+    /// Whether the log has that entry; entries up to the base count as covered.
     fn holds(&self, id: EntryId) -> bool {
         id.index <= self.base.index || self.at(id.index) == Some(id.term)
     }
 
-    /// The membership as of `index`, and since when.
+    /// The membership as of `index`, and the index at which it began.
     fn config_at(&self, index: Index) -> (Index, &Rc<Configuration>) {
         let change = self.configs.iter().rev().find(|(since, _)| *since <= index);
         change.map_or((Index(0), &self.first), |(since, config)| (*since, config))
     }
 
-    /// The membership that it tells of.
+    /// The latest membership in the log.
     fn config(&self) -> &Rc<Configuration> {
         self.configs.back().map_or(&self.first, |(_, config)| config)
     }
 
-    /// Under that membership, and empty.
+    /// An empty log with the membership `first`.
     fn under(first: Rc<Configuration>) -> Self {
         Self { first, ..Self::default() }
     }
@@ -100,7 +99,7 @@ struct Batch {
     configs: Vec<(Index, Rc<Configuration>)>,
 }
 
-/// What a disk holds, by what it was told.
+/// The expected content of a disk, from the writes that it was given.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     hard_state: HardState,
@@ -113,7 +112,7 @@ impl Disk {
         self.hard_state = batch.hard_state;
     }
 
-    /// Whether that is what `restored` remembers.
+    /// Whether this content matches `restored`.
     fn explains(&self, restored: &Restored) -> bool {
         let found = restored.hard_state;
         let last = restored.entries.last().map_or(restored.base.last, |entry| entry.id);
@@ -125,12 +124,12 @@ impl Disk {
     }
 }
 
-/// One member, as the books have it.
+/// The checker's record of one member.
 #[derive(Clone, Debug, Default)]
 struct Book {
     durable: Disk,
     pending: VecDeque<Batch>,
-    /// With everything that is pending.
+    /// The log including all pending writes.
     issued: Terms,
     watermarks: Watermarks,
     restarts: u64,
@@ -138,12 +137,12 @@ struct Book {
     forgetful: bool,
     /// What lost disks held. Quorums count on it until the member votes again.
     lost: Vec<Terms>,
-    /// The last snapshot of its own that it said to be durable.
+    /// The last of its own snapshots that it reported as durable.
     snapshot: Index,
 }
 
 impl Book {
-    /// Of a member that begins under `birth`.
+    /// The record of a member that starts with the configuration `birth`.
     fn new(birth: Rc<Configuration>) -> Self {
         let log = Terms::under(birth);
         let durable = Disk { hard_state: HardState::default(), log: log.clone() };
@@ -155,14 +154,14 @@ impl Book {
         self.durable.log.holds(id) || self.lost.iter().any(|log| log.holds(id))
     }
 
-    /// Whether it may have voted for `leader` in `term`, for all that its disk says.
+    /// Whether its disk is consistent with a vote for `leader` in `term`.
     fn may_have_voted(&self, leader: NodeId, term: Term) -> bool {
         let disk = self.durable.hard_state;
         self.forgetful || disk.term > term || (disk.term == term && disk.vote == Some(leader))
     }
 }
 
-/// A state machine, in short.
+/// A summary of a state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct State {
     hash: StoreHash,
@@ -171,7 +170,7 @@ struct State {
     auth: (bool, u64),
 }
 
-/// How a member came to remember what it does.
+/// Whether a member recovered everything that its disk had confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
     /// All that was confirmed is there.
@@ -180,9 +179,9 @@ pub enum Memory {
     Short,
 }
 
-/// All books.
+/// The records of all members.
 pub struct Checker {
-    /// Who the members are.
+    /// The membership history.
     pub configurations: Configurations,
     leaders: Leaders,
     committed: Committed,
@@ -197,7 +196,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// The books of so many machines, of which `first` are the first members.
+    /// The records of `places` machines, of which `first` are the initial members.
     pub fn new(places: usize, first: &Configuration) -> Self {
         let first = Rc::new(first.clone());
         let births = (0..places).map(|at| {
@@ -222,8 +221,8 @@ impl Checker {
         self.committed.last().index
     }
 
-    /// After any event at a member: what it knows never goes back, and every stage of the log lies
-    /// within the one before.
+    /// Checks after any event that a member's state never regresses, and that each stage of the log
+    /// lies within the previous one.
     pub fn observe<T: Replies>(&mut self, at: usize, replica: &Replica<T>) {
         let (raft, book) = (replica.raft(), &mut self.books[at]);
         let before = book.watermarks.hard_state.commit;
@@ -235,15 +234,15 @@ impl Checker {
         }
     }
 
-    /// A member is the first to know these entries committed: a quorum of disks holds them.
+    /// Checks that entries which a member is the first to see committed are on a quorum of disks.
     fn first_committed(&mut self, at: usize, raft: &RaftNode) {
         let (from, to) = (self.committed().next().0, raft.committed().0);
         for index in (from..=to).map(Index) {
             let term = raft.term_at(index).expect("nothing is forgotten that nobody applied");
             let id = EntryId { index, term };
             let holds = |voter: NodeId| self.books[Simulator::place(voter)].vouches_for(id);
-            // A configuration decides on itself; of the rest, the one that the leader had in its
-            // log when it last acted, or one that it wrote since.
+            // A configuration entry is committed under itself. Other entries are committed under
+            // the leader's configuration when it last acted, or under one that it wrote since.
             let (had, has) = (self.books[at].issued.config(), raft.membership());
             let is_durable = || match self.configurations.of_entry(id) {
                 Some(own) => is_quorum(own, holds),
@@ -255,8 +254,8 @@ impl Checker {
         }
     }
 
-    /// What a member did is written: the log that it has been asked to write tells the membership
-    /// that it goes by.
+    /// Checks that the membership that a member uses is the one in the log that it has asked to
+    /// write.
     pub fn acted(&self, at: usize, raft: &RaftNode) {
         let told = self.books[at].issued.config();
         let goes_by = raft.membership();
@@ -285,7 +284,8 @@ impl Checker {
         self.elections += 1;
         // Nothing was written since the votes were counted.
         let config = Rc::clone(self.books[at].issued.config());
-        // Whom only an uncommitted entry leaves out may have to lead, to commit it (thesis §4.2.2).
+        // A member that only an uncommitted entry removes may have to lead, to commit it (thesis
+        // §4.2.2).
         let committed = replica.raft().membership_at(replica.raft().committed());
         let may_lead = config.is_voter(id) || committed.is_voter(id);
         assert!(may_lead, "member {at} leads and is no voter: {config:?}");
@@ -336,7 +336,7 @@ impl Checker {
         }
     }
 
-    /// Looks at the configurations in a batch, each beside the one before it.
+    /// Checks each configuration in a batch against its predecessor.
     fn changes(&mut self, at: usize, batch: &Batch, entries: &[Entry]) {
         let committed = self.committed();
         let before = match &batch.snapshot {
@@ -382,14 +382,14 @@ impl Checker {
         self.states_compared += 1;
     }
 
-    /// What a message reveals is on its sender's disk.
+    /// Checks that the state which a message reveals is durable at its sender.
     pub fn sends(&self, at: usize, message: &Message) {
         let Disk { hard_state, log } = &self.books[at].durable;
         assert_holds(revealed_is_durable(hard_state, log.last(), message));
     }
 
-    /// A member came back and remembers this. It may remember too little only if its disk was
-    /// made to lie, which the caller checks.
+    /// Checks the state that a member recovered. Confirmed data may be missing only after an
+    /// injected disk fault, which the caller checks.
     pub fn recovered(&mut self, at: usize, recovered: &Recovered<SimDisk>) -> Memory {
         let committed = self.committed();
         let Recovered { restored, applied, machine, restarts, latest_snapshot, .. } = recovered;
@@ -455,7 +455,7 @@ impl Checker {
         format!("{hard_state:?}, log up to {}", log.last())
     }
 
-    /// The disk of a member is lost. It begins again under no membership.
+    /// The disk of a member is lost. It restarts without a membership.
     pub fn lose_disk(&mut self, at: usize) {
         let mut book = std::mem::take(&mut self.books[at]);
         book.lost.push(book.durable.log);

@@ -27,7 +27,7 @@ enum Command {
     Sweep(SweepArgs),
     /// Run one seed
     Seed(SeedArgs),
-    /// Shorten a seed that breaks a promise
+    /// Shorten a seed that violates an invariant
     Shrink(SeedArgs),
     /// Turn each deliberate bug on, and see what kills it
     Mutants(MutantsArgs),
@@ -44,7 +44,7 @@ struct SweepArgs {
     /// On how many threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Begin no seed after so many minutes
+    /// Start no seed after this many minutes
     #[arg(long)]
     minutes: Option<u64>,
     /// Short runs, as in the tests
@@ -57,12 +57,12 @@ struct SweepArgs {
 
 #[derive(Debug, Args)]
 struct SeedArgs {
-    /// Which
+    /// The seed
     seed: u64,
     /// A short run, as in the tests
     #[arg(long)]
     short: bool,
-    /// Tell what happens
+    /// Print a trace
     #[arg(long)]
     trace: bool,
     /// With this bug on
@@ -71,17 +71,17 @@ struct SeedArgs {
     /// Only these decisions of the nemesis: numbers with commas, or `none`
     #[arg(long)]
     keep: Option<String>,
-    /// Faults go on for so many milliseconds
+    /// Duration of the faults, in milliseconds
     #[arg(long)]
     ms: Option<u64>,
-    /// At most so many requests
+    /// Maximum number of requests
     #[arg(long)]
     requests: Option<usize>,
 }
 
 #[derive(Debug, Args)]
 struct MutantsArgs {
-    /// This one alone
+    /// Only this mutant
     #[arg(long)]
     only: Option<String>,
     /// How many seeds each may survive
@@ -101,7 +101,7 @@ struct MutantsArgs {
     json: Option<PathBuf>,
 }
 
-/// The names of the commands: anything else is the test harness's to understand.
+/// The names of the commands; any other argument goes to the test harness.
 pub const COMMANDS: [&str; 4] = ["sweep", "seed", "shrink", "mutants"];
 
 /// Does what the command line says.
@@ -249,7 +249,7 @@ fn mutants(args: &MutantsArgs) -> bool {
     survivors == 0
 }
 
-/// What `mutant` violates first in so many seeds, if anything, and after how many.
+/// The first violation that `mutant` causes within `seeds` seeds, if any, and the seeds used.
 fn sweep_with(mutant: Mutant, seeds: u64, args: &MutantsArgs) -> (Option<String>, u64) {
     let sweep = Sweep {
         from: 0,
@@ -278,7 +278,7 @@ fn found_in(path: &Path) -> Vec<Mutant> {
         .collect()
 }
 
-/// What was violated, without where in the code that was noticed.
+/// The violation's text without its source location.
 fn first_words(violation: &str) -> String {
     let told = violation.lines().nth(1).unwrap_or(violation);
     told.chars().take(110).collect()

@@ -1,5 +1,5 @@
 //! The clients: sessions on members that put, get, delete, compare and compact in bursts, try
-//! another member when one fails, and write down what they saw.
+//! another member when one fails, and record their history.
 
 use bytes::Bytes;
 
@@ -23,15 +23,15 @@ const RETRY_US: u64 = 100_000;
 pub struct Client {
     /// The member it speaks to.
     home: usize,
-    /// What is left of the burst.
+    /// The remaining requests of the burst.
     burst: u64,
-    /// What it waits for.
+    /// The call that it waits for.
     waiting: Option<CallId>,
     /// The newest revision that it has seen.
     revision: i64,
-    /// Makes its values its own.
+    /// A counter that makes its values unique.
     written: u64,
-    /// Who it is.
+    /// Its identity.
     pub sender: Sender,
     /// It changes users and roles, and reads and writes nothing.
     pub administers: bool,
@@ -48,30 +48,30 @@ impl Client {
 /// A request that a member was given, and who waits for it.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Which member.
+    /// The member's index.
     pub at: usize,
-    /// What.
+    /// The kind of request.
     pub what: What,
     /// The member has answered.
     pub answered: bool,
 }
 
-/// What was asked.
+/// The kind of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum What {
     /// An operation of a client, which may have stopped waiting.
     Operation { client: usize, operation: OperationId, waits: bool },
-    /// Another leader.
+    /// A leadership transfer.
     Transfer,
     /// A change of the membership.
     Change { asked: usize },
     /// Another data directory for the member at `at`, which lost the last one.
     Rejoin { at: usize, directory: DirectoryId },
-    /// A keeper's about its lease.
+    /// A keeper's request about its lease.
     Lease(LeaseRequest),
     /// A request of a task that runs outside the simulator: see [`Simulator::relay_requests`].
     Relayed,
-    /// A check by the simulator itself; whether it went well.
+    /// An audit by the simulator itself, and whether it succeeded.
     Audit { written: Option<OperationId>, done: Option<bool> },
 }
 
@@ -123,7 +123,7 @@ impl Simulator {
         call_id
     }
 
-    /// The simulator itself asks a member, to see that it answers: for a write or for a read.
+    /// The simulator itself sends a write or a read, to check that a member responds.
     pub fn audit(&mut self, at: usize, reads: bool) -> CallId {
         let written = (!reads).then(|| {
             let value = format!("audit {}", self.requests.len()).into();
@@ -162,7 +162,7 @@ impl Simulator {
         self.give(at, event);
     }
 
-    /// Everything that a linearizable read must see is applied: it looks, now or a little later.
+    /// The read index is applied, so the read executes, now or a little later.
     pub fn may_read(&mut self, at: usize, call_id: CallId) {
         let life = self.members[at].life;
         if self.rng.one_in(4) {
@@ -173,7 +173,7 @@ impl Simulator {
         }
     }
 
-    /// A read looks at the store.
+    /// Executes a read on the store.
     pub fn look(&mut self, at: usize, life: u32, call_id: CallId) {
         if !self.lives(at, life) {
             return;
@@ -185,7 +185,7 @@ impl Simulator {
         }
     }
 
-    /// A command was applied where it was asked for.
+    /// A command was applied at the member that received the request.
     pub fn answered(&mut self, at: usize, call_id: CallId, applied: Applied) {
         self.stats.writes += 1;
         self.trace(9, at, call_id.0 as u64);
@@ -209,7 +209,7 @@ impl Simulator {
         self.settle(at, call_id);
     }
 
-    /// A client has its answer, if it still waits for it.
+    /// Delivers a response, if the client still waits for it.
     pub fn told(&mut self, at: usize, call_id: CallId, answer: Answer) {
         if let What::Operation { client, operation, waits: true } = self.requests[call_id.0].what {
             let request = &self.history.operations[operation.0].request;
@@ -226,7 +226,7 @@ impl Simulator {
         self.go_on(client);
     }
 
-    /// A request to the replica failed, and with it what it was for.
+    /// A request to the replica failed, and so does the operation behind it.
     pub fn failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.requests[call_id.0].what {
             What::Operation { .. } => self.call_failed(at, call_id, why),
@@ -269,7 +269,7 @@ impl Simulator {
         self.settle_failed(at, call_id);
     }
 
-    /// A request is answered: once, at the member that it was put to.
+    /// Marks a request as answered, which must happen once, at the member that received it.
     pub fn settle(&mut self, at: usize, call_id: CallId) {
         if let What::Audit { done, .. } = &mut self.requests[call_id.0].what {
             *done = Some(true);
@@ -305,7 +305,7 @@ impl Simulator {
         }
     }
 
-    /// A client stops waiting: what became of its request it will never know.
+    /// A client times out, and never learns the outcome of its request.
     pub fn give_up(&mut self, client: usize, call_id: CallId) {
         if self.clients[client].waiting != Some(call_id) {
             return;
@@ -342,7 +342,7 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Wake { client });
     }
 
-    /// What a client asks next.
+    /// Generates a client's next request.
     fn think(&mut self, client: usize) -> Asked {
         let freshness = if self.workload_rng.one_in(5) {
             Freshness::Serializable

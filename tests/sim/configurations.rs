@@ -7,12 +7,12 @@ use std::rc::Rc;
 use raft_node::raft::invariants::{assert_holds, configuration_follows};
 use raft_node::raft::{Configuration, EntryId, Index, NodeId};
 
-/// All that were ever written, and the one that stands.
+/// All configurations ever written, and the committed one.
 pub struct Configurations {
     written: HashMap<EntryId, Rc<Configuration>>,
-    /// The latest one committed, and where.
+    /// The latest committed configuration, and its index.
     standing: (Index, Rc<Configuration>),
-    /// Everybody who was a member of a committed one.
+    /// All members of any committed configuration.
     members_ever: BTreeSet<NodeId>,
     /// How many were committed.
     pub committed: u64,
@@ -37,7 +37,7 @@ impl Configurations {
         &self.standing.1
     }
 
-    /// Whether that member is out, for good.
+    /// Whether that member was removed permanently.
     pub fn has_removed(&self, id: NodeId) -> bool {
         let stands = self.standing();
         self.members_ever.contains(&id) && !stands.is_member(id) && !stands.is_joint()
@@ -48,8 +48,8 @@ impl Configurations {
         self.written.get(&id)
     }
 
-    /// `next` is written at `id`, after the configuration `before`, when everything up to
-    /// `committed` was.
+    /// `next` is written at `id`, after the configuration `before`, while the commit index is
+    /// `committed`.
     pub fn write(
         &mut self,
         id: EntryId,

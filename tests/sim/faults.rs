@@ -8,9 +8,9 @@ use crate::rng::Rng;
 /// One decision of the nemesis.
 #[derive(Clone, Debug)]
 pub struct Decision {
-    /// When.
+    /// The time of the fault.
     pub at_us: u64,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
@@ -28,58 +28,58 @@ impl Decision {
 pub enum Whom {
     /// This one.
     Member(usize),
-    /// Who leads then; if nobody does, this one.
+    /// The leader at that time, or this member if there is none.
     Leader(usize),
 }
 
 /// What can go wrong. Times in microseconds; sets of members as bits.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// No word between the set and the rest.
+    /// No messages pass between the set and the rest.
     Partition { set: u64, for_us: u64 },
     /// No message leaves one member.
     Isolate { whom: Whom, for_us: u64 },
-    /// No word out of the set; what is sent into it arrives.
+    /// No messages leave the set; messages into it arrive.
     OneWay { set: u64, for_us: u64 },
     /// Two halves that hear each other through this member alone.
     Bridge { whom: Whom, set: u64, for_us: u64 },
-    /// A link becomes slower by so much.
+    /// A link's latency grows by `by_us`.
     SlowLink { from: usize, to: usize, by_us: u64, for_us: u64 },
-    /// The connections between two break; what was under way is lost.
+    /// The connections between two members break, and messages in flight are lost.
     Disconnect { one: usize, other: usize },
-    /// Nobody can dial it, and what others dialled breaks; what it dials stands.
+    /// Inbound connections break and are refused; the member's outbound ones stay up.
     Refuse { whom: Whom, for_us: u64 },
-    /// The process stands still.
+    /// The process is paused.
     Pause { whom: Whom, for_us: u64 },
     /// The process dies, the machine lives.
     Kill { whom: Whom, down_us: u64 },
-    /// The power goes under all of the set.
+    /// All members of the set lose power.
     PowerCut { set: u64, down_us: u64 },
-    /// The same for one.
+    /// One member loses power.
     PowerCutOne { whom: Whom, down_us: u64 },
-    /// The power goes at a coming operation of the disk, in the midst of it.
+    /// The power fails in the middle of an upcoming disk operation.
     PowerCutAt { whom: Whom, operations: u64 },
     /// The process is asked to stop, and does.
     Stop { whom: Whom, down_us: u64 },
-    /// Every sync takes so many times as long.
+    /// Every sync is slower by the factor `times`.
     SlowDisk { whom: Whom, times: u64, for_us: u64 },
-    /// No sync ends.
+    /// No sync completes.
     HungDisk { whom: Whom, for_us: u64 },
     /// A coming write, sync, renaming or removal fails.
     WriteError { whom: Whom, operations: u64 },
     /// A coming read fails, and the process is killed so that it reads.
     ReadError { whom: Whom, reads: u64, down_us: u64 },
-    /// Nothing more than so much fits.
+    /// The disk has only `room_bytes` of free space.
     DiskFull { whom: Whom, room_bytes: u64, for_us: u64 },
-    /// A bit of some file turns over, and the process is killed so that it reads.
+    /// A bit of some file flips, and the process is killed so that it reads the file.
     BitRot { whom: Whom, place: u64, down_us: u64 },
-    /// A coming write is acknowledged and never arrives.
+    /// An upcoming write is acknowledged, but never reaches the disk.
     LostWrite { whom: Whom, operations: u64 },
-    /// A coming write arrives elsewhere.
+    /// An upcoming write lands at the wrong position.
     MisdirectedWrite { whom: Whom, operations: u64, sectors: u64 },
-    /// The clock jumps forward by so many ticks.
+    /// The clock jumps forward by `ticks`.
     ClockJump { whom: Whom, ticks: u64 },
-    /// The clock goes at so many hundredths of its speed.
+    /// The clock runs at `percent` of its normal speed.
     ClockRate { whom: Whom, percent: u64, for_us: u64 },
     /// An operator wants another leader.
     Transfer { to: Option<usize> },
@@ -87,8 +87,8 @@ pub enum Fault {
     VoteRequest { at: usize, candidate: usize, terms_ahead: u64 },
     /// The data directory is emptied.
     Wipe { whom: Whom },
-    /// An operator asks a member for a change of the membership. If it is of a new machine, that
-    /// one is started so much later, or not at all.
+    /// An operator asks a member for a membership change. If it adds a machine, that machine is
+    /// started after a delay, or not at all.
     Change {
         via: Whom,
         wanted: MembershipRequest,
@@ -100,30 +100,30 @@ pub enum Fault {
     Revive { which: usize },
 }
 
-/// What an operator wants of the membership. Of whom, is decided by who is there then.
+/// The kind of membership change that an operator requests. The target is chosen at that time.
 #[derive(Clone, Copy, Debug)]
 pub enum MembershipRequest {
     /// One more voter.
     Grow,
     /// One more learner.
     Learn,
-    /// A learner is to vote.
+    /// Promotes a learner.
     Promote,
-    /// A member is to go.
+    /// Removes a member.
     Remove,
-    /// The leader is to go.
+    /// Removes the leader.
     RemoveLeader,
     /// A new machine takes a member's place.
     Replace,
     /// A member moves.
     UpdateAddress,
-    /// Several things in one step.
+    /// Several changes in one step.
     Several,
-    /// Something that cannot be.
+    /// An invalid change.
     Nonsense,
 }
 
-/// The requests of `for_us`, about `every_us` apart.
+/// Membership requests over `for_us`, about `every_us` apart.
 pub fn changes(rng: &mut Rng, places: u64, for_us: u64, every_us: u64) -> Vec<Decision> {
     let mut decisions = Vec::new();
     let mut at_us = rng.around(every_us);
@@ -183,7 +183,7 @@ impl FaultProfile {
         Self(bits)
     }
 
-    /// The decisions of `for_us`, about `every_us` apart.
+    /// Faults over `for_us`, about `every_us` apart.
     pub fn decide(self, rng: &mut Rng, members: u64, for_us: u64, every_us: u64) -> Vec<Decision> {
         let mut decisions = Vec::new();
         let mut at_us = rng.around(every_us);

@@ -33,7 +33,7 @@ const SEEDS: u64 = 6;
 
 /// A leader has long been elected.
 const BEGIN_US: u64 = 5_000_000;
-/// How long the host speaks, and how often.
+/// How long the host sends messages, and how often.
 const SPEAKS_US: u64 = 30_000_000;
 const EVERY_US: u64 = 5000;
 /// By then a cluster that was disturbed once works again.
@@ -42,7 +42,7 @@ const RECOVERY_US: u64 = 10_000_000;
 /// No single message may take a term beyond that.
 const TERM_MAX: Term = Term(1 << 40);
 
-/// The highest index that there is.
+/// The highest valid index.
 const INDEX_MAX: Index = Index(1 << 62);
 
 /// The host, under an id of its own.
@@ -136,7 +136,7 @@ pub fn one_forged_message_does_no_lasting_harm() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The trial: the same host says that it leads, and that its log has come to the end of all.
+/// The trial: the same host claims to lead, with a log that has reached the highest index.
 pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -156,8 +156,8 @@ pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The trial: orders and requests for votes, in the names of followers, that claim that the leader
-/// hands over.
+/// The trial: orders and vote requests, in the names of followers, that claim a leadership
+/// transfer.
 pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -188,7 +188,7 @@ pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
     Ok(())
 }
 
-/// One leads, in a term that leaves room, and the others follow it.
+/// Checks that one member leads, in a term far from the limit, and that the others follow it.
 fn works(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
     let leader = simulator.leader().ok_or_else(|| format!("seed {seed}: nobody leads"))?;
     let id = Simulator::id(leader);
@@ -205,7 +205,7 @@ fn works(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
 /// The host.
 struct Host {
     rng: Rng,
-    /// The data directories of members, as far as they told it.
+    /// The directory ids that members have revealed to the host.
     told: BTreeMap<NodeId, DirectoryId>,
 }
 
@@ -251,7 +251,7 @@ impl Host {
         }
     }
 
-    /// The data directory that it names under this id: the one that it knows, or any.
+    /// The directory id that the host presents for `id`: the real one if known, or any.
     fn directory(&mut self, id: NodeId) -> Option<DirectoryId> {
         let random = self.rng.next();
         let guesses = [None, Some(DirectoryId::new(0, random)), Some(DirectoryId::new(9, random))];
@@ -259,7 +259,7 @@ impl Host {
         self.told.get(&id).copied().or(guess)
     }
 
-    /// Sends a frame that is damaged, or not meant for its receiver. None may be read.
+    /// Sends a frame that is damaged, or not meant for its receiver. None may be accepted.
     fn send_flawed(&mut self, message: &Message) -> Result<(), Failed> {
         let (flaw, place) = (self.rng.below(6), self.rng.next() as usize);
         let decoder = Decoder { cluster: CLUSTER, me: message.to, peer: message.from };
@@ -286,14 +286,14 @@ impl Host {
     }
 }
 
-/// Says something to a member as another one, whose data directory the host knows.
+/// Sends a message in the name of a member whose directory id the host knows.
 fn say(simulator: &mut Simulator, at: usize, message: Message) {
     if let Ok(message) = testing::carry(CLUSTER, message, |_| {}) {
         simulator.give(at, Event::Message(message));
     }
 }
 
-/// Something that looks right to `at`, more or less.
+/// Forges a message that looks roughly plausible to `at`.
 fn forge(simulator: &Simulator, rng: &mut Rng, from: NodeId, at: usize) -> Message {
     let process = simulator.members[at].process.as_ref().expect("the caller has seen that it runs");
     let raft = process.replica.raft();

@@ -1,6 +1,5 @@
-//! Hosts that are short of processor time: every process stops repeatedly, independently of the
-//! others, and sometimes for longer than an election timeout. Clocks and timeouts are those of
-//! production.
+//! Hosts that are short of CPU time: every process stops repeatedly, independently of the others,
+//! and sometimes for longer than an election timeout. Clocks and timeouts are those of production.
 //!
 //! There must be nearly no elections while no member fails, and once the hosts are idle again,
 //! failover must be as fast as usual.
@@ -16,11 +15,11 @@ use crate::simulator::Simulator;
 const BEGIN_US: u64 = 5_000_000;
 /// How long the hosts are loaded.
 const LOADED_US: u64 = 300_000_000;
-/// Time-outs that were stretched are as configured again.
+/// After this time, stretched timeouts are back at their configured values.
 const CALM_US: u64 = 120_000_000;
-/// The longest election time-out, a split vote, and the way of the messages.
+/// The longest election timeout, plus a split vote and the message delays.
 const FAILOVER_US_MAX: u64 = 700_000;
-/// In five minutes, three members.
+/// Maximum number of elections among three members in five minutes.
 const ELECTIONS_MAX: u64 = 3;
 
 const SEEDS: u64 = 4;
@@ -57,7 +56,7 @@ pub fn plan(seed: u64) -> Plan {
     }
 }
 
-/// When the processes stand still, and for how long. About one turn in forty is a long one.
+/// The times and lengths of the pauses. About one in forty is long.
 fn pauses(seed: u64) -> Vec<Decision> {
     let mut rng = Rng::new(seed, 7);
     let mut decisions = Vec::new();
@@ -78,7 +77,7 @@ fn pauses(seed: u64) -> Vec<Decision> {
     decisions
 }
 
-/// How long the cluster is without a leader when its leader stands still.
+/// How long the cluster is without a leader when its leader is paused.
 fn failover_us(simulator: &mut Simulator) -> Result<u64, Failed> {
     let old = simulator.leader().ok_or("nobody leads")?;
     let from_us = simulator.now_us;

@@ -27,16 +27,16 @@ use crate::simulator::{SimEvent, Simulator};
 pub struct Keeping {
     /// How many there are.
     pub keepers: usize,
-    /// Between two questions of one.
+    /// The pause between two requests of one keeper.
     pub pause_us: u64,
     /// The longest time to live.
     pub ttl_max_s: u64,
-    /// How often what a lease has left is written down.
+    /// The interval of lease checkpoints.
     pub checkpoint_interval_s: u64,
 }
 
 impl Keeping {
-    /// Of a seed.
+    /// Draws the parameters from a seed.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, stream::LEASES);
         Self {
@@ -61,27 +61,27 @@ pub struct Keeper {
 struct Lease {
     id: LeaseId,
     ttl_s: u64,
-    /// Or it is left to expire.
+    /// False if the lease is left to expire.
     kept: bool,
 }
 
-/// What the keepers were told, and what became of it.
+/// The guarantees given to the keepers, and their outcomes.
 #[derive(Clone, Debug, Default)]
 pub struct Promises {
     until_us: BTreeMap<LeaseId, u64>,
     expired_us: BTreeMap<LeaseId, u64>,
 }
 
-/// What a keeper asks.
+/// The kind of a keeper's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseAsked {
-    /// To be granted it.
+    /// A lease grant.
     Grant,
-    /// That it be kept alive.
+    /// A keep-alive.
     KeepAlive,
 }
 
-/// A question of a keeper.
+/// A keeper's request.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseRequest {
     keeper: usize,
@@ -134,7 +134,7 @@ impl Simulator {
         self.put_question(at, LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us });
     }
 
-    /// Asks a member that takes itself for the leader: there may be several.
+    /// Asks a member that believes it is the leader: there may be several.
     fn ask_to_keep(&mut self, keeper: usize, lease: Lease) {
         let leads = |process: &crate::process::Process| process.replica.seen().role == Role::Leader;
         let leaders: Vec<usize> =
@@ -160,14 +160,14 @@ impl Simulator {
         self.queue.push(self.now_us, SimEvent::Request { at, life, call_id });
     }
 
-    /// A keeper's question as its member takes it.
+    /// Converts a keeper's request into an event for its member.
     pub fn lease_event(request: LeaseRequest, call_id: CallId) -> Event<CallId> {
         let LeaseRequest { id, ttl_s, asked, .. } = request;
         match asked {
             LeaseAsked::Grant => {
                 let ttl_s = ttl_s.cast_signed();
                 let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl_s });
-                // Whatever users may do.
+                // Bypasses permission checks.
                 let envelope = Envelope { origin: Origin::Member, command };
                 Event::Propose { data: envelope.encode(), reply: call_id }
             }
@@ -178,7 +178,7 @@ impl Simulator {
         }
     }
 
-    /// A lease was granted where it was asked for.
+    /// A lease was granted at the member that received the request.
     pub fn lease_granted(&mut self, request: LeaseRequest, applied: &Applied) {
         if applied.answer.is_err() {
             return self.lease_unanswered(request);
@@ -213,8 +213,8 @@ impl Simulator {
         self.keepers[request.keeper].waiting = None;
     }
 
-    /// The lease lives for its time after the question, by the fastest clock there is, and short of
-    /// the ticks in which it was asked and ends.
+    /// The lease must live for its TTL after the request, by the fastest clock of the run, minus
+    /// the ticks in which it was requested and ends.
     fn promised(&mut self, request: LeaseRequest) {
         let lives_us = request.ttl_s * 1_000_000 * 100 / fastest_percent(&self.plan);
         let short_us = (2 + ticks_jumped(&self.plan)) * self.plan.tick_us;
@@ -247,7 +247,7 @@ impl Simulator {
         }
     }
 
-    /// What is left of the leases that are let go runs out in time.
+    /// Checks that the abandoned leases expire in time.
     pub fn leases_run_out(&mut self) {
         let Some((_, process)) = self.up().next() else { return };
         let machine = process.machine.read().expect("nobody panics with the lock held");
@@ -270,7 +270,7 @@ impl Simulator {
     }
 }
 
-/// The fastest that any clock of a run goes, in hundredths.
+/// The highest clock rate of a run, in percent.
 fn fastest_percent(plan: &Plan) -> u64 {
     let rates = plan.decisions.iter().map(|decision| match decision.fault {
         Fault::ClockRate { percent, .. } => percent,

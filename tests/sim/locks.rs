@@ -28,7 +28,7 @@ const RUN_US: u64 = 60_000_000;
 /// How often the tasks of a member run.
 const STEP_US: u64 = 5000;
 
-/// Means: how long a client waits for a call, holds the lock, and a member's tasks stall.
+/// Mean times: a client's wait for a call, its hold of the lock, and a stall of a member's tasks.
 const PATIENCE_US: u64 = 300_000;
 const HOLD_US: u64 = 100_000;
 const STALL_US: u64 = 300_000;

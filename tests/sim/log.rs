@@ -11,10 +11,9 @@ use crate::checkers::{Accounts, Sender};
 #[derive(Debug, Default)]
 pub struct Log {
     machine: Machine,
-    /// Each command, with the revision of the store after it, but those that their users might not
-    /// give.
+    /// Each command with the store's revision after it, except those that were denied permission.
     pub commands: Vec<(i64, Command)>,
-    /// With which entry the store came to each revision.
+    /// The entry that created each revision.
     revisions: BTreeMap<i64, u64>,
     /// Users and roles since the entries that changed them; before the first: none.
     accounts: BTreeMap<u64, Accounts>,
@@ -50,8 +49,8 @@ impl Log {
         last.map(|(_, accounts)| accounts.clone()).unwrap_or_default()
     }
 
-    /// Whether `sender` might watch `keys` at any time from `revision` on, until the entry `upto`
-    /// was applied.
+    /// Whether `sender` was allowed to watch `keys` at any time from `revision` on, until the entry
+    /// `upto` was applied.
     pub fn permits_watch(&self, sender: &Sender, keys: &KeySet, revision: i64, upto: u64) -> bool {
         let from = self.revisions.get(&revision).copied().unwrap_or_default();
         let later = self.accounts.range(from..=from.max(upto)).map(|(_, accounts)| accounts);

@@ -19,26 +19,26 @@ use crate::simulator::{Damage, SimEvent, Simulator};
 /// What ends a fault.
 #[derive(Clone, Debug)]
 pub enum Repair {
-    /// These links (from, to) carry again.
+    /// These links (from, to) work again.
     Links(Vec<(usize, usize)>),
     /// A link is as fast as before.
     Speed { from: usize, to: usize, by_us: u64 },
     /// A member can be dialled again.
     Dialling { at: usize },
-    /// A process goes on.
+    /// A paused process resumes.
     Resume { at: usize, until_us: u64 },
     /// Syncs are as fast as before.
     Disk { at: usize },
     /// The disk has free space again.
     DiskSpace { at: usize },
-    /// A clock goes right again.
+    /// A clock runs at normal speed again.
     Clock { at: usize },
-    /// The power goes, so that a lie of the disk comes to light.
+    /// A power cut that exposes a lost or misdirected write.
     Reveal { at: usize },
 }
 
 impl Simulator {
-    /// A decision is carried out, if it makes sense by now.
+    /// Injects a planned fault, if it is still applicable.
     pub fn inject(&mut self, decision: usize) {
         if self.healed {
             return;
@@ -250,7 +250,7 @@ impl Simulator {
         let grace_us = self.rng.below(1_000_000);
         self.stopping.insert(at);
         self.queue.push(self.now_us + grace_us, SimEvent::Stopped { at, life });
-        // Its life ends then; the start is that of its next life.
+        // That ends its current life, so the start belongs to the next one.
         let start = SimEvent::Start { at, life: life + 1 };
         self.queue.push(self.now_us + grace_us + down_us, start);
     }
@@ -314,7 +314,7 @@ impl Simulator {
         }
     }
 
-    /// A coming write will lie. Some time later the power goes, so that it shows.
+    /// Makes an upcoming write silently fail. A later power cut exposes it.
     fn lie(&mut self, whom: Whom, operations: u64, fault: DiskFault) {
         let at = self.whom(whom);
         if !self.may_damage(at) {
@@ -389,7 +389,7 @@ impl Simulator {
         }
     }
 
-    /// Everything that can be repaired is.
+    /// Repairs all faults that can be repaired.
     pub fn heal(&mut self) {
         self.healed = true;
         self.era += 1;

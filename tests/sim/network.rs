@@ -24,7 +24,7 @@ pub struct Link {
     pub cuts: u32,
     /// How much slower it is.
     pub slow_us: u64,
-    /// Which connection stands.
+    /// The epoch of the current connection.
     pub epoch: u32,
     /// When the last message on it arrives.
     last_us: u64,
@@ -33,9 +33,9 @@ pub struct Link {
 /// The connection that one member dialled to another.
 #[derive(Clone, Debug, Default)]
 pub struct Connection {
-    /// How many faults keep it from being dialled. It stands where there is none.
+    /// The number of faults that refuse it. It is up if there is none.
     refused: u32,
-    /// It broke, and who was dialled has not noticed.
+    /// It broke, and the accepting side has not noticed.
     unnoticed: bool,
     /// Counts breakages.
     epoch: u32,
@@ -44,7 +44,7 @@ pub struct Connection {
 /// How a message travels.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
-    /// Who dialled the connection.
+    /// The member that dialled the connection.
     dialler: usize,
     /// The connection's epoch.
     connection: u32,
@@ -56,21 +56,21 @@ pub struct Route {
     token: AddressToken,
 }
 
-/// All of them.
+/// All links and connections.
 #[derive(Clone, Debug)]
 pub struct Network {
     /// Connections show who dialled them.
     pub certified: bool,
     members: usize,
     links: Vec<Link>,
-    /// By who dialled whom.
+    /// Indexed by dialler and acceptor.
     connections: Vec<Connection>,
     /// On whose connection a member last heard a peer.
     heard: Vec<Dialled>,
 }
 
 impl Network {
-    /// All links of so many members, in order.
+    /// The links between `members` members, all working.
     pub fn new(members: usize) -> Self {
         let pairs = members * members;
         Self {
@@ -101,7 +101,7 @@ impl Network {
         self.connections[by * self.members + to].refused > 0
     }
 
-    /// Whether a connection with `peer` seems to stand, as `at` sees it.
+    /// Whether `at` believes that its connection with `peer` is up.
     fn seems_open(&self, at: usize, peer: usize, dialled: Dialled) -> bool {
         match dialled {
             Dialled::Here => !self.refuses(at, peer),
@@ -111,7 +111,7 @@ impl Network {
         }
     }
 
-    /// The connection that a message takes: by the one who dialled it.
+    /// The connection that a message takes, identified by its dialler.
     fn dialler(&self, from: usize, to: usize, body: &Body) -> Option<usize> {
         let Some(kind) = Kind::of(body) else { return Some(from) };
         let heard = self.heard[from * self.members + to];
@@ -122,7 +122,7 @@ impl Network {
         })
     }
 
-    /// A process ended, and what it knew of its connections with it.
+    /// Clears the connection state of a process that ended.
     pub fn forget(&mut self, at: usize) {
         for peer in 0..self.members {
             self.connection(peer, at).unnoticed = false;
@@ -130,7 +130,7 @@ impl Network {
         }
     }
 
-    /// Everything is well again.
+    /// Removes all network faults.
     pub fn heal(&mut self) {
         for connection in &mut self.connections {
             connection.refused = 0;
@@ -214,7 +214,7 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Arrive { message, route });
     }
 
-    /// Some bits of a frame turn over on its way.
+    /// Flips some bits of a frame in transit.
     fn garble(&mut self, from: usize, to: usize, message: Message) {
         let mut bits = [self.rng.next(), self.rng.next(), self.rng.next()];
         let count = self.rng.between(1, 3) as usize;
@@ -248,8 +248,8 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Lost { at, life, peer });
     }
 
-    /// From now on nobody can dial `at`, and what others dialled breaks. They notice at once, `at`
-    /// when it has heard nothing for a while.
+    /// Refuses all connections to `at`, and breaks existing inbound ones. The diallers notice at
+    /// once, `at` only after a silence.
     pub fn refuse(&mut self, at: usize) {
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             let connection = self.network.connection(peer, at);
@@ -265,7 +265,7 @@ impl Simulator {
         }
     }
 
-    /// `at` has heard nothing for so long on a connection that broke.
+    /// `at` notices a broken connection after a silence.
     pub fn notice_breakage(&mut self, at: usize, peer: usize, epoch: u32) {
         let connection = self.network.connection(peer, at);
         if connection.epoch == epoch && std::mem::take(&mut connection.unnoticed) {
@@ -276,7 +276,7 @@ impl Simulator {
         }
     }
 
-    /// One fault less keeps others from dialling `at`.
+    /// Ends one of the faults that refuse connections to `at`.
     pub fn accept(&mut self, at: usize) {
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             let connection = self.network.connection(peer, at);
@@ -289,14 +289,14 @@ impl Simulator {
         }
     }
 
-    /// Lets both ends look after a while whether they still hear each other.
+    /// Schedules a keepalive check at both ends.
     pub fn doubt(&mut self, at: usize, peer: usize) {
         let at_us = self.now_us + self.plan.links.keepalive_us + self.rng.below(100_000);
         let peer_life = self.members[peer].life;
         self.queue.push(at_us, SimEvent::Silence { at, peer, peer_life });
     }
 
-    /// A message arrives, if its connection still stands.
+    /// A message arrives, if its connection is still up.
     pub fn arrive(&mut self, message: Message, route: Route) {
         let (from, to) = (Self::place(message.from), Self::place(message.to));
         let dialled = from + to - route.dialler;
@@ -358,8 +358,8 @@ impl Simulator {
         }
     }
 
-    /// A keepalive ran out, unless the peer is there and heard. What a process dialled that ended
-    /// since breaks; the connections of the one that came after it stand.
+    /// A keepalive times out, unless the peer is up and reachable. Connections dialled by a process
+    /// that has since ended break; those of its successor stay up.
     pub fn notice_silence(&mut self, at: usize, peer: usize, peer_life: u32) {
         let lives = self.lives(peer, peer_life);
         if lives && self.network.passes(at, peer) && self.network.passes(peer, at) {
@@ -368,7 +368,7 @@ impl Simulator {
         self.tell_loss(at, peer);
         if lives {
             self.network.link(peer, at).epoch += 1;
-            // Nothing tells the peer but its own keepalive.
+            // The peer notices only through its own keepalive.
             let at_us = self.now_us + self.plan.links.keepalive_us + self.rng.below(100_000);
             let lost = SimEvent::Lost { at: peer, life: peer_life, peer: at };
             self.queue.push(at_us, lost);

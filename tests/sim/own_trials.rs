@@ -52,7 +52,7 @@ const TRIALS: [(Mutant, Trial); 33] = [
 pub fn failure(mutant: Mutant) -> Option<String> {
     let (_, trial) = TRIALS.iter().find(|(one, _)| *one == mutant)?;
     testpoints::set_mutant(Some(mutant));
-    // What the members assert of themselves counts too.
+    // The members' own assertions count too.
     let outcome = catch_unwind(AssertUnwindSafe(trial));
     testpoints::set_mutant(None);
     match outcome {
@@ -62,7 +62,7 @@ pub fn failure(mutant: Mutant) -> Option<String> {
     }
 }
 
-/// The trial: each of the above sees the bug that it is for.
+/// The trial: each of the trials above detects its mutant.
 pub fn dedicated_trials_kill_their_mutants() -> Result<(), Failed> {
     let mutants = TRIALS.iter().map(|(mutant, _)| *mutant);
     let survivors: Vec<Mutant> = mutants.filter(|mutant| failure(*mutant).is_none()).collect();

@@ -13,7 +13,7 @@ use crate::rng::Rng;
 use crate::users::Administering;
 use crate::watches::Watching;
 
-/// Streams of a seed's chance.
+/// The independent random streams of a seed.
 pub mod stream {
     /// The plan.
     pub const PLAN: u64 = 1;
@@ -23,44 +23,44 @@ pub mod stream {
     pub const SIMULATOR: u64 = 3;
     /// The clients.
     pub const CLIENTS: u64 = 4;
-    /// Who comes and goes.
+    /// Membership changes.
     pub const MEMBERSHIP: u64 = 5;
     /// Whether members are far from each other.
     pub const DISTANCE: u64 = 6;
-    /// The keepers of leases: two.
+    /// The keepers of leases: two streams.
     pub const LEASES: u64 = 7;
-    /// The watchers: two.
+    /// The watchers: two streams.
     pub const WATCHES: u64 = 9;
-    /// Users and those who administer them: three.
+    /// Users and their administrators: three streams.
     pub const USERS: u64 = 11;
-    /// The disks: one each.
+    /// The disks: one stream each.
     pub const DISK: u64 = 100;
 }
 
-/// A run to be.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Whose.
+    /// The seed that the plan was drawn from.
     pub seed: u64,
     /// How many members it begins with.
     pub members: usize,
     /// How many machines wait to join; none where the members are fixed.
     pub joiners: usize,
-    /// With so few voters nobody is removed on purpose.
+    /// No member is removed on purpose at this number of voters.
     pub voters_min: usize,
     /// How long faults go on.
     pub faulty_us: u64,
-    /// What goes wrong.
+    /// The planned faults.
     pub decisions: Vec<Decision>,
-    /// How long a tick lasts, by a clock that goes well.
+    /// The length of a tick on a correct clock.
     pub tick_us: u64,
     /// The core's timeouts, in ticks.
     pub heartbeat_ticks: u32,
     /// The shortest election timeout.
     pub election_ticks_min: u32,
-    /// The longest.
+    /// The longest election timeout.
     pub election_ticks_max: u32,
-    /// What is kept, and where it is cut.
+    /// The size limits.
     pub sizes: Sizes,
     /// The links.
     pub links: Links,
@@ -76,22 +76,22 @@ pub struct Plan {
     pub administering: Option<Administering>,
 }
 
-/// Bounds that are large in production and small here, so that they are met.
+/// Limits that are large in production and small here, so that they are reached.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     /// The log's files.
     pub options: Options,
     /// Log kept in memory.
     pub cache_bytes: usize,
-    /// The least log that makes a snapshot worth its while.
+    /// The minimum log size that triggers a snapshot.
     pub snapshot_log_bytes: u64,
     /// Entries in one append.
     pub append_bytes: usize,
-    /// Appends under way to one follower.
+    /// Appends in flight to one follower.
     pub inflight_messages: usize,
-    /// Bytes under way to one follower.
+    /// Bytes in flight to one follower.
     pub inflight_bytes: usize,
-    /// Bytes that a leader takes in.
+    /// Uncommitted bytes that a leader accepts.
     pub uncommitted_bytes: usize,
     /// Bytes handed out for application.
     pub ready_bytes: usize,
@@ -101,12 +101,12 @@ pub struct Sizes {
     pub piece_bytes: usize,
 }
 
-/// How the network behaves on a good day. Chances in parts of a million.
+/// The behaviour of the network without injected faults. Probabilities are per million.
 #[derive(Clone, Copy, Debug)]
 pub struct Links {
-    /// The least that a message takes.
+    /// The minimum latency of a message.
     pub latency_us: u64,
-    /// More of it, at random.
+    /// Additional random latency.
     pub jitter_us: u64,
     /// Messages may overtake each other.
     pub reorder: bool,
@@ -116,7 +116,7 @@ pub struct Links {
     pub duplicate: u32,
     /// Frames damaged on the way.
     pub corrupt: u32,
-    /// Frames that are put through the codec though nothing is wrong with them.
+    /// Intact frames that are passed through the codec.
     pub encode: u32,
     /// How long silence lasts until a connection is taken for dead.
     pub keepalive_us: u64,
@@ -125,22 +125,22 @@ pub struct Links {
 /// How fast members work.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// A sync.
+    /// The duration of a sync.
     pub sync_us: u64,
-    /// The making of a blank segment.
+    /// The time to create a blank segment.
     pub spare_us: u64,
-    /// A slice of entries.
+    /// The time to apply a slice of entries.
     pub apply_us: u64,
-    /// A chunk of a snapshot.
+    /// The time to save a chunk of a snapshot.
     pub save_us: u64,
-    /// Turns that take in more before they do anything, in parts of a million.
+    /// The probability, per million, that a driver turn takes in more events before it acts.
     pub coalesce: u32,
 }
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// How many.
+    /// The number of clients.
     pub clients: usize,
     /// Between two bursts of one client.
     pub pause_us: u64,
@@ -154,9 +154,9 @@ pub struct Workload {
     pub keys: u64,
     /// The longest value.
     pub value_bytes: u64,
-    /// Reads, in hundredths.
+    /// The percentage of reads.
     pub reads: u64,
-    /// Requests in all, at most.
+    /// The maximum number of requests in total.
     pub requests_max: usize,
 }
 
@@ -169,7 +169,7 @@ pub enum Length {
     Long,
 }
 
-/// What is left of a plan while it is being shortened.
+/// The part of a plan that remains during shrinking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     /// The decisions that stay, by number; `None`: all.
@@ -203,7 +203,7 @@ impl Plan {
         let election_ticks_min = heartbeat_ticks * rng.between(2, 4) as u32 + 1;
         let election_ticks_max = election_ticks_min + rng.between(1, 8) as u32;
         let mut sizes = sizes(&mut rng);
-        // A run whose ordinary days look like faults would prove nothing about healing.
+        // If normal conditions looked like faults, the run would prove nothing about healing.
         let timeout_us = heartbeat_us / u64::from(heartbeat_ticks) * u64::from(election_ticks_min);
         let mut links = links(&mut rng, timeout_us / 15);
         let pace = pace(&mut rng, timeout_us / 20);
@@ -274,7 +274,7 @@ impl Plan {
         self.joiners > 0
     }
 
-    /// Where the first members are reached, as their operators say.
+    /// The configured addresses of the initial members.
     pub fn first_addresses(&self) -> BTreeMap<NodeId, String> {
         let id = |at: usize| NodeId::new(at as u64 + 1).expect("counted from one");
         (0..self.members).map(|at| (id(at), address(at, 0))).collect()
@@ -396,8 +396,8 @@ fn links(rng: &mut Rng, most_us: u64) -> Links {
     }
 }
 
-/// Members far from each other: a round trip takes most of an election timeout, and a follower's
-/// read more than one. Where it takes so long, much must fit on the way.
+/// Makes members distant: a round trip takes most of an election timeout, and a follower's read
+/// more than one. Such latency needs large in-flight windows.
 fn go_far(rng: &mut Rng, timeout_us: u64, links: &mut Links, sizes: &mut Sizes) {
     let round_trip_us = timeout_us * rng.pick(&[30, 60, 85]) / 100;
     links.latency_us = round_trip_us * 45 / 100;

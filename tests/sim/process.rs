@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use crate::service::Service;
 use crate::workers::{LogWriter, StateOwner};
 
-/// Who waits for an answer: a number in the simulator's list of requests.
+/// Identifies a call: an index into the simulator's list of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub usize);
 
@@ -35,12 +35,12 @@ impl Replies for CallId {
     type LeaseTimes = Self;
 }
 
-/// Whom a member speaks with, as its transport keeps it.
+/// A member's peers, as its transport tracks them.
 #[derive(Clone, Debug, Default)]
 pub struct Contacts {
-    /// Whom it dials and where, and who is refused, and told so.
+    /// The peers to dial, with their addresses, and those to refuse with a reason.
     pub table: PeerTable,
-    /// Others who dialled it. They are heard, and answered.
+    /// Other members that dialled it. Their messages are accepted and answered.
     pub callers: BTreeSet<NodeId>,
     /// Where each peer was reached, as the member knows.
     pub reached: BTreeMap<NodeId, String>,
@@ -51,13 +51,13 @@ pub struct Contacts {
 /// The parts of a running member.
 #[expect(clippy::struct_excessive_bools, reason = "each says whether one part is busy")]
 pub struct Process {
-    /// Whom it speaks with.
+    /// Its peers.
     pub contacts: Contacts,
-    /// Shows those whom it dials that it is the host at its address.
+    /// Proves to the peers that it dials that it is the host at its address.
     pub token: AddressToken,
     /// The data directories of the members.
     pub directories: PeerDirectories<SimDisk>,
-    /// Between sockets and disk.
+    /// The replica, between sockets and disk.
     pub replica: Replica<CallId>,
     /// The state.
     pub machine: Arc<RwLock<Machine>>,
@@ -65,13 +65,13 @@ pub struct Process {
     pub snapshots: SnapshotStore<SimDisk>,
     /// The log writer.
     pub persister: LogWriter,
-    /// What its clients ask for.
+    /// Serves its clients' requests.
     pub service: Service,
-    /// What tells the watches of this member.
+    /// The watch hub of this member.
     pub hub: Hub,
-    /// It is about to hear that there is something new.
+    /// A notification of the hub is scheduled.
     pub announced: bool,
-    /// Its work.
+    /// The log writer's queue.
     pub writes: VecDeque<persister::Job<SimDisk>>,
     /// A sync is under way.
     pub syncing: bool,
@@ -81,27 +81,26 @@ pub struct Process {
     pub spare: Option<SpareJob<SimDisk>>,
     /// The owner of the state machine.
     pub applier: StateOwner,
-    /// What it is in the middle of.
+    /// The batch being applied.
     pub batch: Option<Batch<CallId>>,
-    /// It has something to do.
+    /// The applier has work.
     pub applying: bool,
     /// Snapshots to be written.
     pub to_save: VecDeque<snapshotter::Job>,
     /// The one being written.
     pub saving: Option<(SnapshotMeta, Saving<SimDisk>)>,
-    /// A snapshot comes in.
+    /// A snapshot is being received.
     pub receiving: bool,
     /// Requests that were not answered yet.
     pub open: BTreeSet<CallId>,
-    /// Events were taken in, and what follows from them is not done yet.
+    /// Events were taken in, and their effects are still pending.
     pub turning: bool,
-    /// The replica has said that so many of the next ticks have no effect.
+    /// The number of upcoming ticks that have no effect, according to the replica.
     pub idle_ticks: u32,
 }
 
 impl Process {
-    /// A tick. Whether anything may follow from it: nothing does from those that the replica would
-    /// have slept through.
+    /// Delivers a tick, and returns whether it may have effects. Idle ticks have none.
     pub fn tick(&mut self) -> bool {
         self.replica.handle(Event::Tick);
         let Some(left) = self.idle_ticks.checked_sub(1) else { return true };
@@ -111,8 +110,7 @@ impl Process {
         false
     }
 
-    /// Takes those of `ticks` that it would have slept through, which come before everything else,
-    /// and returns how many are left.
+    /// Consumes the idle ones of `ticks`, which come before everything else, and returns the rest.
     pub fn sleep_through(&mut self, ticks: u32) -> u32 {
         let slept = ticks.min(std::mem::take(&mut self.idle_ticks));
         (0..slept).for_each(|_| self.replica.handle(Event::Tick));
@@ -135,7 +133,7 @@ impl Process {
         self.applier.lock().applied.index
     }
 
-    /// A member as its disk remembers it.
+    /// Builds a member from its recovered disk.
     pub fn new(
         recovered: Recovered<SimDisk>,
         directories: PeerDirectories<SimDisk>,
@@ -194,8 +192,8 @@ impl Process {
         }
     }
 
-    /// Checks who calls under the id `peer` and names this data directory. `is_proven`: something
-    /// else shows that it is `peer`.
+    /// Checks a caller that claims the id `peer` and this data directory. `is_proven` says that
+    /// something else authenticates it as `peer`.
     pub fn check_sender(
         &mut self,
         peer: NodeId,
@@ -206,7 +204,7 @@ impl Process {
         self.directories.verify(&Claim { id: peer, directory, is_member, is_proven })
     }
 
-    /// Takes up what waits for the log, as one group.
+    /// Writes the queued jobs to the log as one group.
     pub fn write_group(&mut self) -> Result<(), storage::Error> {
         let mut persister = self.persister.lock();
         while !persister.is_full()
@@ -227,7 +225,7 @@ impl Process {
     }
 }
 
-/// A handle that shows the store, and puts what it requests of the replica into `requests`.
+/// A handle that reads the store, and sends its requests for the replica to `requests`.
 fn handle_of(
     id: NodeId,
     machine: Arc<RwLock<Machine>>,

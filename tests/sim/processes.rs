@@ -21,9 +21,9 @@ use crate::simulator::{SimEvent, Simulator};
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Termination {
-    /// Alone: what it wrote stays.
+    /// Only the process dies: its writes survive.
     Killed,
-    /// With its machine: what it did not sync may be gone.
+    /// The machine loses power: unsynced writes may be lost.
     PowerCut,
 }
 
@@ -33,7 +33,7 @@ const RESTART_US: u64 = 300_000;
 /// A log writer that waits for free space checks this often whether there is some.
 const SPACE_CHECK_US: u64 = 1_000_000;
 
-/// States are compared about once in so many slices.
+/// States are compared about once in this many slices.
 const COMPARE_ONE_IN: u64 = 64;
 
 impl Simulator {
@@ -101,13 +101,12 @@ impl Simulator {
         let life = member.life;
         let at_us = self.now_us + self.rng.below(self.plan.tick_us) + 1;
         self.queue.push(at_us, SimEvent::Tick { at, life });
-        // Whom to reach, before anything arrives.
+        // The member must know its peers before any message arrives.
         self.act(at);
         self.trim(at);
     }
 
-    /// A member does not start. Damage that was done stays damage; an error of the disk and a lack
-    /// of space may pass.
+    /// A member fails to start. Damage is permanent; a disk error or a lack of space may pass.
     fn refuse_start(&mut self, at: usize, error: &recovery::Error) {
         self.tell(|| format!("member {at} does not start: {error}"));
         self.trace(5, at, 0);
@@ -125,8 +124,8 @@ impl Simulator {
         self.die(at, Termination::Killed, Some(RESTART_US));
     }
 
-    /// The member has forgotten what its disk had confirmed. No log can notice that its very last
-    /// group never arrived; everything before it, it must.
+    /// The member has lost writes that its disk had confirmed. A log cannot detect the loss of its
+    /// very last group, but must detect any earlier loss.
     fn check_short_memory(
         &mut self,
         at: usize,
@@ -181,7 +180,7 @@ impl Simulator {
         self.network.forget(at);
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             self.network.link(peer, at).epoch += 1;
-            // A dead process's connections are reset by its machine; a dead machine says nothing.
+            // The machine resets a dead process's connections; a dead machine sends nothing.
             if termination == Termination::Killed && self.network.passes(at, peer) {
                 self.tell_loss(peer, at);
             } else {
@@ -190,8 +189,8 @@ impl Simulator {
         }
     }
 
-    /// A process whose disk failed under it ends: of itself, or because the power is gone. Damage,
-    /// or a file that is missing, is a fault of the program unless the disk was damaged.
+    /// Ends a process whose disk failed: it exits, or the power is gone. Corruption or a missing
+    /// file is a bug of the program, unless the disk was damaged on purpose.
     pub fn end_by_disk(&mut self, at: usize, error: &storage::Error) {
         let by_the_disk = match error {
             storage::Error::Io { source, .. } => source.kind() != ErrorKind::NotFound,
@@ -218,8 +217,8 @@ impl Simulator {
         }
     }
 
-    /// The driver wants a batch to be durable. True if it is at once: a follower's driver writes a
-    /// small one itself, while the disk is quick and the log writer has nothing to do.
+    /// The driver submits a batch. True if it is durable at once: a follower's driver writes a
+    /// small batch inline, while the disk is fast and the log writer is idle.
     pub fn persist(&mut self, at: usize, batch: Persist) -> bool {
         self.checker.persist(at, &batch);
         let member = &self.members[at];
@@ -260,7 +259,7 @@ impl Simulator {
         self.sync_soon(at);
     }
 
-    /// Lets the log writer take up what waits, unless it waits for the disk already.
+    /// Starts the log writer on its queue, unless it is already waiting for the disk.
     fn sync_soon(&mut self, at: usize) {
         let now_us = self.now_us;
         let process = self.process(at);
@@ -345,7 +344,7 @@ impl Simulator {
         Ok(())
     }
 
-    /// Counts groups, so that it is known what was written after a disk lied.
+    /// Counts groups, to know which were written after a silent disk fault.
     fn note_group(&mut self, at: usize, wrote: bool) {
         let member = &mut self.members[at];
         if let Some(damage) = &mut member.damage
@@ -380,8 +379,8 @@ impl Simulator {
         }
     }
 
-    /// The driver gives the owner of the state machine work. True if it is done at once: the driver
-    /// applies a few small commands itself, while nothing else has the state machine.
+    /// The driver submits work to the applier. True if it is done at once: the driver applies a few
+    /// small commands inline, while nothing else holds the state machine.
     pub fn submit(&mut self, at: usize, mut job: applier::Job<CallId>) -> bool {
         if let applier::Job::Apply(entries) = &mut job {
             self.understand(at, entries);
@@ -403,7 +402,7 @@ impl Simulator {
         true
     }
 
-    /// Answers what a slice brought. Where apply halted, if it did.
+    /// Delivers the results of a slice. Returns the index at which apply halted, if it did.
     fn answer_slice(&mut self, at: usize, slice: Slice<CallId>) -> Option<Index> {
         for (call_id, applied) in slice.answers {
             self.answered(at, call_id, applied);
@@ -559,7 +558,7 @@ impl Simulator {
         }
     }
 
-    /// A member that was asked to stop has had its time.
+    /// The grace period of a stopping member has elapsed.
     pub fn stopped(&mut self, at: usize, life: u32) {
         if self.lives(at, life) {
             self.die(at, Termination::Killed, None);

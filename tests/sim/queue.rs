@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// A queue of things to come. The heap holds small keys; what they stand for stays in its slot.
+/// A priority queue of future events. The heap holds small keys; the events stay in their slots.
 pub struct Queue<T> {
     heap: BinaryHeap<Reverse<(u64, u64, u32)>>,
     slots: Vec<Option<T>>,
@@ -13,12 +13,12 @@ pub struct Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Nothing to come.
+    /// An empty queue.
     pub fn new() -> Self {
         Self { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), planned: 0 }
     }
 
-    /// Plans `what` for `at_us`.
+    /// Schedules `what` for `at_us`.
     pub fn push(&mut self, at_us: u64, what: T) {
         let slot = if let Some(slot) = self.free.pop() {
             self.slots[slot as usize] = Some(what);
@@ -31,12 +31,12 @@ impl<T> Queue<T> {
         self.heap.push(Reverse((at_us, self.planned, slot)));
     }
 
-    /// When the next thing is due.
+    /// The time of the next event.
     pub fn next_us(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse((at_us, _, _))| *at_us)
     }
 
-    /// Takes the next thing out.
+    /// Removes the next event.
     pub fn pop(&mut self) -> Option<(u64, T)> {
         let Reverse((at_us, _, slot)) = self.heap.pop()?;
         let what = self.slots[slot as usize].take().expect("a planned thing is in its slot");

@@ -48,7 +48,7 @@ impl Simulator {
         })
     }
 
-    /// The disk of a member is of no more use. It asks to be taken back.
+    /// A member's disk has become unusable. The member asks to be readmitted.
     pub fn lose_directory(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.ruined = true;
@@ -81,7 +81,7 @@ impl Simulator {
         self.give(via, Event::Change { changes, reply });
     }
 
-    /// A member that has applied the change says so: the one at `at` begins again.
+    /// A member confirms that it has applied the change, so the one at `at` starts afresh.
     pub fn rejoin(&mut self, at: usize, directory: DirectoryId, term: Term) {
         if !self.members[at].ruined || directory != self.next_directory(at) {
             return;
@@ -90,18 +90,19 @@ impl Simulator {
         self.stats.rejoined += 1;
         member.ruined = false;
         member.disk.kill();
-        // The operator has put in another disk: what was about to go wrong in the old one does not.
+        // The operator has installed another disk, so the pending faults of the old one are
+        // dropped.
         member.disk.clear_faults();
         let disk = member.disk.for_process();
         let rejoined = Rejoined { cluster_id: CLUSTER, term };
-        // What an error leaves, the next start finds.
+        // After an error, the next start deals with what is left.
         let begun = storage::begin_again(&disk, directory, rejoined);
         let life = member.life;
         self.tell(|| format!("member {at} begins again in term {term}: {begun:?}"));
         self.queue.push(self.now_us + 1000, SimEvent::Start { at, life });
     }
 
-    /// Whether a disk that was lost holds again all that its member's votes must account for.
+    /// Checks whether a rebuilt disk again holds everything that its member's votes depend on.
     pub fn note_rebuilt(&mut self, at: usize) {
         let directory = self.next_directory(at);
         let member = &mut self.members[at];

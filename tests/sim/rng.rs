@@ -5,8 +5,8 @@
 pub struct Rng(u64);
 
 impl Rng {
-    /// The stream number `stream` of `seed`. Streams keep matters apart: what one of them draws
-    /// moves nothing in another, so that a run stays alike when a fault is left out.
+    /// The stream number `stream` of `seed`. Streams are independent: draws from one do not affect
+    /// another, so that a run stays similar when a fault is left out.
     pub fn new(seed: u64, stream: u64) -> Self {
         let mut rng = Self(seed.wrapping_mul(0xd134_2543_de82_ef95) ^ stream.rotate_left(32));
         rng.next();
@@ -32,12 +32,12 @@ impl Rng {
         low + self.below(high - low + 1)
     }
 
-    /// True once in so many times.
+    /// True with a probability of one in `times`.
     pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }
 
-    /// True in so many of a million cases.
+    /// True with a probability of `parts` per million.
     pub fn per_million(&mut self, parts: u32) -> bool {
         parts > 0 && self.below(1_000_000) < u64::from(parts)
     }

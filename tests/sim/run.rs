@@ -18,31 +18,31 @@ use crate::stats::Stats;
 /// More than enough for the disks and the queues of a run in which nothing is wrong.
 const SERVICE_US: u64 = 5_000_000;
 
-/// What a seed came to.
+/// The result of one seed.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// What happened.
+    /// The counts of events.
     pub stats: Stats,
     /// The same in two runs of one seed.
     pub trace_hash: u64,
     /// Rare paths that were taken.
     pub hits: BTreeMap<Mark, u64>,
-    /// What went wrong, and where that was noticed.
+    /// The violation, and where it was detected.
     pub violation: Option<String>,
 }
 
 /// What to run.
 #[derive(Clone, Debug)]
 pub struct Run {
-    /// Which run.
+    /// The seed.
     pub seed: u64,
-    /// How long.
+    /// The length of the run.
     pub length: Length,
-    /// What of it.
+    /// The part of the plan to run.
     pub cut: Cut,
-    /// Which bug is on.
+    /// The enabled mutant.
     pub mutant: Option<Mutant>,
-    /// Tell what happens.
+    /// Whether to print a trace.
     pub verbose: bool,
 }
 
@@ -52,7 +52,7 @@ impl Run {
         Self { seed, length, cut: Cut::default(), mutant: None, verbose: false }
     }
 
-    /// Runs it. A violation is a panic within; it is caught, and told in the report.
+    /// Executes the run. A violation panics; the panic is caught and put into the report.
     pub fn report(&self) -> Report {
         let mut report = Report::default();
         testpoints::take_hits();
@@ -79,7 +79,7 @@ impl Run {
             simulator.stats.configurations_joint = simulator.checker.configurations.committed_joint;
             report.stats = simulator.stats.clone();
         }
-        // What a broken run leaves behind may not even be dropped in peace.
+        // Even dropping the state of a failed run may panic.
         let _ = quietly(AssertUnwindSafe(move || drop(simulator)));
         report
     }
@@ -102,11 +102,11 @@ fn live(simulator: &mut Simulator) {
 }
 
 impl Simulator {
-    /// Everybody who can run answers a write and a read, before nothing has moved for
-    /// `patience_us`: with windows of one entry, a machine that begins only now takes its time. Who
-    /// got no answer asks again, but ever later: with a log cache of a few entries, the tries of
-    /// those who are behind would outrun the snapshots that they need. The tries themselves move
-    /// the log, so that a run in which one of them is never answered must end, too.
+    /// Checks that every member that can run answers a write and a read. It fails after
+    /// `patience_us` without progress: with windows of one entry, a machine that starts only now is
+    /// slow. Unanswered requests are retried with backoff: with a log cache of a few entries, the
+    /// retries of lagging members would outrun the snapshots that they need. The retries themselves
+    /// advance the log, so a run in which one is never answered must also end.
     fn work_again(&mut self, patience_us: u64) {
         let hopeless_us = self.now_us + 20 * patience_us;
         let (mut deadline_us, mut behind) = (self.now_us + patience_us, self.furthest_behind());
@@ -154,7 +154,7 @@ impl Simulator {
         }
     }
 
-    /// Everybody comes to hold the same, some time before `deadline_us`.
+    /// Checks that all members converge to the same state before `deadline_us`.
     fn agree(&mut self, deadline_us: u64) {
         loop {
             let sound = self.sound();
@@ -201,7 +201,7 @@ impl Simulator {
         self.accept(leader);
     }
 
-    /// A member answers a request in time; where it is busy, another one.
+    /// Checks that a member answers a request in time, retrying while it is busy.
     fn serves(&mut self, at: usize, reads: bool, deadline_us: u64) {
         let mut call_id = None;
         loop {
@@ -220,7 +220,7 @@ impl Simulator {
         }
     }
 
-    /// Every request that a living member took was answered, once its time is over.
+    /// Checks that every request that a live member accepted was answered by its deadline.
     fn owe_nothing(&mut self) {
         // A member that was removed without its disk goes on asking to be taken back.
         let asked = CallId(self.requests.len());
@@ -232,8 +232,8 @@ impl Simulator {
         }
     }
 
-    /// How far the member has come that lacks the most. Those who were removed and never hear of it
-    /// stand still, and nobody waits for them.
+    /// The progress of the member that lags most. Removed members that never learn of their removal
+    /// make no progress, and are ignored.
     fn furthest_behind(&self) -> u64 {
         let sound = self.sound();
         let counts = self.up().filter(|(at, _)| sound.contains(at));
@@ -241,7 +241,7 @@ impl Simulator {
         applied.min().unwrap_or_default()
     }
 
-    /// What the clients saw has an explanation.
+    /// Checks that the clients' history is linearizable.
     pub fn check_histories(&mut self) {
         self.stats.operations_checked = self.history.operations.len() as u64;
         let log = self.checker.log();
@@ -257,13 +257,13 @@ impl Simulator {
         if let Some(log) = &log {
             self.check_watches(log);
         }
-        // Who may do what, only the log can say.
+        // Permissions can be checked only with the log.
         if log.is_some() || self.plan.administering.is_none() {
             let commands = log.as_ref().map(|log| &log.commands[..]);
             revisions::check(&self.history, commands).expect_linearizable();
         }
-        // Many writes of unknown outcome may be more than the search can order. The revisions have
-        // checked the history by then; how many were checked by them alone is counted.
+        // Many writes with unknown outcome may exhaust the search. The checker by revisions has
+        // already accepted the history; such cases are counted.
         match register::check(&self.history) {
             Verdict::Undecided(_) => self.stats.searches_undecided += 1,
             verdict @ (Verdict::Linearizable | Verdict::Violation(_)) => {
@@ -272,7 +272,7 @@ impl Simulator {
         }
     }
 
-    /// Where everybody stands, for a report.
+    /// The state of every member, for a report.
     fn standing(&self) -> String {
         let one = |(at, process): (usize, &Process)| {
             let raft = process.replica.raft();
@@ -296,7 +296,7 @@ thread_local! {
     static QUIET: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// Lets panics of threads that run simulations be caught without a word: there may be hundreds.
+/// Suppresses the panic messages of simulation threads: there may be hundreds.
 pub fn silence_panics() {
     let loud = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

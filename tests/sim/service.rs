@@ -24,26 +24,26 @@ use crate::simulator::{SimEvent, Simulator};
 /// More than all responses of a member take.
 const RESPONSE_MEMORY_BYTES: u64 = 1 << 30;
 
-/// The server of a member, and its operations that are under way.
+/// The server of a member, and its operations in progress.
 pub struct Service {
     /// The server.
     pub server: Server,
     /// What an operation requests of the replica while it is polled.
     requests: mpsc::Receiver<Event<ReplyChannels>>,
     calls: BTreeMap<CallId, Call>,
-    /// Who waits for the requests of tasks outside the simulator.
+    /// The reply channels for the requests of tasks outside the simulator.
     relayed: BTreeMap<CallId, Reply>,
 }
 
 struct Call {
     work: Pin<Box<dyn Future<Output = Result<Answer, Error>>>>,
-    /// Who waits for the replica's answer.
+    /// The channel for the replica's reply.
     reply: Option<Reply>,
     /// Its command was applied.
     applied: Option<Met>,
 }
 
-/// The revision of the store that a command met, if that is known.
+/// The store's revision when a command was applied, if known.
 #[derive(Clone, Copy)]
 struct Met(Option<i64>);
 
@@ -60,8 +60,8 @@ impl Service {
         Self { server, requests, calls: BTreeMap::new(), relayed: BTreeMap::new() }
     }
 
-    /// Makes a watch in `stream`, or refuses to. Before it refuses, the server waits for a read
-    /// index: here there is none to be had, so the client is to ask again.
+    /// Creates a watch in `stream`, or refuses it. Before it refuses, the server waits for a read
+    /// index. None is available here, so the client must retry.
     pub fn watch(&mut self, caller: &Caller, stream: &mut WatchStream, request: WatchRequest) {
         let mut creation = Box::pin(self.server.create_watch(caller, stream, request));
         if (&mut creation).now_or_never().is_none() {
@@ -73,11 +73,11 @@ impl Service {
         }
     }
 
-    /// Polls an operation; what it requests next, or what came of it.
+    /// Polls an operation, and returns its next request or its result.
     fn poll(&mut self, call_id: CallId) -> Polled {
         let call = self.calls.get_mut(&call_id).expect("it is under way");
         if let Some(outcome) = (&mut call.work).now_or_never() {
-            // What refused it without the log looked at the store just now.
+            // A refusal that bypassed the log has just read the store.
             let now = || Met(Some(self.server.handle().with_store(Store::revision)));
             let Met(revision) = call.applied.unwrap_or_else(now);
             self.calls.remove(&call_id);
@@ -90,7 +90,7 @@ impl Service {
     }
 }
 
-/// `request` as the replica takes it, and who waits for its answer.
+/// Converts `request` for the replica, and returns its reply channel too.
 fn for_replica(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>, Reply) {
     match request {
         Event::Propose { data, reply } => {
@@ -103,17 +103,17 @@ fn for_replica(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>
 
 enum Polled {
     Waits(Event<CallId>),
-    /// The outcome, and the revision that a refusal met if that is known.
+    /// The outcome, and the revision of a refusal if known.
     Done(Result<Answer, Error>, Option<i64>),
 }
 
-/// For the timers that the server sets where a response is large. None runs out.
+/// A runtime for the timers that the server sets for large responses. None of them expires.
 pub fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("it takes no file and no thread")
 }
 
-/// What `sender` shows for itself.
+/// The credentials that `sender` presents.
 pub fn caller(sender: &Sender) -> Caller {
     let credentials = match sender {
         Sender::Nobody => Credentials::None,
@@ -160,7 +160,7 @@ async fn serve(server: Server, caller: Caller, request: Request) -> Result<Answe
 }
 
 impl Simulator {
-    /// A client's request has arrived at its member. What that requests of its replica, unless the
+    /// A client's request has arrived at its member. Returns the event for the replica, unless the
     /// client is answered at once.
     pub fn begin_call(
         &mut self,
@@ -189,8 +189,8 @@ impl Simulator {
     pub fn call_applied(&mut self, at: usize, call_id: CallId, applied: Applied) {
         let process = self.process(at);
         let machine = process.machine.read().expect("nobody panics with the lock held");
-        // The store may be further by now; a refusal is told with the revision that it met only if
-        // nothing came after.
+        // The store may have advanced since. A refusal gets a revision only if nothing was applied
+        // after it.
         let met = (machine.applied() == applied.index.0).then(|| machine.store().revision());
         drop(machine);
         process.service.calls.get_mut(&call_id).expect("it is under way").applied = Some(Met(met));
@@ -201,7 +201,7 @@ impl Simulator {
         self.go_on_with_call(at, call_id);
     }
 
-    /// The replica failed what an operation waits for.
+    /// The replica failed the request that an operation waits for.
     pub fn call_failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.reply_of(at, call_id) {
             Reply::Proposal(reply) => drop(reply.send(Err(why))),
@@ -210,7 +210,7 @@ impl Simulator {
         self.go_on_with_call(at, call_id);
     }
 
-    /// Passes on to the replica what a task of its server has requested, which the caller polls.
+    /// Forwards to the replica the requests of its server's tasks, which the caller polls.
     pub fn relay_requests(&mut self, at: usize) {
         while let Ok(request) = self.process(at).service.requests.try_recv() {
             let call_id = self.open(at, What::Relayed);
@@ -241,7 +241,7 @@ impl Simulator {
         call.reply.take().expect("it waits for the replica")
     }
 
-    /// The replica is in the middle of its turn: what the operation requests next comes after it.
+    /// The replica is in the middle of its turn, so the operation's next request comes after it.
     fn go_on_with_call(&mut self, at: usize, call_id: CallId) {
         if let Some(event) = self.poll_call(at, call_id) {
             let life = self.members[at].life;

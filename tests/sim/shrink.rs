@@ -6,11 +6,11 @@ use std::fmt::Write as _;
 use crate::plan::{Cut, Length, Plan};
 use crate::run::Run;
 
-/// A run that is as short as it got.
+/// The result of shrinking.
 pub struct Shrunk {
-    /// What it is.
+    /// The shortest failing run.
     pub run: Run,
-    /// What is wrong with it.
+    /// Its violation.
     pub violation: String,
     /// How many runs were tried.
     pub tries: u32,
@@ -23,7 +23,7 @@ struct Shrinker {
     tries_max: u32,
 }
 
-/// Shortens `run` for as long as it breaks the same promise; `None` if it breaks none.
+/// Shortens `run` for as long as it violates the same invariant; `None` if it violates none.
 pub fn shrink(run: &Run, tries_max: u32) -> Option<Shrunk> {
     let report = run.report();
     let violation = report.violation?;
@@ -40,7 +40,7 @@ pub fn shrink(run: &Run, tries_max: u32) -> Option<Shrunk> {
 }
 
 impl Shrinker {
-    /// Takes `cut` if the run still breaks the same promise.
+    /// Keeps `cut` if the run still violates the same invariant.
     fn try_cut(&mut self, cut: Cut) -> bool {
         if self.tries >= self.tries_max || cut == self.best.cut {
             return false;
@@ -65,7 +65,7 @@ impl Shrinker {
             }
             faulty_ms = faulty_ms * 3 / 4;
         }
-        // What can no longer happen is no part of the story.
+        // Faults after the new end are dropped.
         let plan = Plan::draw(self.best.seed, self.best.length, &Cut::default());
         let until_us = self.best.cut.faulty_us.unwrap_or(plan.faulty_us);
         if let Some(keep) = &mut self.best.cut.keep {
@@ -112,12 +112,12 @@ impl Shrinker {
     }
 }
 
-/// Where a violation was noticed: the same place, the same promise.
+/// The source location of a violation, which identifies the invariant.
 fn place(violation: &str) -> &str {
     violation.lines().next().unwrap_or_default()
 }
 
-/// The one command that shows `run` again.
+/// The command that reproduces `run`.
 pub fn command(run: &Run) -> String {
     let mut words = format!("cargo test --test sim -- seed {}", run.seed);
     let mut add = |word: String| write!(words, " {word}").expect("a string takes all");
@@ -140,7 +140,7 @@ pub fn command(run: &Run) -> String {
     words
 }
 
-/// What remains, to be read.
+/// A readable description of the shrunk run.
 pub fn story(shrunk: &Shrunk) -> String {
     let run = &shrunk.run;
     let plan = Plan::draw(run.seed, run.length, &run.cut);

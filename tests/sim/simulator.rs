@@ -35,15 +35,15 @@ use crate::{service, users};
 /// The name of every simulated cluster.
 pub const CLUSTER: u64 = 0x51_4d_55_4c_41_54_45_44;
 
-/// What can happen. An event of a process names its life, and is dropped when that ends.
+/// A simulated event. An event of a process carries its `life`, and is dropped when that life ends.
 pub enum SimEvent {
     /// The clock of a member ticks.
     Tick { at: usize, life: u32 },
-    /// A message arrives, if the connection that brought it still stands.
+    /// A message arrives, if its connection is still up.
     Arrive { message: Message, route: Route },
     /// A member notices that a connection broke.
     Lost { at: usize, life: u32, peer: usize },
-    /// Nothing was heard over a connection for so long that it is taken for dead, if it is.
+    /// A keepalive timeout: the connection is declared dead, if it really is.
     Silence { at: usize, peer: usize, peer_life: u32 },
     /// Nothing was heard over a connection that a peer dialled, and that broke at this epoch.
     Unheard { at: usize, peer: usize, epoch: u32 },
@@ -63,7 +63,7 @@ pub enum SimEvent {
     Give { at: usize, life: u32, event: Event<CallId> },
     /// A client's request arrives.
     Request { at: usize, life: u32, call_id: CallId },
-    /// A read that may go on looks at the store.
+    /// A read that may proceed executes on the store.
     Look { at: usize, life: u32, call_id: CallId },
     /// A client has something to do.
     Wake { client: usize },
@@ -71,7 +71,7 @@ pub enum SimEvent {
     Keep { keeper: usize },
     /// A watcher looks at its stream.
     LookAtWatch { watcher: usize },
-    /// The watches of a member hear that there is something new.
+    /// A member's watch hub is notified of new changes.
     Announced { at: usize, life: u32 },
     /// A client stops waiting.
     GiveUp { client: usize, call_id: CallId },
@@ -87,12 +87,12 @@ pub enum SimEvent {
     Stopped { at: usize, life: u32 },
 }
 
-/// What the simulator did to a disk that the member must find.
+/// Injected disk damage that the member must detect.
 #[derive(Clone, Copy, Debug)]
 pub struct Damage {
-    /// The operation of the disk at which it happens, if it is one that waits to happen.
+    /// The disk operation at which it happens, if it is deferred.
     pub operation: Option<u64>,
-    /// How many groups were synced when it had happened.
+    /// The number of groups synced when it happened.
     pub groups_then: Option<u64>,
 }
 
@@ -106,23 +106,23 @@ pub struct Member {
     pub process: Option<Process>,
     /// Counts starts and ends.
     pub life: u32,
-    /// Its disk holds damage or nothing, and the cluster has not taken it back yet.
+    /// Its disk is damaged or empty, and the cluster has not readmitted it yet.
     pub ruined: bool,
-    /// What was done to its disk.
+    /// The damage injected into its disk.
     pub damage: Option<Damage>,
-    /// It stands still until then.
+    /// The end of its pause.
     pub paused_until_us: Option<u64>,
-    /// What happened to it meanwhile.
+    /// The events held back during the pause.
     pub held: Vec<SimEvent>,
     /// Ticks that it missed.
     pub ticks_missed: u32,
-    /// The speed of its clock, in hundredths.
+    /// The rate of its clock, in percent.
     pub clock_percent: u64,
-    /// Every sync takes so many times as long.
+    /// The factor by which syncs are slowed.
     pub disk_slow: u64,
-    /// No sync ends before.
+    /// No sync completes before this time.
     pub disk_hung_until_us: u64,
-    /// The power goes at some coming operation.
+    /// The power fails at an upcoming disk operation.
     pub power_armed: bool,
     /// The term in which it last spoke as a leader.
     pub led: Term,
@@ -132,7 +132,7 @@ pub struct Member {
     pub ruined_us: u64,
     /// How often its directory was lost, or damaged.
     pub disks_lost: u64,
-    /// How often it had everything again.
+    /// How often it was fully rebuilt.
     pub disks_rebuilt: u64,
     /// Groups synced, over all lives.
     pub groups: u64,
@@ -140,13 +140,13 @@ pub struct Member {
     pub release: Release,
 }
 
-/// All of it.
+/// The state of a whole simulation.
 pub struct Simulator {
-    /// What it is to be.
+    /// The parameters of the run.
     pub plan: Plan,
     /// The time.
     pub now_us: u64,
-    /// What is to come.
+    /// The future events.
     pub queue: Queue<SimEvent>,
     /// For the network and for timing.
     pub rng: Rng,
@@ -154,16 +154,16 @@ pub struct Simulator {
     pub workload_rng: Rng,
     /// The members.
     pub members: Vec<Member>,
-    /// Clients of this member use what only a later release understands.
+    /// The clients of this member use commands that only a later release understands.
     pub speaks_later: Option<usize>,
-    /// Those that were asked to stop, and end soon.
+    /// The members that were asked to stop, and exit soon.
     pub stopping: BTreeSet<usize>,
-    /// Those whose operators name the members that are there.
+    /// The members whose operators have named the current members.
     pub named: BTreeSet<usize>,
     /// The links.
     pub network: Network,
-    /// Snapshots on their way, and the lanes (from, to) that they take up. The value of a lane
-    /// says whether another one waits.
+    /// Snapshots in transfer, and the lanes (from, to) that they occupy. A lane's value says
+    /// whether another snapshot is queued.
     pub transfers: BTreeMap<u64, Transfer>,
     /// Lanes in use.
     pub lanes: BTreeMap<(usize, usize), bool>,
@@ -173,27 +173,27 @@ pub struct Simulator {
     pub clients: Vec<Client>,
     /// For users and those who administer them.
     pub users_rng: Rng,
-    /// What they have asked for so far.
+    /// The number of administrative requests so far.
     pub administered: u64,
     /// For the timers of servers.
     pub runtime: Runtime,
-    /// The keepers of leases, their chance, and what they were told.
+    /// The keepers of leases.
     pub keepers: Vec<Keeper>,
     /// For the keepers.
     pub lease_rng: Rng,
-    /// What the cluster owes them.
+    /// The guarantees given to the keepers.
     pub promises: Promises,
-    /// The watchers, their chance, and what their watches were told that have ended.
+    /// The watchers.
     pub watchers: Vec<Watcher>,
     /// For the watchers.
     pub watch_rng: Rng,
     /// Watches that have ended.
     pub watched: Vec<Watch>,
-    /// What they asked, and who waits for it.
+    /// All requests, and their callers.
     pub requests: Vec<Request>,
-    /// What they saw.
+    /// The clients' history.
     pub history: History,
-    /// The books.
+    /// The invariant checker.
     pub checker: Checker,
     /// The requested changes of the membership.
     pub asked: Vec<Asked>,
@@ -201,11 +201,11 @@ pub struct Simulator {
     pub asked_us: u64,
     /// Counts.
     pub stats: Stats,
-    /// Faults of an earlier era do not end any more: they have ended.
+    /// Repairs scheduled in an earlier era are ignored: those faults have already ended.
     pub era: u32,
-    /// Nothing goes wrong any more.
+    /// No more faults are injected.
     pub healed: bool,
-    /// Tells what happens.
+    /// Whether to print a trace.
     pub verbose: bool,
     trace: DefaultHasher,
 }
@@ -311,7 +311,7 @@ impl Simulator {
         while self.turn(until_us) {}
     }
 
-    /// A number that two runs of one seed have in common only if they were the same.
+    /// A hash of the trace: equal for two runs of one seed only if they were identical.
     pub fn trace_hash(&self) -> u64 {
         self.trace.finish()
     }
@@ -339,7 +339,7 @@ impl Simulator {
         self.members[at].process.as_mut().expect("the caller has seen that it runs")
     }
 
-    /// Those who run.
+    /// The running members.
     pub fn up(&self) -> impl Iterator<Item = (usize, &Process)> {
         self.members
             .iter()
@@ -355,13 +355,13 @@ impl Simulator {
             .map(|(at, _)| at)
     }
 
-    /// The membership under which a member begins; one that joins knows of none.
+    /// A member's initial configuration; empty for one that joins.
     pub fn first_members(&self, at: usize) -> Configuration {
         let first = if at < self.plan.members { self.plan.members } else { 0 };
         Configuration::of_voters((0..first).map(Self::id))
     }
 
-    /// Whose directory that is.
+    /// The identity of a machine's data directory.
     pub fn identity(&self, at: usize) -> Identity {
         Identity { cluster_id: CLUSTER, node_id: self.members[at].id }
     }
@@ -414,7 +414,7 @@ impl Simulator {
         }
     }
 
-    /// Keeps back what concerns a process that stands still; gives back everything else.
+    /// Holds back an event for a paused process; returns any other event.
     fn hold(&mut self, what: SimEvent) -> Option<SimEvent> {
         let (at, life) = match &what {
             SimEvent::Arrive { message, .. } => {
@@ -455,9 +455,9 @@ impl Simulator {
         None
     }
 
-    /// A process goes on after it stood still: as the driver does, it takes in what others
-    /// finished, what peers and clients said, and then the ticks that it missed, before it acts. Or
-    /// the ticks come first, because what peers said is still in the sockets.
+    /// Resumes a paused process. As the driver does, it takes in finished work, messages of peers
+    /// and clients, and then the missed ticks, before it acts. Or the ticks come first, because the
+    /// peers' messages are still in the sockets.
     pub fn resume(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.paused_until_us = None;
@@ -485,7 +485,7 @@ impl Simulator {
         self.burst(at, life, ticks);
     }
 
-    /// So many ticks at once, as many as the clock of the real node hands out.
+    /// Delivers `ticks` ticks at once, up to the number that the real node's clock hands out.
     pub fn burst(&mut self, at: usize, life: u32, ticks: u32) {
         if !self.lives(at, life) {
             return;
@@ -525,7 +525,7 @@ impl Simulator {
         self.act(at);
     }
 
-    /// A member does what follows from what it took in.
+    /// Performs the effects of the events that a member has taken in.
     pub fn act(&mut self, at: usize) {
         let life = self.members[at].life;
         self.process(at).turning = false;
@@ -549,7 +549,7 @@ impl Simulator {
         self.checker.acted(at, process.replica.raft());
     }
 
-    /// Does one thing that a member wants done. True if that gave it an event at once.
+    /// Performs one effect of a member. True if that gave it an event at once.
     fn perform(&mut self, at: usize, effect: Effect<CallId>) -> bool {
         match effect {
             Effect::Send(message) => {
@@ -594,5 +594,5 @@ impl Simulator {
     }
 }
 
-/// What waits at a process that stands still; the rest is lost, as when buffers are full.
+/// Maximum number of events held for a paused process; the rest is lost, as when buffers are full.
 const HELD_MAX: usize = 2000;

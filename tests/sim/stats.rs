@@ -28,7 +28,7 @@ counts! {
     seeds,
     /// Simulated time of the cluster, in milliseconds.
     simulated_ms,
-    /// Things that happened.
+    /// Events dispatched.
     events,
     /// Elections won.
     elections,
@@ -44,11 +44,11 @@ counts! {
     leases_kept,
     /// Leases that expired.
     leases_expired,
-    /// Requests refused since their users might not make them.
+    /// Requests that were denied permission.
     denied,
     /// Requests refused since users or roles had changed, to be made again.
     outdated,
-    /// Watches that ended, or were not made, since their users might not read their keys.
+    /// Watches that were cancelled or refused for lack of permission.
     watches_denied,
     /// Watches begun.
     watches_opened,
@@ -60,11 +60,11 @@ counts! {
     events_checked,
     /// Operations in the histories that were checked.
     operations_checked,
-    /// Histories for which the search came to no end.
+    /// Histories for which the search gave up.
     searches_undecided,
     /// States of two members at one index that were compared.
     states_compared,
-    /// Requests that found nobody.
+    /// Requests to a member that was down.
     refused_requests,
     /// Requests that failed.
     failed_requests,
@@ -96,7 +96,7 @@ counts! {
     power_cuts,
     /// Processes stopped.
     stops,
-    /// Processes that stood still.
+    /// Processes paused.
     pauses,
     /// Clocks that jumped or went wrong.
     clock_faults,
@@ -124,9 +124,9 @@ counts! {
     read_errors,
     /// Full disks.
     disks_full,
-    /// Times that a log writer began to wait for room.
+    /// Times that a log writer began to wait for disk space.
     writes_held,
-    /// Bits turned over.
+    /// Bits flipped.
     bits_rotten,
     /// Writes lost.
     writes_lost,
@@ -140,7 +140,7 @@ counts! {
     damage_found,
     /// Members that lost their disk and were taken back.
     rejoined,
-    /// Those that held everything again.
+    /// Members that were fully rebuilt.
     rebuilt,
     /// Runs with such a member.
     rebuilt_seeds,
@@ -172,7 +172,7 @@ counts! {
     changes_done,
     /// Changes refused for certain.
     changes_refused,
-    /// Changes whose outcome nobody was told.
+    /// Changes with an unknown outcome.
     changes_open,
     /// Configurations committed.
     configurations,
@@ -182,7 +182,7 @@ counts! {
     members_removed,
     /// Removed members that were started again.
     members_revived,
-    /// Messages between those who do not speak with each other.
+    /// Messages between members that are not each other's peers.
     strangers,
     members_named,
 }

@@ -12,15 +12,15 @@ use crate::plan::Length;
 use crate::run::{Report, Run};
 use crate::stats::Stats;
 
-/// Every so many seeds one is run twice.
+/// One in this many seeds is run twice.
 const TWICE_EVERY: u64 = 25;
 
 /// Which seeds, and for how long.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
-    /// The first.
+    /// The first seed.
     pub from: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
     /// On how many threads.
     pub threads: usize,
@@ -32,11 +32,11 @@ pub struct Sweep {
     pub mutant: Option<Mutant>,
     /// Stop at the first violation.
     pub first_only: bool,
-    /// Say now and then how far it is.
+    /// Whether to print progress.
     pub progress: bool,
 }
 
-/// What they came to.
+/// The result of a sweep.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// What happened in all of them.
@@ -72,8 +72,8 @@ impl Found {
     }
 }
 
-/// Marks that a sweep of a few hundred short runs may miss: what takes more luck than that, and
-/// what a single step of a simulated process does not leave room for.
+/// Marks that a sweep of a few hundred short runs may miss: those that are too rare, and those that
+/// cannot occur within the single step of a simulated process.
 const RARE: [Mark; 7] = [
     Mark::TimeoutNowIgnored,
     Mark::WriteOvertaken,

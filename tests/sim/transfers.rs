@@ -12,10 +12,10 @@ use raft_node::storage::{self, SnapshotReader};
 
 use crate::simulator::{SimEvent, Simulator};
 
-/// How long neither end may stand still.
+/// A transfer times out if either end stalls for this long.
 const STALL_US: u64 = 5_000_000;
 
-/// How often an end that stands still is looked at.
+/// The polling interval for a stalled end.
 const LOOK_US: u64 = 100_000;
 
 /// One snapshot under way.
@@ -35,20 +35,21 @@ pub struct Transfer {
     stalled_us: u64,
 }
 
-/// What a piece came to.
+/// The result of sending one piece.
 enum Piece {
     /// There is more.
     More,
-    /// Nothing moved: a member stands still.
+    /// No progress: a member is paused.
     Stalled,
-    /// The receiver has it whole.
+    /// The receiver has the whole snapshot.
     Whole,
     /// It broke off.
     Broken,
 }
 
 impl Simulator {
-    /// A leader wants its latest snapshot sent. A lane carries one at a time, and remembers one.
+    /// Sends a leader's latest snapshot. A lane carries one snapshot at a time, and queues one
+    /// more.
     pub fn send_snapshot(&mut self, from: usize, to: usize) {
         if !self.process(from).contacts.table.peers.contains_key(&Self::id(to)) {
             return;
@@ -185,7 +186,7 @@ impl Simulator {
         Piece::More
     }
 
-    /// The disk of the receiver fails. What a member sends makes a state.
+    /// The receiver's disk fails. A snapshot from a member must always decode to a state.
     fn not_received(&self, at: usize, error: &recovery::Error) -> Piece {
         match error {
             recovery::Error::Storage(error) => self.broken(at, error),

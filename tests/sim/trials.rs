@@ -15,7 +15,7 @@ use crate::starts;
 use crate::sweep::Sweep;
 use crate::versions;
 
-/// Enough to meet every mark, few enough for an impatient reader.
+/// Enough to reach every mark, and few enough to run quickly.
 const SEEDS: u64 = 300;
 
 /// The tests of this binary.
@@ -119,8 +119,8 @@ fn one_run() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Who keeps an old membership across a snapshot is left out, and asks for ever: the tries of it,
-/// which move the log, must not count as progress for ever.
+/// A member that keeps an old membership across a snapshot is left out, and retries for ever. Its
+/// retries advance the log, but must not count as progress for ever.
 fn comes_to_an_end() -> Result<(), Failed> {
     let mutant = Some(Mutant::SnapshotKeepsMembership);
     let found = (0..100)

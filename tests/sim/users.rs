@@ -26,7 +26,7 @@ pub struct Administering {
 }
 
 impl Administering {
-    /// Of a seed: in every third run or so.
+    /// Draws the parameters from a seed; about every third run has administrators.
     pub fn draw(seed: u64) -> Option<Self> {
         let mut rng = Rng::new(seed, stream::USERS);
         rng.one_in(3).then(|| Self { administrators: rng.between(1, 2) as usize })
@@ -68,8 +68,8 @@ pub fn any_sender(rng: &mut Rng) -> Sender {
 }
 
 impl Simulator {
-    /// What an administrator asks for next: first of all that there are users who may do something,
-    /// and authentication; then any change.
+    /// An administrator's next request: first users with permissions, and authentication; then any
+    /// change.
     pub fn administer(&mut self) -> Request {
         self.administered += 1;
         let number = self.administered;

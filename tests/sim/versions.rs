@@ -22,15 +22,15 @@ const SEEDS: u64 = 4;
 
 /// A leader has long been elected.
 const BEGIN_US: u64 = 5_000_000;
-/// What takes an election, or the answer to a request, is over by then.
+/// Time enough for an election, or for the response to a request.
 const SOON_US: u64 = 10_000_000;
 
-/// A log that is small goes on beyond what is kept of it by then.
+/// Time enough for a small log to grow beyond the part that is retained.
 const AWHILE_US: u64 = 200_000_000;
 
 /// The later release's version of a command's format.
 const LATER: u8 = 200;
-/// The present one's.
+/// The present release's version of that format.
 const PRESENT: u8 = 1;
 
 /// Which release a member runs.
@@ -42,7 +42,7 @@ pub enum Release {
     Later,
 }
 
-/// What a command of either release says.
+/// Decodes a command of either release.
 pub fn decode(data: &Bytes) -> Result<Envelope, DecodeError> {
     Envelope::decode(&with_version(data, LATER, PRESENT))
 }
@@ -73,7 +73,7 @@ impl Simulator {
         }
     }
 
-    /// The entry in front of which a member stands still.
+    /// The entry before which a member has halted.
     fn halted(&self, at: usize) -> Option<Index> {
         self.members[at].process.as_ref()?.replica.halted_before()
     }
@@ -101,7 +101,7 @@ fn plan(seed: u64) -> Plan {
     Plan { decisions: Vec::new(), ..hosts::plan(seed) }
 }
 
-/// With room for all that is not applied, and a leader.
+/// Starts a cluster with a leader, and with enough room for all unapplied entries.
 fn begin(seed: u64) -> Result<(Simulator, usize, [usize; 2]), Failed> {
     let mut plan = plan(seed);
     plan.sizes.uncommitted_bytes = 16 << 20;
@@ -154,7 +154,7 @@ pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The trial: something later got into the log, and nobody is of that release.
+/// The trial: the log has a command of a later release, and no member runs that release.
 pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, leader, _) = begin(seed)?;
@@ -181,7 +181,7 @@ pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed
     Ok(())
 }
 
-/// All understand all: the cluster works, and nothing was lost.
+/// Once all members understand all commands, checks that the cluster works and lost nothing.
 fn finish(simulator: &mut Simulator, seed: u64) -> Result<(), Failed> {
     let writes = simulator.stats.writes;
     simulator.run_for(SOON_US);

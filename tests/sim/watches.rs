@@ -39,18 +39,18 @@ const WATCHES: usize = 2;
 pub struct Watching {
     /// How many there are.
     pub watchers: usize,
-    /// Between two looks of one at its stream.
+    /// The pause between two polls of a watcher's stream.
     pub pause_us: u64,
     /// How long the hub takes to notice that there is something new.
     pub notice_us: u64,
-    /// Responses taken at a look.
+    /// Responses taken per poll.
     pub taken: u64,
-    /// How much waits for one.
+    /// The limits of a watcher's backlog.
     pub limits: WatchLimits,
 }
 
 impl Watching {
-    /// Of a seed.
+    /// Draws the parameters from a seed.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, stream::WATCHES);
         Self {
@@ -75,7 +75,7 @@ impl Watching {
 #[derive(Default)]
 pub struct Watcher {
     session: Option<Session>,
-    /// Where its watches go on at the next member.
+    /// The revisions at which its watches resume at the next member.
     resume: Vec<i64>,
 }
 
@@ -86,34 +86,34 @@ struct Session {
     watches: BTreeMap<i64, Watch>,
     /// The id of the next watch.
     next_id: i64,
-    /// Whose they are.
+    /// The user of the watches.
     sender: Sender,
 }
 
-/// What one watch was told.
+/// The responses that one watch received.
 #[derive(Clone, Debug)]
 pub struct Watch {
     keys: KeySet,
     kinds: Kinds,
     start: i64,
     sender: Sender,
-    /// The first revision that it must be told; none before it was made.
+    /// The first revision that it must receive; `None` before it is created.
     first: Option<i64>,
     told: Vec<Arc<SharedEvent>>,
-    /// The parts of a revision that was not told completely.
+    /// The events of a revision that it has received only in part.
     begun: Vec<Arc<SharedEvent>>,
-    /// The last revision told with each response, and the last entry that was applied then.
+    /// For each response, its last revision, and the last entry applied at that time.
     heard: Vec<(i64, u64)>,
-    /// All up to here was told, as it was said.
+    /// The revision up to which the responses claim to be complete.
     upto: i64,
-    /// It was cancelled, for history up to before this was compacted.
+    /// It was cancelled because the history before this revision was compacted.
     compacted: Option<i64>,
-    /// It was not made, or has ended, for its user may not read its keys.
+    /// It was refused or cancelled, because its user may not read its keys.
     denied: bool,
 }
 
 impl Watch {
-    /// Whether it was asked for, and that was not answered.
+    /// Whether its create request is still unanswered.
     fn is_open(&self) -> bool {
         self.first.is_none() && !self.denied
     }
@@ -122,7 +122,7 @@ impl Watch {
         self.compacted.is_some() || self.denied
     }
 
-    /// Where another watch goes on.
+    /// The revision at which a successor watch resumes.
     fn next(&self) -> i64 {
         let told = self.told.last().map_or(0, |event| event.kv.mod_revision);
         match self.first {
@@ -155,7 +155,7 @@ impl Simulator {
         }
     }
 
-    /// The hub of a member hears soon that there is something new.
+    /// Schedules a notification of a member's hub.
     pub fn announce(&mut self, at: usize) {
         if std::mem::replace(&mut self.process(at).announced, true) {
             return;
@@ -176,10 +176,10 @@ impl Simulator {
         }
     }
 
-    /// A watcher looks what its stream has for it.
+    /// A watcher polls its stream.
     pub fn look_at_watch(&mut self, watcher: usize) {
         if watcher >= self.watchers.len() {
-            // They have been told all.
+            // The watches have received everything.
             return;
         }
         let Watching { pause_us, taken, .. } = self.plan.watching;
@@ -226,7 +226,7 @@ impl Simulator {
             let watch = session.watches.remove(&id).expect("it was just there");
             let administered = self.plan.administering.is_some();
             assert!(administered || !watch.denied, "{watch:?}, and there are no users");
-            // Who may not watch now may do so later.
+            // A user who may not watch now may be allowed later.
             session.watch(process, watch.keys.clone(), watch.kinds, watch.next());
             self.stats.watches_compacted += u64::from(watch.compacted.is_some());
             self.stats.watches_denied += u64::from(watch.denied);
@@ -295,7 +295,7 @@ impl Simulator {
         self.members[at].process.is_some()
     }
 
-    /// All watches are told all that is there, some time before `deadline_us`.
+    /// Checks that all watches receive all events before `deadline_us`.
     pub fn watches_catch_up(&mut self, deadline_us: u64) {
         let revision = |simulator: &Self| {
             let of = |process: &crate::process::Process| {
@@ -338,7 +338,7 @@ impl Simulator {
         self.watchers.clear();
     }
 
-    /// What the watches were told is what was committed.
+    /// Checks the watches' events against the committed log.
     pub fn check_watches(&mut self, log: &Log) {
         let changes = Changes::of(&log.commands);
         for watch in &self.watched {
@@ -424,7 +424,7 @@ impl Session {
     }
 }
 
-/// What the log says, by a reading of its own: the keys before and after each command.
+/// The events of the log, derived independently from the keys before and after each command.
 struct Changes {
     /// The events of each revision, by key.
     by_revision: BTreeMap<i64, BTreeMap<Vec<u8>, Event>>,

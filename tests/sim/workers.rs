@@ -26,7 +26,7 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// With nothing to do.
+    /// An idle log writer.
     pub fn new(persister: Persister<SimDisk>, metrics: Arc<Metrics>) -> Self {
         let persister = Arc::new(Mutex::new(persister));
         let (to_thread, jobs) = thread_channel::channel();
@@ -34,13 +34,13 @@ impl LogWriter {
         Self { persister, handle, jobs }
     }
 
-    /// Takes it, as its thread does while it works.
+    /// Locks the log writer, as its thread does while it works.
     pub fn lock(&self) -> MutexGuard<'_, Persister<SimDisk>> {
         lock(&self.persister)
     }
 
-    /// The driver wants a batch to be durable, and `may_wait`. The last sync took `last_sync`. The
-    /// number of the batch, if it is durable already.
+    /// Submits a batch of the driver, which blocks only if `may_wait`. The last sync took
+    /// `last_sync`. Returns the number of the batch if it is durable already.
     pub fn submit(
         &mut self,
         batch: Persist,
@@ -80,7 +80,7 @@ pub struct StateOwner {
 }
 
 impl StateOwner {
-    /// With nothing to do.
+    /// An idle applier.
     pub fn new(applier: Applier<SimDisk>) -> Self {
         let applier = Arc::new(Mutex::new(applier));
         let (to_thread, jobs) = thread_channel::channel();
@@ -89,12 +89,12 @@ impl StateOwner {
         Self { applier, handle, jobs, replies }
     }
 
-    /// Takes it, as its thread does while it works.
+    /// Locks the applier, as its thread does while it works.
     pub fn lock(&self) -> MutexGuard<'_, Applier<SimDisk>> {
         lock(&self.applier)
     }
 
-    /// The driver has work for it. What that came to, if it is done already.
+    /// Submits a job of the driver. Returns its outcome if it is done already.
     pub fn submit(&mut self, job: applier::Job<CallId>, is_busy: bool) -> Option<Event<CallId>> {
         let works = is_busy.then(|| lock(&self.applier));
         let done = self.handle.submit(job);

@@ -101,7 +101,7 @@ impl Process {
         (now - self.began) * TICK_MS
     }
 
-    /// As the readiness probe has it.
+    /// Whether the readiness probe would pass.
     pub fn is_ready(&self) -> bool {
         let (replica, raft) = (&self.replica, self.replica.raft());
         replica.seen().leader.is_some()

@@ -108,8 +108,9 @@ pub fn a_minority_of_bad_directories_loses_nothing() -> Result<(), Failed> {
     })
 }
 
-/// Any directories go bad, while members are down or cut off. Writes may be lost then, but when all
-/// meet again, at most one history goes on; the old one, if directories were only emptied.
+/// Random directories are damaged while members are down or cut off. Writes may then be lost, but
+/// when all members meet again, at most one history continues: the old one, if directories were
+/// only emptied.
 pub fn diverged_histories_never_both_serve_after_contact() -> Result<(), Failed> {
     with_seeds(2 * seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;

@@ -32,7 +32,7 @@ fn roles(world: &World) -> Result<[usize; 3], Failed> {
     Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// It knows no address, so it depends on those that call it. It answers no read meanwhile.
+/// The founder knows no address, so it depends on peers that dial it. It answers no read meanwhile.
 pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
@@ -48,7 +48,7 @@ pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
     })
 }
 
-/// Nobody calls it, so it depends on `RAFT_JOIN`.
+/// No peer dials the removed founder, so it depends on `RAFT_JOIN`.
 pub fn a_removed_founder_forms_no_second_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = grown(seed)?;
@@ -109,7 +109,7 @@ pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
     })
 }
 
-/// Written to or not, and also when the member with the data is gone again.
+/// This holds with or without writes, and even after the member with the data is gone again.
 pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -196,7 +196,7 @@ fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Fail
     Ok(keeper)
 }
 
-/// The core alone finds it, as with a leader that answers no survey.
+/// The core alone detects the contradiction, as with a leader that answers no survey.
 pub fn a_contradicted_member_stops_with_its_data() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;

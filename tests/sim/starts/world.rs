@@ -46,15 +46,15 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub rng: Rng,
     pub formation: Formation,
-    /// Off, all members behave towards each other as if the other were of an earlier release.
+    /// If false, members treat each other as if they were of an earlier release.
     pub answers_surveys: bool,
-    /// How much later than its connections for Raft a process makes its first survey.
+    /// The delay from a process's Raft connections to its first survey.
     pub first_survey_ticks: u64,
     pub is_writing: bool,
     pub acknowledged: Vec<Bytes>,
     pub warnings: BTreeSet<Warning>,
     pub(super) now: u64,
-    /// By who dialled whom, oldest first.
+    /// Pairs of dialler and acceptor, oldest first.
     pub(super) connections: Vec<(usize, usize)>,
     pub(super) in_flight: Vec<(usize, usize, Message)>,
     cuts: BTreeSet<(usize, usize)>,
@@ -69,7 +69,7 @@ pub fn address(id: NodeId) -> String {
 }
 
 impl World {
-    /// So many initial members, which are about to start. Host `n` is member `n + 1`.
+    /// A world with `initial` members that are about to start. Host `n` is member `n + 1`.
     pub fn new(seed: u64, initial: usize) -> Self {
         let mut plan = hosts::plan(seed);
         (plan.tick_us, plan.heartbeat_ticks) = (TICK_MS * 1000, 5);
@@ -101,7 +101,7 @@ impl World {
         world
     }
 
-    /// The same, once all are ready and have acknowledged writes.
+    /// Like `new`, once all members are ready and have acknowledged writes.
     pub fn formed(seed: u64, initial: usize) -> Result<Self, Failed> {
         let mut world = Self::new(seed, initial);
         world.settle(&(0..initial).collect::<Vec<_>>())?;
