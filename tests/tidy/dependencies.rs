@@ -31,8 +31,8 @@ const NODE_HANDLE: &[&str] = &[
 /// Metrics and logging, without the exporter of traces.
 const METRICS: &[&str] = &["telemetry::metrics", "telemetry::log_limit", "telemetry::stages"];
 
-/// Each module, and the paths that it may use. A path includes all that is below it, also where a
-/// parent module exports that again.
+/// Each module, and the paths that it may use. A path includes everything below it, even when
+/// re-exported by a parent module.
 const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),

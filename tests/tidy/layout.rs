@@ -80,8 +80,8 @@ pub fn targets(file: &File) -> Vec<Finding> {
     findings
 }
 
-/// A program that still writes when its reader has left is ended by a signal, at times, and with
-/// `pipefail` so is the script. `sed -n 1p` reads to the end.
+/// A program that writes after its reader has exited may be killed by SIGPIPE, and with `pipefail`
+/// the script then fails. `sed -n 1p` reads to the end.
 pub fn pipes(file: &File) -> Vec<Finding> {
     let leaves_early =
         |line: &str| line.contains("| head") || (line.contains("awk ") && line.contains("exit }"));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn headless_modules_are_found() {
+    fn modules_without_documentation_are_found() {
         assert_eq!(count(head, "//! Why.\nuse x;"), 0);
         for text in ["", "use x;", "//!\nuse x;", "// why\n//! late"] {
             assert_eq!(count(head, text), 1, "{text:?}");

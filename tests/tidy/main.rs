@@ -20,7 +20,7 @@ mod versions;
 
 use tree::{File, Finding, Tree};
 
-/// Fails with every finding at once, one a line, so that one run is enough to mend them all.
+/// Fails with all findings at once, one per line, so that one run is enough to fix them all.
 fn report(rule: &str, findings: &[Finding]) {
     let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
     assert!(findings.is_empty(), "{rule}:\n{}\n", lines.join("\n"));

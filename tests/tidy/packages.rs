@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::tree::{Finding, Tree};
 
-/// The only source of packages begins so.
+/// The prefix of the only allowed package source.
 const REGISTRY: &str = "registry+https://github.com/rust-lang/";
 
 const RULES: &str = "deny.toml";

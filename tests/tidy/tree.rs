@@ -72,7 +72,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// All files below the root, but for what builds and clusters leave there.
+/// All files below the root, except the output of builds and clusters.
 pub struct Tree {
     files: Vec<File>,
 }

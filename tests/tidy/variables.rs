@@ -8,10 +8,10 @@ use crate::tree::{File, Finding, Tree};
 /// Where the node's own table is.
 const TABLE: &str = "src/config/variables.rs";
 
-/// What must name every variable.
+/// The document that must list every variable.
 const COMPLETE: &str = "docs/configuration.md";
 
-/// Names that are wrong on purpose, where the docs show what the node says to them.
+/// Deliberately wrong names, with which the docs show the node's error message.
 const WRONG_ON_PURPOSE: [&str; 1] = ["RAFT_NODEID"];
 
 const PREFIX: &str = "RAFT_";
@@ -47,7 +47,7 @@ fn speaks_of_variables(file: &File) -> bool {
             .any(|folder| file.path.starts_with(folder))
 }
 
-/// The names in `text`; a family such as `RAFT_TLS_*` is none.
+/// The variable names in `text`, without patterns such as `RAFT_TLS_*`.
 fn names(text: &str) -> Vec<String> {
     let is_part = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
     let words = text.split(|c: char| !is_part(c));
@@ -55,7 +55,7 @@ fn names(text: &str) -> Vec<String> {
     words.filter(name).map(str::to_owned).collect()
 }
 
-/// What stands in the string literals of `source`.
+/// The contents of the string literals in `source`.
 fn strings(source: &str) -> Vec<String> {
     let without_comments: String = source
         .lines()

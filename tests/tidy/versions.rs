@@ -2,7 +2,7 @@
 
 use crate::tree::{Finding, Tree};
 
-/// Where a version of the manifest is stated again, and by which words before it.
+/// The places that repeat a version of the manifest, and the text that precedes it there.
 const STATED: [(&str, &str, &str); 3] = [
     ("version", "Dockerfile", "ARG VERSION="),
     ("rust-version", "Dockerfile", "ARG RUST_IMAGE=rust:"),
@@ -28,7 +28,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// What `key = "value"` says.
+/// The value of `key = "value"` in the manifest.
 fn value<'a>(manifest: &'a str, key: &str) -> Option<&'a str> {
     let line = manifest.lines().find_map(|line| line.strip_prefix(&format!("{key} = \"")))?;
     line.strip_suffix('"')
