@@ -18,32 +18,32 @@ const COMPONENT_SEEDS_SOUND: u64 = 500;
 /// How a bug was found.
 #[derive(Clone, Debug)]
 pub struct Kill {
-    /// What found it, and after how much.
+    /// The check that found it, and the effort that it took.
     pub by: String,
-    /// What gave it away.
+    /// The observed failure.
     pub how: String,
 }
 
-/// All of it.
+/// The figures of all long runs.
 #[derive(Debug, Default)]
 pub struct Figures {
     /// What the simulation counted.
     pub counts: BTreeMap<String, u64>,
     /// Simulated time.
     pub hours: f64,
-    /// How long that took.
+    /// The duration of the simulation.
     pub sweep_seconds: f64,
     /// Unique states of the model.
     pub states: u64,
     /// Steps between them.
     pub transitions: u64,
-    /// How long that took.
+    /// The duration of the model search.
     pub model_seconds: f64,
-    /// Promises broken, by either.
+    /// Invariant violations in the simulation or the model.
     pub violations: u64,
     /// How often each marked path was taken.
     pub marks: BTreeMap<String, u64>,
-    /// Each bug, by all that found it.
+    /// Each bug, with all checks that found it.
     pub kills: BTreeMap<Mutant, Vec<Kill>>,
 }
 
@@ -93,7 +93,7 @@ impl Figures {
         }
     }
 
-    /// The components by themselves, as they are.
+    /// Checks the components without mutants.
     fn check_components(&mut self) {
         for seed in 0..COMPONENT_SEEDS_SOUND {
             let checked = [
@@ -178,7 +178,7 @@ impl Figures {
         faults
     }
 
-    /// For people: every bug, and what found it first.
+    /// A readable table of every bug, and the check that found it first.
     pub fn table_of_mutants(&self) -> String {
         let mut table = String::new();
         for mutant in Mutant::ALL {
@@ -203,7 +203,7 @@ pub fn components_report() -> Value {
     serde_json::json!({ "mutants": found.collect::<Vec<_>>() })
 }
 
-/// A number for reading.
+/// Formats a number with grouped digits.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::new();
@@ -242,7 +242,7 @@ fn json(folder: &Path, name: &str) -> Result<Value, String> {
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// A test: with every bug found but one, and every mark met but one, exactly these are told.
+/// A test: if all bugs but one are found and all marks but one met, exactly those two are reported.
 pub fn tells_a_survivor() -> Result<(), String> {
     let mut figures = Figures { hours: 1.0, states: 1, ..Figures::default() };
     for mutant in &Mutant::ALL[1..] {

@@ -40,7 +40,7 @@ enum Command {
     },
     /// Turns on each mutant of a single component, and says which are found
     Components {
-        /// Where to write that
+        /// The file for the result
         #[arg(long)]
         json: PathBuf,
     },

@@ -35,7 +35,7 @@ const COUNTS: [(&str, &[&str]); 18] = [
     ("snapshots installed by another member", &["snapshots_installed"]),
 ];
 
-/// All of it.
+/// The whole report.
 pub fn markdown(figures: &Figures) -> String {
     let mut out = String::new();
     let mut row = |what: &str, figure: String| {
