@@ -28,12 +28,12 @@ impl BackupMetrics {
         );
         registry.register(
             "last_success_timestamp_seconds",
-            "When the last backup was begun that was written and verified; 0 if none was",
+            "Start time of the last backup that was written and verified; 0 if there is none",
             self.last_success_timestamp_seconds.clone(),
         );
         registry.register(
             "last_size_bytes",
-            "The length of the last backup",
+            "The size of the last backup",
             self.last_size_bytes.clone(),
         );
         registry.register(

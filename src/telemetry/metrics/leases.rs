@@ -19,7 +19,7 @@ impl LeaseMetrics {
         let counters = [
             ("etcd_debugging_lease_granted", "Leases granted", &self.granted),
             ("etcd_debugging_lease_revoked", "Leases that ended", &self.revoked),
-            ("etcd_debugging_lease_renewed", "Leases kept alive by this leader", &self.renewed),
+            ("etcd_debugging_lease_renewed", "Lease renewals by this leader", &self.renewed),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());

@@ -114,8 +114,8 @@ pub struct RequestMetrics {
 
 impl RequestMetrics {
     fn register(&self, registry: &mut Registry) {
-        registry.register("memory_bytes", "Memory of those under way", self.memory_bytes.clone());
-        registry.register("refused", "Refused for want of room", self.refused.clone());
+        registry.register("memory_bytes", "Memory in use, in bytes", self.memory_bytes.clone());
+        registry.register("refused", "Refusals due to memory limits", self.refused.clone());
     }
 }
 
@@ -146,18 +146,18 @@ impl PortMetrics {
     fn register(&self, registry: &mut Registry) {
         registry.register("open", "Connections", self.open.clone());
         let counters = [
-            ("evicted", "Idle connections closed to make room", &self.evicted),
-            ("refused", "Connections closed for want of room", &self.refused),
+            ("evicted", "Idle connections evicted for new ones", &self.evicted),
+            ("refused", "Connections refused because the port was full", &self.refused),
             (
                 "refused_per_address",
-                "Connections closed since their address had too many",
+                "Connections refused by the limit per address",
                 &self.refused_per_address,
             ),
             ("timed_out", "Connections whose client exceeded a time limit", &self.timed_out),
-            ("headers_refused", "Connections closed for their headers", &self.headers_refused),
+            ("headers_refused", "Connections closed for abusive headers", &self.headers_refused),
             ("accepts_failed", "Failed attempts to accept", &self.failed),
-            ("accepts_held_back", "Pauses in accepting, since too many came", &self.held_back),
-            ("pauses", "Pauses in reading connections that flood", &self.paused),
+            ("accepts_held_back", "Accept pauses due to the rate limit", &self.held_back),
+            ("pauses", "Read pauses due to frame floods", &self.paused),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
@@ -358,10 +358,10 @@ impl Metrics {
         let gauges = [
             ("etcd_server_has_leader", "Whether a leader is known", &self.has_leader),
             ("etcd_server_is_leader", "Whether this member leads", &self.is_leader),
-            ("etcd_server_is_learner", "Whether this member only receives", &self.is_learner),
+            ("etcd_server_is_learner", "Whether this member is a learner", &self.is_learner),
             (
                 "etcd_server_proposals_pending",
-                "Proposals of this member's clients under way",
+                "Pending proposals of this member's clients",
                 &self.proposals_pending,
             ),
             ("etcd_debugging_mvcc_current_revision", "The store's revision", &self.revision),
@@ -373,12 +373,12 @@ impl Metrics {
             ("raft_node_term", "The Raft term", &self.term),
             (
                 "raft_node_disk_full",
-                "Whether writes are refused for want of room on the disk",
+                "Whether writes are refused because the disk is full",
                 &self.disk_full,
             ),
             (
                 "raft_node_disk_damages",
-                "Damaged places in the data directory, as of its last reading",
+                "Damaged places in the data directory, as of the last scrub",
                 &self.disk_damages,
             ),
             (
@@ -432,7 +432,7 @@ impl Metrics {
             ),
             (
                 "raft_node_disk_free_bytes",
-                "Room left on the disk of the data directory",
+                "Free space on the data directory's disk",
                 &self.disk_free_bytes,
             ),
             (
@@ -467,12 +467,12 @@ impl Metrics {
         );
         r.register(
             "etcd_snap_db_save_total_duration_seconds",
-            "Duration of writing a snapshot of the own state",
+            "Duration of writing a local snapshot",
             self.snapshot_save_seconds.clone(),
         );
         r.register(
             "etcd_network_peer_round_trip_time_seconds",
-            "The way to a peer and back",
+            "Round-trip time to a peer",
             self.round_trip_seconds.clone(),
         );
     }

@@ -72,7 +72,7 @@ impl Collector for Peers {
             let seconds = ConstGauge::new(last_contact.as_secs_f64());
             seconds.encode(family.encode_family(&labels)?)?;
         }
-        let (name, help) = ("etcd_network_disconnected_peers", "Connections that broke");
+        let (name, help) = ("etcd_network_disconnected_peers", "Lost peer connections");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for peer in &*traffic {
             let labels = [("Local", own), ("Remote", peer.id.as_str())];

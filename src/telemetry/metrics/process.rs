@@ -73,7 +73,7 @@ impl Process {
         gauge(encoder, "process_virtual_memory_bytes", "Virtual memory", reserved)?;
         let boot = fs::read_to_string("/proc/stat").ok();
         let Some(boot) = boot.as_deref().and_then(boot_time_s) else { return Ok(()) };
-        let (name, help) = ("process_start_time_seconds", "Start of the process since 1970");
+        let (name, help) = ("process_start_time_seconds", "Process start in Unix seconds");
         let family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(boot as f64 + stat.start_ticks as f64 / ticks_per_s).encode(family)
     }
@@ -88,11 +88,11 @@ impl Process {
             gauge(encoder, "os_fd_used", "Open file descriptors", open)?;
         }
         if let Some(limit) = soft_limit(&limits, "Max open files") {
-            gauge(encoder, "process_max_fds", "Most open file descriptors", limit)?;
-            gauge(encoder, "os_fd_limit", "Most open file descriptors", limit)?;
+            gauge(encoder, "process_max_fds", "Maximum number of open file descriptors", limit)?;
+            gauge(encoder, "os_fd_limit", "Maximum number of open file descriptors", limit)?;
         }
         if let Some(limit) = soft_limit(&limits, "Max address space") {
-            gauge(encoder, "process_virtual_memory_max_bytes", "Most virtual memory", limit)?;
+            gauge(encoder, "process_virtual_memory_max_bytes", "Virtual memory limit", limit)?;
         }
         Ok(())
     }

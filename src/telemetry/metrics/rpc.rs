@@ -241,7 +241,7 @@ impl Rpcs {
     /// Exports every code of every method, as Go does. The first failure is then a step from zero,
     /// which `rate()` sees; it would miss a new series that starts at one.
     fn encode_handled(&self, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
-        let (name, help) = ("grpc_server_handled", "Calls ended, whatever their outcome");
+        let (name, help) = ("grpc_server_handled", "Calls completed, successful or not");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for counts in &self.0 {
             let [method, service, kind] = counts.labels();
@@ -272,7 +272,7 @@ impl Rpcs {
 impl Collector for Rpcs {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Encoded {
         self.1.encode(&mut encoder)?;
-        let started = ("grpc_server_started", "Calls begun");
+        let started = ("grpc_server_started", "Calls started");
         self.encode_counter(&mut encoder, started, |counts| &counts.started)?;
         self.encode_handled(&mut encoder)?;
         let received = ("grpc_server_msg_received", "Messages received from clients");

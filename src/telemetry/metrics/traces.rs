@@ -14,7 +14,7 @@ pub struct TraceMetrics {
 
 impl TraceMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("sent", "Traces that the collector took", self.sent.clone());
+        registry.register("sent", "Traces that the collector accepted", self.sent.clone());
         registry.register("lost", "Traces that the collector did not get", self.lost.clone());
     }
 }

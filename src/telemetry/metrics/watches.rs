@@ -24,7 +24,7 @@ pub struct WatchMetrics {
 impl WatchMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         let falling = [
-            ("etcd_debugging_mvcc_watch_stream_total", "Streams of watches", &self.streams),
+            ("etcd_debugging_mvcc_watch_stream_total", "Watch streams", &self.streams),
             ("etcd_debugging_mvcc_watcher_total", "Watches", &self.watches),
             ("etcd_debugging_mvcc_slow_watcher_total", "Watches that read history", &self.behind),
         ];
@@ -32,8 +32,8 @@ impl WatchMetrics {
             registry.register_collector(Box::new(Untyped { name, help, value: value.clone() }));
         }
         let counters = [
-            ("etcd_debugging_mvcc_events", "Events handed to watches", &self.events),
-            ("raft_node_watches_refused", "Watches refused for want of room", &self.refused),
+            ("etcd_debugging_mvcc_events", "Events sent to watches", &self.events),
+            ("raft_node_watches_refused", "Watches refused by the memory limit", &self.refused),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
