@@ -80,8 +80,8 @@ impl Advice {
                 if error.is_full() =>
             {
                 format!(
-                    "Free space for {directory} and start the member again: what it has \
-                     acknowledged is there"
+                    "Free space for {directory} and start the member again: no acknowledged write \
+                     was lost"
                 )
             }
             storage::Error::Io { .. }

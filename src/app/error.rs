@@ -157,8 +157,9 @@ pub enum RestoreError {
     /// The first start with a file was interrupted, and the variable now names another file or
     /// none.
     #[error(
-        "the data directory was to begin with a backup ({hash:016x}): set RAFT_RESTORE to it \
-         again, with the same RAFT_RESTORE_BUMP_REVISION, or empty the directory"
+        "the data directory was set up to be restored from a backup ({hash:016x}): set \
+         RAFT_RESTORE to it again, with the same RAFT_RESTORE_BUMP_REVISION, or empty the \
+         directory"
     )]
     Unfinished {
         /// The hash of the file.
@@ -196,8 +197,8 @@ pub enum NewClusterError {
         "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
          at revision {revision} or later. If a majority of its cluster is lost for good, and no \
          other member that is left has a later entry (the higher term counts, then the higher \
-         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. What only \
-         the others had is lost then",
+         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. Writes \
+         that only the others had are then lost",
         .last.index, .last.term
     )]
     Unconfirmed {

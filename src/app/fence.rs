@@ -10,7 +10,9 @@ pub(super) fn explain(config: &Config, reason: FenceReason) -> String {
     let file = file.display();
     match reason {
         FenceReason::Emptied => {
-            format!("{directory} is empty, and this node has been a member with another one")
+            format!(
+                "{directory} is empty, and this node has been a member with another data directory"
+            )
         }
         FenceReason::RolledBack => format!(
             "{directory} lacks entries that this member acknowledged: its volume was rolled back"
@@ -18,7 +20,7 @@ pub(super) fn explain(config: &Config, reason: FenceReason) -> String {
         FenceReason::Superseded => format!(
             "the cluster knows node {id} with another data directory than {directory}: this one \
              began empty or from a backup, or is out of date, so there are two histories. This \
-             side serves no more, and nothing was deleted. To keep the other history, move \
+             side has stopped serving, and nothing was deleted. To keep the other history, move \
              {directory} away and start the member again. To keep this one, stop the members of \
              the other for good, and delete {file}. See \"Two histories\" in docs/recovery.md"
         ),
@@ -35,10 +37,10 @@ pub(super) fn explain(config: &Config, reason: FenceReason) -> String {
              {directory}. See \"A cloned directory\" in docs/recovery.md"
         ),
         FenceReason::ClusterLeft => format!(
-            "another member has taken the majority of this cluster for lost, and continues alone \
-             as a new cluster (RAFT_FORCE_NEW_CLUSTER). What only {directory} holds is not part of \
-             it: keep a copy as long as that may be missed. Then empty the directory, and start \
-             node {id} as it was: the new cluster takes it back"
+            "another member has declared the majority of this cluster lost, and continues alone as \
+             a new cluster (RAFT_FORCE_NEW_CLUSTER). Writes that only {directory} holds are not \
+             part of it: keep a copy as long as they may be needed. Then empty the directory, and \
+             start node {id} as it was: the new cluster takes it back"
         ),
         FenceReason::Unknown => format!(
             "{file} keeps this member from serving {directory}, and is damaged or of a later \

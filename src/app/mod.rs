@@ -215,7 +215,7 @@ fn run_with_directory(
         Ok(Err(error)) if lost(&error) => return found_lost(&error),
         Ok(Err(error)) => fatal(config, &error),
         Err(signal) => {
-            info!(signal, "stopped before the cluster took this node in");
+            info!(signal, "stopped before this node joined the cluster");
             return End::Stopped;
         }
     };

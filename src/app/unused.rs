@@ -27,7 +27,7 @@ fn without_effect(config: &Config, membership: &Configuration) -> Vec<(&'static 
             format!(
                 "node {own} is a member already, and {old} still is. A machine takes the place of \
                  another when it joins: with an id that was never used (RAFT_NODE_ID) and an empty \
-                 data directory. `member remove` removes {old} without that"
+                 data directory. `member remove` removes {old} without a replacement"
             ),
         ));
     }

@@ -85,7 +85,7 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
             continue;
         }
         for damage in &damages {
-            warn!("{damage}. A new snapshot is made, so that it is not needed");
+            warn!("{damage}. A new snapshot is made, so that the damaged data is not needed");
         }
         if requests.blocking_send(Event::SaveSnapshot).is_err() {
             return;

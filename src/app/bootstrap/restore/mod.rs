@@ -135,7 +135,7 @@ fn warn_of_risks(path: &Path, config: &Config, import: &Import) {
 }
 
 fn warn_of_no_effect() {
-    warn!("RAFT_RESTORE has no effect: the data directory is that of a member");
+    warn!("RAFT_RESTORE has no effect: the data directory already has a member's data");
 }
 
 /// An error while the restored data are written.

@@ -47,7 +47,7 @@ fn directory(out: &mut String, view: &DirectoryView) -> Written {
     writeln!(out, "  starts         {}", view.starts)?;
     match &view.log {
         Some(view) => log(out, view)?,
-        None => writeln!(out, "  log            none that can be read")?,
+        None => writeln!(out, "  log            not readable")?,
     }
     writeln!(out, "\nsegments of the log")?;
     view.segments.iter().try_for_each(|view| segment(out, view))?;
