@@ -40,7 +40,7 @@ impl Content {
             content.revision = content.revision.max(revision);
             let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
             if kv.key.is_empty() || (!deleted && kv.mod_revision != revision) {
-                return Err(Error::Content("a key stands at another revision"));
+                return Err(Error::Content("a key's mod_revision differs from its revision"));
             }
             content.changes += 1;
             Ok(())
@@ -50,7 +50,7 @@ impl Content {
             reader.walk(leases, &mut |_, value| {
                 content.leases += 1;
                 let lease = schema::Lease::decode(value).map(drop);
-                lease.map_err(|_| Error::Content("a lease is not encoded as one"))
+                lease.map_err(|_| Error::Content("a lease cannot be decoded"))
             })?;
         }
         if let Some(users) = buckets.get(schema::USERS.as_bytes()) {

@@ -107,7 +107,7 @@ pub(super) fn leases<S: Source + ?Sized>(
     if let Some(at) = buckets.get(schema::LEASES.as_bytes()) {
         reader.walk(at, &mut |_, value| {
             let lease = schema::Lease::decode(value)
-                .map_err(|_| Error::Content("a lease is not encoded as one"))?;
+                .map_err(|_| Error::Content("a lease cannot be decoded"))?;
             let (id, ttl_s) = (LeaseId(lease.id), lease.ttl.clamp(1, LEASE_TTL_MAX_S));
             let remaining_s = lease.remaining.clamp(0, ttl_s);
             leases.insert(id, LeaseState { id, ttl_s, remaining_s });
@@ -162,7 +162,7 @@ fn take(
         return Ok(());
     }
     if kv.key.is_empty() || kv.mod_revision != main {
-        return Err(Error::Content("a key stands at another revision"));
+        return Err(Error::Content("a key's mod_revision differs from its revision"));
     }
     let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
     // Copied, since slices would keep their pages in memory.

@@ -237,7 +237,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
                     let element = HEADER_BYTES + at * BRANCH_ELEMENT_BYTES;
                     let child = page.get(element + 8..element + BRANCH_ELEMENT_BYTES);
                     let child = child.and_then(|bytes| bytes.first_chunk());
-                    let child = child.ok_or_else(|| damaged("its elements exceed it"))?;
+                    let child = child.ok_or_else(|| damaged("its elements overrun the page"))?;
                     self.walk_page(u64::from_le_bytes(*child), depth_left - 1, visit)?;
                 }
                 Ok(())
@@ -262,7 +262,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         }
         let bytes = (1 + further) * page_bytes;
         if number + further >= self.meta.end || bytes > PAGE_BYTES_MAX {
-            return Err(damaged("it continues outside of the file"));
+            return Err(damaged("it extends past the end of the file"));
         }
         let left = self.pages_left.get().checked_sub(1 + further);
         self.pages_left.set(left.ok_or_else(|| damaged("pages are used twice"))?);
@@ -294,7 +294,7 @@ fn leaf(
     for at in 0..count(page) {
         let from = HEADER_BYTES + at * LEAF_ELEMENT_BYTES;
         if from + LEAF_ELEMENT_BYTES > page.len() {
-            return Err(damaged("its elements exceed it"));
+            return Err(damaged("its elements overrun the page"));
         }
         let [flags, offset, key_bytes, value_bytes] =
             [0, 4, 8, 12].map(|place| word(page, from + place));

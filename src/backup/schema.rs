@@ -84,7 +84,7 @@ pub(super) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Err
         return Ok(None);
     }
     let kv = mvccpb::KeyValue::decode(value);
-    kv.map(Some).map_err(|_| Error::Content("a key is not encoded as one"))
+    kv.map(Some).map_err(|_| Error::Content("a key cannot be decoded"))
 }
 
 pub(super) fn key_value(kv: KeyValue) -> Vec<u8> {
@@ -136,7 +136,7 @@ pub(super) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
 
 /// Decodes a role and its permissions. etcd may list a range twice, and then both entries count.
 pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Error> {
-    let unreadable = Error::Content("a role is not encoded as one");
+    let unreadable = Error::Content("a role cannot be decoded");
     let Ok(role) = authpb::Role::decode(value) else { return Err(unreadable) };
     let mut kinds = BTreeMap::new();
     for message in role.key_permission {
@@ -161,7 +161,7 @@ pub(super) fn permission(message: &authpb::Permission) -> Permission {
 
 /// Decodes a user.
 pub(super) fn parse_user(value: Bytes) -> Result<UserRecord, Error> {
-    let unreadable = Error::Content("a user is not encoded as one");
+    let unreadable = Error::Content("a user cannot be decoded");
     let Ok(user) = authpb::User::decode(value) else { return Err(unreadable) };
     Ok(UserRecord {
         name: text(&user.name)?,

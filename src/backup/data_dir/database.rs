@@ -38,14 +38,14 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     }
     for json in rows(schema::MEMBERS)?.values() {
         let member: Member = serde_json::from_slice(json)
-            .map_err(|_| Error::Content("a member is not encoded as one"))?;
+            .map_err(|_| Error::Content("a member cannot be decoded"))?;
         summary.membership.members.insert(member.id, member);
     }
     let id = |hex: &Vec<u8>| u64::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok();
     summary.membership.removed = rows(schema::REMOVED_MEMBERS)?.keys().filter_map(id).collect();
     for alarm in rows(schema::ALARMS)?.keys() {
         let alarm = pb::AlarmMember::decode(alarm.as_slice())
-            .map_err(|_| Error::Content("an alarm is not encoded as one"))?;
+            .map_err(|_| Error::Content("an alarm cannot be decoded"))?;
         summary.alarms.insert((alarm.member_id, alarm.alarm));
     }
     Ok(summary)
@@ -115,7 +115,7 @@ impl Versions {
         self.revision = self.revision.max(main);
         let Some(kv) = change else { return Ok(()) };
         if kv.key.is_empty() || (!is_deletion && kv.mod_revision != main) {
-            return Err(Error::Content("a key stands at another revision"));
+            return Err(Error::Content("a key's mod_revision differs from its revision"));
         }
         if is_deletion && main < self.horizon {
             self.keys.remove(&kv.key);

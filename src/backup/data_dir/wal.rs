@@ -156,7 +156,7 @@ fn read_records(
                 if number + 1 == segments.len() && frame.is_torn() {
                     return Ok(());
                 }
-                return Err(damaged("the checksum of a record differs"));
+                return Err(damaged("a record has a wrong checksum"));
             };
             (crc, offset) = (Some(record.crc), frame.end);
             if record.kind != CRC_SEED {
