@@ -123,7 +123,7 @@ impl Translation {
             // Configuration files list unused switches as `false`.
             Treatment::Derived(..) if self.settings[flag].value == "false" => {}
             Treatment::Derived(_, remark) => {
-                self.warn(flag, &format!(" is ignored: it counts {remark}"));
+                self.warn(flag, &format!(" is ignored: it applies {remark}"));
             }
             Treatment::Ignored(reason) => self.warn(flag, &format!(" is ignored: {reason}")),
             Treatment::Refused(_) if self.settings[flag].value == "off" => {}

@@ -29,7 +29,7 @@ impl Url {
             let url = Self { is_https, host: host.to_owned(), port: port.parse().ok()? };
             (is_https || scheme.eq_ignore_ascii_case("http")).then_some(url)
         };
-        parse().ok_or_else(|| format!("URLs such as http://10.0.0.1:2379; {text:?} is none"))
+        parse().ok_or_else(|| format!("URLs such as http://10.0.0.1:2379; {text:?} is invalid"))
     }
 
     /// Without duplicates, as in etcd.
