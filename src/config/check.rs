@@ -152,7 +152,7 @@ fn identity(reader: &mut Reader) -> Option<Identity> {
         return Some(Identity { id, is_auto: false, name });
     }
     if !reader.is_set("RAFT_NODE_NAME") {
-        reader.fault("RAFT_NODE_NAME", "a name, from which RAFT_NODE_ID=auto follows");
+        reader.fault("RAFT_NODE_NAME", "a name, from which RAFT_NODE_ID=auto derives the id");
     }
     name.map(|name| Identity { id: member_id(&name), is_auto: true, name })
 }

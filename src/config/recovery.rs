@@ -88,7 +88,7 @@ impl FromStr for LastMember {
             Some(Self { node_id: value::node_id(node_id).ok()?, cluster_id })
         };
         parse().ok_or_else(|| {
-            "true, which tells the value that confirms it, or that value, such as \
+            "true, which prints a confirmation value, or that value, such as \
              1@000000c10057e41d-5e0f21a7"
                 .to_owned()
         })

@@ -351,7 +351,7 @@ pub(super) fn host_list(raw: &str) -> Result<Vec<String>, String> {
     let host = |host: &str| {
         let is_name = is_host(host) && !host.starts_with('[');
         let fits = is_name || host.parse::<IpAddr>().is_ok();
-        if fits { Ok(host.to_owned()) } else { Err(format!("{expected}; {host:?} is none")) }
+        if fits { Ok(host.to_owned()) } else { Err(format!("{expected}; {host:?} is invalid")) }
     };
     items(raw).map(host).collect()
 }
