@@ -136,7 +136,7 @@ impl Reporter {
                         silent,
                         silent_ms,
                         suppressed,
-                        "quorum lost: this leader did not hear these voters, and steps down"
+                        "quorum lost: this leader did not hear from these voters, and steps down"
                     );
                 }
                 self.cause = Some(format!("quorum lost: no answer from {silent}"));
