@@ -24,7 +24,7 @@ pub enum Error {
         source: io::Error,
     },
     /// There is no space for another segment of the log. Nothing was written: it may be retried.
-    #[error("no room for {}: {source}", path.display())]
+    #[error("not enough disk space for {}: {source}", path.display())]
     NoRoom {
         /// The file that was to be made.
         path: PathBuf,
