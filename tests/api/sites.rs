@@ -88,7 +88,7 @@ async fn cross_origin_page_cannot_read_status() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_in_json_are_for_no_page_elsewhere() {
+async fn json_gateway_refuses_cross_site_requests() {
     let options = Options::single().env("RAFT_ALLOWED_HOSTS", "etcd.example.com");
     let mut cluster = Cluster::start(options).await;
     cluster.client(1).put("k", "v").await.expect("a write");

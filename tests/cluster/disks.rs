@@ -38,7 +38,7 @@ async fn written() -> Cluster {
 
 /// GHSA-chh6-ppwq-jh92.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_else_on_the_machine_reads_a_directory() {
+async fn data_directory_is_accessible_only_to_its_owner() {
     let mut cluster = Cluster::start(Options::single()).await;
     let directory = fs::metadata(&cluster.member(1).data_dir).expect("it was made");
     assert_eq!(directory.permissions().mode() & 0o777, 0o700);

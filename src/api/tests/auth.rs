@@ -475,7 +475,7 @@ fn debug_output_hides_passwords() {
 
 /// CVE-2018-16886: the gateway acts as its clients, never under a certificate of its own.
 #[tokio::test]
-async fn no_certificate_names_a_user_by_way_of_the_gateway() {
+async fn gateway_never_authenticates_by_certificate_name() {
     let node = member(true).await;
     let mut behind = None;
     let rpcs = Arc::clone(&node.metrics.rpcs);
@@ -508,7 +508,7 @@ async fn no_certificate_names_a_user_by_way_of_the_gateway() {
 }
 
 #[tokio::test]
-async fn administrative_calls_are_noted_without_any_secret() {
+async fn audit_log_records_admin_calls_without_secrets() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;

@@ -112,7 +112,7 @@ async fn a_client_is_known_by_its_certificate() {
 }
 
 #[tokio::test]
-async fn only_certificates_that_count_are_taken() {
+async fn only_valid_and_allowed_certificates_are_accepted() {
     let mut fixture = Fixture::new();
     let revoked = fixture.authority.issue("revoked", &["client"]);
     let list = fixture.authority.revoke(&[&revoked]);
