@@ -160,8 +160,6 @@ pub struct Leader {
     /// removed them.
     pub(super) peers: BTreeMap<NodeId, Progress>,
     pub(super) heartbeat_elapsed_ticks: u32,
-    /// A tick has passed: every follower gets the commit index.
-    pub(super) commit_due: bool,
     pub(super) reads: ReadRounds,
     pub(super) transfer: Option<Transfer>,
     /// Targets of transfers that did not succeed within an election timeout.
@@ -174,7 +172,6 @@ impl Leader {
         Self {
             peers: peers.map(|peer| (peer, Progress::new(next))).collect(),
             heartbeat_elapsed_ticks: 0,
-            commit_due: false,
             reads: ReadRounds::default(),
             transfer: None,
             targets_failed: BTreeSet::new(),
@@ -183,7 +180,6 @@ impl Leader {
 
     /// Counts a tick. True if a heartbeat is due.
     pub fn tick(&mut self, heartbeat_ticks: u32) -> bool {
-        self.commit_due = true;
         self.reads.tick();
         self.heartbeat_elapsed_ticks += 1;
         let due = self.heartbeat_elapsed_ticks >= heartbeat_ticks;

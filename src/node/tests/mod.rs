@@ -292,12 +292,15 @@ fn follower_read_waits_for_the_leaders_commit_index() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     let reader = follower_of(leader);
+    cluster.down.insert(id(reader));
     cluster.propose(leader, 1);
     cluster.settle();
     assert!(matches!(cluster.heard[&1], Heard::Applied(_)), "{:?}", cluster.heard);
-    assert!(!cluster.applied.contains_key(&id(reader)), "nobody there waited for the write");
+    cluster.down.clear();
     cluster.give(reader, Event::Read { reply: 2 });
     cluster.settle();
+    assert!(!cluster.heard.contains_key(&2), "the follower lacks the write");
+    cluster.tick(30);
     assert_eq!(cluster.heard[&2], Heard::ReadReady);
     assert_eq!(cluster.applied[&id(reader)], [data(1)], "the read began after the write");
 }

@@ -132,9 +132,6 @@ impl RaftNode {
             self.out.reads.push(ReadState { id, index });
             return;
         }
-        if let Some(progress) = self.role.progress_mut(id.origin) {
-            progress.commit_wanted = progress.commit_wanted.max(index);
-        }
         self.send(id.origin, Body::ReadIndexReply { id, index });
     }
 

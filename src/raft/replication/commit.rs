@@ -8,7 +8,7 @@
 
 use crate::raft::node::RaftNode;
 use crate::raft::quorum;
-use crate::raft::types::{Configuration, Index, NodeId, Payload};
+use crate::raft::types::{Configuration, Index, NodeId};
 use crate::testpoints::{Mark, mark, mutate};
 
 use super::progress::Progress;
@@ -40,21 +40,7 @@ impl RaftNode {
             mark(Mark::OldTermWithheld);
             return;
         }
-        let before = self.log.committed();
         self.log.commit_to(index);
-        self.record_commit_waiters(before);
         self.advance_change();
-    }
-
-    /// Members that forwarded a proposal which was committed after `before` wait for its commit.
-    fn record_commit_waiters(&mut self, before: Index) {
-        let Some(leader) = self.role.leader_mut() else { return };
-        for entry in self.log.iter(before.next(), self.log.committed()) {
-            if let Payload::Command(proposal) = &entry.payload
-                && let Some(progress) = leader.peers.get_mut(&proposal.id.origin)
-            {
-                progress.commit_wanted = entry.id.index;
-            }
-        }
     }
 }

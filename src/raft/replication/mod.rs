@@ -5,9 +5,8 @@
 //! follower. Appends leave while the leader's own disk writes (thesis §10.2.1); the leader counts
 //! its own copy of an entry once it is durable.
 //!
-//! A follower at which a caller waits gets a new commit index at once; the others get it with the
-//! next append, or with the next tick. With a single client that saves two messages each way for
-//! every write.
+//! A new commit index leaves at once, in an empty append if there are no entries to send. Callers
+//! and watches at a follower wait for it.
 
 pub(crate) mod commit;
 pub(crate) mod follower;
@@ -175,11 +174,7 @@ impl RaftNode {
     pub(super) fn replicate(&mut self) {
         let Some(leader) = self.role.leader_mut() else { return };
         let mut messages = Vec::new();
-        let commit_due = std::mem::take(&mut leader.commit_due);
         for (peer, progress) in &mut leader.peers {
-            if commit_due {
-                progress.commit_wanted = self.log.committed();
-            }
             let wants_snapshot = replicate_to(progress, &self.log, &self.config, |body| {
                 messages.push((*peer, body));
             });
@@ -213,7 +208,7 @@ fn replicate_to(
         let idle = progress.next() > last;
         let wait = match progress.state() {
             ProgressState::Probe { unanswered } => unanswered.is_some(),
-            ProgressState::Replicate(_) if idle => progress.commit_sent >= progress.commit_wanted,
+            ProgressState::Replicate(_) if idle => progress.commit_sent >= commit,
             ProgressState::Replicate(window) => {
                 let full = window.is_full(config.inflight_messages_max, config.inflight_bytes_max);
                 if full {

@@ -36,8 +36,6 @@ pub struct Progress {
     pub(crate) round_confirmed: u64,
     /// The commit index that was last sent to it.
     pub(crate) commit_sent: Index,
-    /// A caller there waits for this commit index: a proposal or a read that it forwarded.
-    pub(crate) commit_wanted: Index,
     /// Whether a learner keeps up.
     pub(crate) catch_up: CatchUpRound,
     /// Since the last heartbeat, it was already checked whether messages to it were lost.
@@ -140,7 +138,6 @@ impl Progress {
             missed_ticks: 0,
             round_confirmed: 0,
             commit_sent: Index(0),
-            commit_wanted: Index(0),
             catch_up: CatchUpRound { goal: next.prev(), ticks: 0, kept_up: false },
             loss_checked: false,
             snapshot_failures: 0,
@@ -311,7 +308,6 @@ impl Progress {
             missed_ticks,
             round_confirmed,
             commit_sent,
-            commit_wanted,
             catch_up: CatchUpRound { goal, ticks, kept_up },
             loss_checked,
             snapshot_failures,
@@ -323,7 +319,6 @@ impl Progress {
         out.tick_count(*missed_ticks);
         out.number(*round_confirmed);
         out.number(commit_sent.0);
-        out.number(commit_wanted.0);
         out.number(goal.0);
         out.tick_count(*ticks);
         out.flag(*kept_up);

@@ -129,14 +129,12 @@ impl StateEncoder<'_> {
     }
 
     fn leader(&mut self, leader: &Leader) {
-        let Leader { peers, heartbeat_elapsed_ticks, commit_due, reads, transfer, targets_failed } =
-            leader;
+        let Leader { peers, heartbeat_elapsed_ticks, reads, transfer, targets_failed } = leader;
         self.by_member(|out, id| match peers.get(&id) {
             Some(progress) => progress.encode(out),
             None => out.number(0),
         });
         self.tick_count(*heartbeat_elapsed_ticks);
-        self.flag(*commit_due);
         reads.encode(self);
         match transfer {
             Some(Transfer { target, elapsed_ticks, ordered }) => {
