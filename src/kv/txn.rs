@@ -214,6 +214,9 @@ fn do_delete(
 /// Whether a condition holds for every key of its range. If there are no keys, it is evaluated for
 /// a missing key.
 fn holds(store: &Store, compare: &Compare) -> bool {
+    if compare.range_end.is_empty() {
+        return holds_for(compare, store.current(&compare.key));
+    }
     let Some(bounds) = key_index::bounds(&compare.key, &compare.range_end) else {
         return holds_for(compare, None);
     };

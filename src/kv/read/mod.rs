@@ -1,6 +1,7 @@
 //! Reads of the store. One of unknown length is a scan in steps, at a pinned revision.
 
 pub(crate) mod answer;
+mod count;
 pub(crate) mod found;
 pub(crate) mod hash;
 pub(crate) mod live_scan;

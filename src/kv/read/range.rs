@@ -1,12 +1,9 @@
 //! Reads a range at one revision, in steps (etcd: `Range`).
 //!
-//! The order of operations is etcd's: fetch, filter, sort, truncate. An unsorted and unfiltered
-//! read fetches one key more than its limit (which sets `more`), and only counts the rest. The same
-//! applies to a request with a sort target other than the key but without a sort order. It then
-//! sorts only what it has fetched, which is odd, but etcd does the same.
-//!
-//! A descending read by key walks backwards, so it stops at its limit too. The rest is counted leaf
-//! by leaf (see `key_map`).
+//! The order of operations is etcd's: fetch, filter, sort, truncate. A read in the order of the
+//! keys, ascending or descending, fetches one key more than its limit (which sets `more`), and only
+//! counts the rest. The same applies to an unfiltered request with another sort target but without
+//! a sort order. It then sorts only what it has fetched, which is odd, but etcd does the same.
 //!
 //! The scan pins its revision, so writes and compactions between steps do not change the result.
 
@@ -16,12 +13,13 @@ use crate::kv::error::Error;
 use crate::kv::store::Store;
 use crate::kv::store::key::Key;
 use crate::kv::store::key_index::{self, Slot, Version};
-use crate::kv::store::key_map::{Bounds, Span};
+use crate::kv::store::key_map::Bounds;
 use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{RangeRequest, RangeResponse, SortOrder, SortTarget};
 use crate::testpoints::{Mark, mark};
 
+use super::count::Count;
 use super::found::{Found, PIECE_KEYS};
 
 /// A read of a range in steps.
@@ -38,6 +36,8 @@ pub struct RangeScan {
     next: Option<Key>,
     kept: Kept,
     count: i64,
+    /// None until the limit is reached.
+    counting: Option<Box<Count>>,
     /// The scan ends after the limit, so `count` does not include further keys.
     ends_at_limit: bool,
     done: bool,
@@ -79,6 +79,7 @@ impl RangeScan {
             next: None,
             kept: Kept::default(),
             count: 0,
+            counting: None,
             ends_at_limit: false,
             done: false,
         }
@@ -99,13 +100,12 @@ impl RangeScan {
         let Kept { len, bytes, .. } = self.kept;
         let kept = Kept { len, bytes, measured_only: true, ..Kept::default() };
         let (request, next) = (self.request.clone(), self.next.clone());
-        Self { request, pin: None, next, kept, ends_at_limit: true, ..*self }
+        Self { request, pin: None, next, kept, counting: None, ends_at_limit: true, ..*self }
     }
 
     /// The revision that has to be pinned for this scan. Within a write it is the one before it.
     pub(crate) fn floor(&self) -> i64 {
-        let whole = self.as_of == Revision::end_of(self.as_of.main);
-        self.as_of.main - i64::from(!whole)
+        self.as_of.floor()
     }
 
     /// Reads up to `keys_max` more keys. True if none are left. If a snapshot has replaced the
@@ -132,8 +132,7 @@ impl RangeScan {
             self.done = self.next.is_none();
         }
         if !self.done && self.kept.len >= fetch_max {
-            self.next = if self.ends_at_limit { None } else { self.count_rest(store, left) };
-            self.done = self.next.is_none();
+            self.done = self.ends_at_limit || self.count_rest(store, left);
         }
         self.done
     }
@@ -192,12 +191,14 @@ impl RangeScan {
         if sort_at(&self.request).is_none() {
             self.kept.set_aside();
         }
-        let rest = self.rest()?;
-        if is_backward(&self.request) {
-            let entries = store.index.spans(rest).flat_map(|span| span.entries()).rev();
+        let (rest, floor) = (self.rest()?, self.floor());
+        if self.request.range_end.is_empty() {
+            self.fetch(store.index.entry(&self.request.key).into_iter(), store, fetch_max, left)
+        } else if is_backward(&self.request) {
+            let entries = store.index.spans(rest).flat_map(|span| span.entries_at(floor)).rev();
             self.fetch(entries, store, fetch_max, left)
         } else {
-            self.fetch(store.index.range(rest), store, fetch_max, left)
+            self.fetch(store.index.range_at(rest, floor), store, fetch_max, left)
         }
     }
 
@@ -229,32 +230,28 @@ impl RangeScan {
         None
     }
 
-    /// Counts keys without keeping them, and returns the key at which to continue. A leaf costs one
-    /// of `left`, unless keys were created or deleted in it since: then each of its keys does.
-    fn count_rest(&mut self, store: &Store, left: &mut usize) -> Option<Key> {
-        let mut spans = store.index.spans(self.rest()?);
-        let (is_backward, floor) = (is_backward(&self.request), self.floor());
-        loop {
-            let span = next_from(&mut spans, is_backward)?;
-            if *left == 0 {
-                return next_from(&mut span.entries(), is_backward).map(|(key, _)| key.clone());
-            }
-            let (count, cost) = match span.live_at(floor) {
-                Some(count) => (count, 1),
-                None => (count_by_history(&span, store, self.as_of), span.entries().len()),
-            };
-            self.count += i64::try_from(count).expect("a leaf is short");
-            *left = left.saturating_sub(cost);
-        }
+    /// Counts the keys beyond the limit, for the cost of `left`. True if none are left.
+    fn count_rest(&mut self, store: &Store, left: &mut usize) -> bool {
+        let Some(mut counting) = self.counting.take().or_else(|| self.begin_count(store)) else {
+            return true;
+        };
+        let Some(count) = counting.step(store, self.as_of, left) else {
+            self.counting = Some(counting);
+            return false;
+        };
+        self.count = count;
+        store.page_counts.insert(&self.request, self.as_of, count);
+        true
     }
-}
 
-fn next_from<I: DoubleEndedIterator>(items: &mut I, from_back: bool) -> Option<I::Item> {
-    if from_back { items.next_back() } else { items.next() }
-}
-
-fn count_by_history(span: &Span<'_, Slot>, store: &Store, as_of: Revision) -> usize {
-    span.entries().filter_map(|(_, slot)| store.index.record(*slot).live_at(as_of)).count()
+    /// None if the range is empty.
+    fn begin_count(&self, store: &Store) -> Option<Box<Count>> {
+        let rest = self.rest()?;
+        Some(Box::new(match store.page_counts.take(&self.request, self.as_of) {
+            Some((earlier, count)) => Count::difference(count, earlier, &self.request.key),
+            None => Count::sum(self.count, rest),
+        }))
+    }
 }
 
 /// The keys that a scan has found, or only their number and size.
@@ -358,10 +355,10 @@ fn truncate(pieces: &mut Vec<Vec<Version>>, limit: usize) {
 
 /// The number of keys to fetch. Further keys are only counted.
 fn fetch_max(request: &RangeRequest) -> usize {
-    let as_they_come = request.sort_order == SortOrder::None || !is_sorted(request);
+    let is_cut_first = request.sort_order == SortOrder::None && !request.has_filters();
     match limit(request) {
         _ if request.count_only => 0,
-        Some(limit) if as_they_come && !request.has_filters() => limit.saturating_add(1),
+        Some(limit) if is_cut_first || !is_sorted(request) => limit.saturating_add(1),
         Some(_) | None => usize::MAX,
     }
 }

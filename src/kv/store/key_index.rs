@@ -187,8 +187,11 @@ impl Record {
             &self.head
         } else {
             let older = &self.older.as_ref()?.0;
-            let begun = older.partition_point(|version| version.revision() <= as_of);
-            &older[begun.checked_sub(1)?]
+            // Events mostly read the version before the newest, and each probe is a cache miss.
+            older.back().filter(|previous| previous.revision() <= as_of).or_else(|| {
+                let begun = older.partition_point(|version| version.revision() <= as_of);
+                older.get(begun.checked_sub(1)?)
+            })?
         };
         let is_live = !found.is_tombstone();
         mutate!(TombstoneReadable => let is_live = true);
@@ -363,7 +366,12 @@ pub(crate) struct KeyIndex {
 impl KeyIndex {
     /// The record of `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
-        self.order.get(key).map(|slot| self.record(*slot))
+        self.entry(key).map(|(_, slot)| self.record(*slot))
+    }
+
+    /// The entry of `key` in the tree, also if the key is deleted.
+    pub(crate) fn entry(&self, key: &[u8]) -> Option<(&Key, &Slot)> {
+        self.order.get(key)
     }
 
     /// The record of an entry of the tree.
@@ -382,6 +390,15 @@ impl KeyIndex {
         bounds: Bounds<'_>,
     ) -> impl Iterator<Item = (&Key, &Slot)> + use<'_> {
         self.order.range(bounds)
+    }
+
+    /// The keys in `bounds` that exist at `revision` in order, and some that do not.
+    pub(crate) fn range_at(
+        &self,
+        bounds: Bounds<'_>,
+        revision: i64,
+    ) -> impl Iterator<Item = (&Key, &Slot)> + use<'_> {
+        self.order.range_at(bounds, revision)
     }
 
     /// The keys in `bounds` leaf by leaf, for counting them and for reading them backwards.

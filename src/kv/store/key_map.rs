@@ -52,11 +52,11 @@ impl<V: Liveness> KeyMap<V> {
         self.len
     }
 
-    /// The value of `key`.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&V> {
+    /// The entry of `key`. That takes half the comparisons of a range of one key.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<(&Key, &V)> {
         let key = Key::new(key);
         let leaf = self.leaves.range::<Key, _>(&key..).next().map_or(&self.last, |(_, leaf)| leaf);
-        leaf.keys.binary_search(&key).ok().map(|place| &leaf.values[place])
+        leaf.keys.binary_search(&key).ok().map(|place| (&leaf.keys[place], &leaf.values[place]))
     }
 
     /// Sets the value of `key` at `revision` to the result of `next`, which receives the present
@@ -98,16 +98,26 @@ impl<V: Liveness> KeyMap<V> {
         &self,
         bounds: Bounds<'_>,
     ) -> impl Iterator<Item = (&Key, &V)> + use<'_, V> {
+        self.range_at(bounds, i64::MIN)
+    }
+
+    /// Like [`range`](Self::range), for a reader of the live entries at `revision`: see
+    /// [`Span::entries_at`].
+    pub(crate) fn range_at(
+        &self,
+        bounds: Bounds<'_>,
+        revision: i64,
+    ) -> impl Iterator<Item = (&Key, &V)> + use<'_, V> {
         let mut walk = Walk::new(bounds);
         let leaves = self.leaves.range::<Key, _>(walk.limits()).map(|(_, leaf)| leaf);
         let entries = leaves.chain([&self.last]).map_while(move |leaf| {
-            let places = walk.places(&leaf.keys)?;
-            Some(leaf.keys[places.clone()].iter().zip(&leaf.values[places]))
+            Some(Span { leaf, places: walk.places(&leaf.keys)? }.entries_at(revision))
         });
         entries.flatten()
     }
 
-    /// The entries in `bounds`, leaf by leaf. Only the first and the last leaf are searched.
+    /// The entries in `bounds`, leaf by leaf. No span is empty, and only the first and the last
+    /// leaf are searched.
     pub(crate) fn spans(
         &self,
         bounds: Bounds<'_>,
@@ -140,6 +150,9 @@ impl<V: Liveness> KeyMap<V> {
         let leaves = self.leaves.range_mut::<Key, _>(walk.limits()).map(|(_, leaf)| leaf);
         for leaf in leaves.chain([&mut self.last]) {
             let Some(places) = walk.places(&leaf.keys) else { return };
+            if leaf.live == 0 {
+                continue;
+            }
             for place in places {
                 if leaf.values[place].is_live() {
                     leaf.set(place, next(&leaf.values[place]), revision);
@@ -161,11 +174,23 @@ impl<'a, V: Liveness> Span<'a, V> {
         Some(Self { leaf, places })
     }
 
-    /// The entries in order. There is at least one.
+    /// The entries in order.
     pub(crate) fn entries(
         &self,
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a V)> + ExactSizeIterator + use<'a, V> {
         self.leaf.keys[self.places.clone()].iter().zip(&self.leaf.values[self.places.clone()])
+    }
+
+    /// The entries, but only the first if the whole leaf was deleted by `revision`. So a reader
+    /// skips tombstones by leaves, and still finds keys at which it can pause.
+    pub(crate) fn entries_at(
+        mut self,
+        revision: i64,
+    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a V)> + use<'a, V> {
+        if self.leaf.live == 0 && self.leaf.changed <= revision {
+            self.places.end = self.places.end.min(self.places.start + 1);
+        }
+        self.entries()
     }
 
     /// The number of live entries at `revision`. None if a later revision has created or deleted a
@@ -328,7 +353,7 @@ mod tests {
             let (mut map, mut tree) = (KeyMap::<u32>::default(), BTreeMap::<Vec<u8>, u32>::new());
             for (first, count, stride, removes, begin, end) in steps {
                 for key in (first..first + count).step_by(stride).map(key) {
-                    prop_assert_eq!(map.get(&key), tree.get(&key));
+                    prop_assert_eq!(map.get(&key).map(|(_, value)| value), tree.get(&key));
                     if removes {
                         prop_assert_eq!(map.remove(&key), tree.remove(&key));
                     } else {

@@ -12,6 +12,7 @@ pub(crate) mod key;
 pub(crate) mod key_index;
 pub(crate) mod key_map;
 pub(crate) mod lease_index;
+pub(crate) mod page_counts;
 pub(crate) mod pins;
 pub(crate) mod revision;
 pub(crate) mod revision_log;
@@ -31,6 +32,7 @@ use defrag::Defrag;
 use key_index::{KeyIndex, Record, Version};
 use key_map::Bounds;
 use lease_index::LeaseIndex;
+use page_counts::PageCounts;
 use pins::Pins;
 use revision::Revision;
 use revision_log::{Change, RevisionLog};
@@ -46,6 +48,7 @@ pub struct Store {
     /// The first change of its revision that physical compaction has yet to examine.
     pub(super) swept: Revision,
     pub(super) pins: Pins,
+    pub(super) page_counts: PageCounts,
     pub(super) defrag: Defrag,
     pub(super) leases: LeaseIndex,
     pub(super) alarms: Alarms,
@@ -64,6 +67,7 @@ impl Store {
             compacted: Revision::NEVER_COMPACTED,
             swept: Revision { main: Revision::NEVER_COMPACTED, sub: 0 },
             pins: Pins::default(),
+            page_counts: PageCounts::default(),
             defrag: Defrag::default(),
             leases: LeaseIndex::default(),
             alarms: Alarms::default(),
@@ -203,7 +207,7 @@ impl Store {
     /// The current states of the keys in `bounds`, in order.
     pub(super) fn current_range(&self, bounds: Bounds<'_>) -> impl Iterator<Item = &Version> {
         self.index
-            .range(bounds)
+            .range_at(bounds, i64::MAX)
             .filter(|(_, slot)| !slot.is_deleted())
             .map(|(_, slot)| self.index.record(*slot).head())
     }

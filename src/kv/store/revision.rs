@@ -18,6 +18,11 @@ impl Revision {
         Self { main, sub: u32::MAX }
     }
 
+    /// The last revision that is complete at this position.
+    pub(crate) fn floor(self) -> i64 {
+        self.main - i64::from(self != Self::end_of(self.main))
+    }
+
     /// The revision of an empty store.
     pub const EMPTY_MAIN: i64 = 1;
 

@@ -58,6 +58,58 @@ fn page_takes_one_step_in_either_order_and_at_an_old_revision() {
 }
 
 #[test]
+fn later_pages_cost_the_page_although_every_leaf_has_changed() {
+    let mut node = numbered(20_000);
+    let revision = node.revision();
+    for number in (0..20_000).step_by(40) {
+        node.put(&format!("{}+", name(number)), "");
+        node.delete(&name(number + 1), "");
+    }
+    let page = |first: u16, end: &str, revision| RangeRequest {
+        limit: 100,
+        revision,
+        ..between(&name(first), end)
+    };
+    assert!(steps(&node, page(0, "a", revision)).0 > 30, "the first page reads the history");
+    // A client that balances its requests sends only some pages to this member.
+    for first in (200..17_000).step_by(200) {
+        let (steps, response) = steps(&node, page(first, "a", revision));
+        assert_eq!((steps, response.count), (1, i64::from(20_000 - first)), "from {first}");
+        node.delete(&name(first + 2), "");
+    }
+    // Another end, another revision and an earlier page are other lists.
+    assert_eq!(node.range(&page(16_900, &name(19_500), revision)).unwrap().count, 2600);
+    assert_eq!(node.range(&page(16_900, "a", revision - 5)).unwrap().count, 3095);
+    assert_eq!(node.range(&page(1, "a", revision)).unwrap().count, 19_999);
+}
+
+#[test]
+fn filtered_page_stops_at_its_limit() {
+    let node = numbered(20_000);
+    for (sort_order, first) in [(SortOrder::None, 98), (SortOrder::Descend, 19_999)] {
+        let page = RangeRequest { limit: 10, min_mod_revision: 100, sort_order, ..everything() };
+        let (steps, response) = steps(&node, page);
+        assert_eq!((steps, response.count, response.more), (1, 20_000, true));
+        assert_eq!((keys(&response).len(), keys(&response)[0]), (10, name(first).as_str()));
+    }
+}
+
+#[test]
+fn page_skips_deleted_keys_by_leaves() {
+    let mut node = numbered(20_000);
+    let before = node.revision();
+    node.delete(&name(1), &name(19_999));
+    for sort_order in [SortOrder::None, SortOrder::Descend] {
+        let page = RangeRequest { limit: 10, sort_order, ..everything() };
+        let (steps, response) = steps(&node, page.clone());
+        assert!(steps <= 2, "{steps} steps");
+        assert_eq!((response.count, response.kvs.len()), (2, 2));
+        let earlier = RangeRequest { revision: before, limit: 0, ..page };
+        assert_eq!(node.range(&earlier).unwrap().kvs.len(), 20_000);
+    }
+}
+
+#[test]
 fn count_in_a_txn_sees_only_earlier_operations() {
     let mut node = numbered(KEYS);
     let count = || RequestOp::Range(RangeRequest { count_only: true, ..everything() });

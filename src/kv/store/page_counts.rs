@@ -1,0 +1,66 @@
+//! A cache of the counts of recent pages, local to a member.
+//!
+//! Each page of a list counts the keys from its first one to the end of the list. The count of a
+//! range at one revision never changes, so the next page subtracts the keys in between.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use crate::kv::types::RangeRequest;
+use crate::sync::MutexExt;
+
+use super::key::Key;
+use super::revision::Revision;
+
+/// Maximum number of lists in the cache.
+const LISTS_MAX: usize = 64;
+
+/// A page with longer bounds is not cached.
+const BOUNDS_BYTES_MAX: usize = 4 << 10;
+
+/// A range with fewer keys is quick to count, and would evict the longer ones.
+const CACHED_KEYS_MIN: i64 = 2048;
+
+/// The number of keys from `key` to `range_end` after the change at `as_of`.
+#[derive(Debug)]
+struct Page {
+    as_of: Revision,
+    key: Key,
+    range_end: Key,
+    count: i64,
+}
+
+/// The last page of each list, least recently used first.
+#[derive(Debug, Default)]
+pub(crate) struct PageCounts(Mutex<VecDeque<Page>>);
+
+impl PageCounts {
+    /// Removes the nearest page of the same list that does not begin after `request`, and returns
+    /// its first key and its count.
+    pub(crate) fn take(&self, request: &RangeRequest, as_of: Revision) -> Option<(Key, i64)> {
+        let precedes = |page: &Page| {
+            page.as_of == as_of
+                && page.range_end.as_slice() == request.range_end
+                && page.key.as_slice() <= &request.key[..]
+        };
+        let mut pages = self.0.locked();
+        let earlier = pages.iter().enumerate().filter(|(_, page)| precedes(page));
+        let (place, _) = earlier.max_by_key(|(_, page)| &page.key)?;
+        pages.remove(place).map(|page| (page.key, page.count))
+    }
+
+    /// Caches the count of `request`, if it is a page of a long list.
+    pub(crate) fn insert(&self, request: &RangeRequest, as_of: Revision, count: i64) {
+        let RangeRequest { key, range_end, count_only, .. } = request;
+        if *count_only || count < CACHED_KEYS_MIN || key.len() + range_end.len() > BOUNDS_BYTES_MAX
+        {
+            return;
+        }
+        let page = Page { as_of, key: Key::new(key), range_end: Key::new(range_end), count };
+        let mut pages = self.0.locked();
+        if pages.len() == LISTS_MAX {
+            pages.pop_front();
+        }
+        pages.push_back(page);
+    }
+}
