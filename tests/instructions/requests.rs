@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use http_body::Body as _;
 use prost::Message;
 use raft_node::api::{self, ClientService, Scheme, Schemes};
@@ -15,6 +15,7 @@ use raft_node::metrics::{Constants, Metrics};
 use raft_node::node::clock::Watchdog;
 use raft_node::node::{Applied, Event, Handle, ReplyChannels};
 use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::request_op::Request as Op;
 use raft_node::raft::{Index, Term};
 use raft_node::server::{ResponseMemory, Server};
 use tokio::sync::mpsc;
@@ -42,20 +43,46 @@ pub fn get(operations: u64) {
     make(operations, "/etcdserverpb.KV/Range", request);
 }
 
-fn make<M: Message>(operations: u64, path: &str, request: impl Fn(u64) -> M) {
+/// An update as Kubernetes sends it: a put if the mod revision is unchanged, else a read.
+pub fn txn(operations: u64) {
+    let request = |number: u64| {
+        let key = Bytes::from(format!("key-{:08}", number % 1000));
+        let op = |request| vec![pb::RequestOp { request: Some(request) }];
+        let value = vec![7; 500].into();
+        // The keys were put in order from revision 2 on, and are updated in the same order.
+        let unchanged = pb::Compare {
+            key: key.clone(),
+            target: pb::compare::CompareTarget::Mod.into(),
+            target_union: Some(pb::compare::TargetUnion::ModRevision(number.cast_signed() + 2)),
+            ..Default::default()
+        };
+        let put = pb::PutRequest { key: key.clone(), value, ..Default::default() };
+        pb::TxnRequest {
+            compare: vec![unchanged],
+            success: op(Op::RequestPut(put)),
+            failure: op(Op::RequestRange(pb::RangeRequest { key, ..Default::default() })),
+        }
+    };
+    let revision = make(operations, "/etcdserverpb.KV/Txn", request);
+    assert_eq!(revision, 1001 + operations.cast_signed(), "every comparison holds");
+}
+
+/// Returns the revision after the requests.
+fn make<M: Message>(operations: u64, path: &str, request: impl Fn(u64) -> M) -> i64 {
+    let machine = Arc::new(RwLock::new(filled()));
     // Time stands still: what a timer costs depends on when it is set.
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
-        let front = member();
+        let front = member(Arc::clone(&machine));
         for number in 0..operations {
             call(&front, path, &request(number)).await;
         }
     });
+    machine.read().unwrap_or_else(PoisonError::into_inner).store().revision()
 }
 
-fn member() -> ClientService {
-    let machine = Arc::new(RwLock::new(filled()));
+fn member(machine: Arc<RwLock<Machine>>) -> ClientService {
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), Vec::new());
     tokio::spawn(answer(ends.requests, machine, ends.watchdog));
     let metrics = Metrics::of(Constants::default(), api::rpc_names());

@@ -19,7 +19,7 @@ use crate::requests;
 pub type Workload = (&'static str, fn(u64));
 
 /// All of them.
-pub const WORKLOADS: [Workload; 9] = [
+pub const WORKLOADS: [Workload; 11] = [
     ("raft_write", raft_write),
     ("raft_read", raft_read),
     ("transport_append", transport_append),
@@ -27,8 +27,10 @@ pub const WORKLOADS: [Workload; 9] = [
     ("kv_put", kv_put),
     ("kv_get", |operations| kv_range(operations, 1)),
     ("kv_range_of_100", |operations| kv_range(operations, 100)),
+    ("kv_page_of_a_list", kv_page),
     ("request_put", requests::put),
     ("request_get", requests::get),
+    ("request_txn", requests::txn),
 ];
 
 const KEYS: u64 = 1000;
@@ -142,5 +144,30 @@ fn kv_range(operations: u64, keys: usize) {
         let request = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
         let found = machine.store().range(&request).expect("the revision is there");
         assert_eq!(found.kvs.len(), keys);
+    }
+}
+
+/// A page of a list at an old revision. Since then, keys were created all over the range.
+fn kv_page(operations: u64) {
+    const LISTED: u64 = 30_000;
+    const PAGE: u64 = 20;
+    let key = |number: u64, suffix| Bytes::from(format!("/registry/pods/pod-{number:08}{suffix}"));
+    let listed = (0..LISTED).map(|number| key(number, ""));
+    let created = (0..LISTED).step_by(50).map(|number| key(number, "+"));
+    let mut machine = Machine::new();
+    for (key, index) in listed.chain(created).zip(1..) {
+        let put = Command::Put(PutRequest { key, ..PutRequest::default() });
+        machine.apply(LogPosition { term: 1, index }, put).expect("it is valid");
+    }
+    for first in (0..operations).map(|page| page * PAGE) {
+        let request = RangeRequest {
+            key: key(first, ""),
+            range_end: Bytes::from_static(b"/registry/pods0"),
+            limit: PAGE.cast_signed(),
+            revision: LISTED.cast_signed() + 1,
+            ..RangeRequest::default()
+        };
+        let page = machine.store().range(&request).expect("the revision is there");
+        assert_eq!(page.count, (LISTED - first).cast_signed());
     }
 }
