@@ -219,7 +219,7 @@ impl Clients {
         ClientLinks { peer_calls, replies, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
-        let runtime = runtime(clients_runtime())?;
+        let runtime = runtime(clients_runtime(config.client_threads))?;
         let ClientListeners { first, more, metrics: for_metrics } = listeners;
         let connections = Connections::of_clients(&config.client_limits, metrics.clients.clone());
         let limits = IntakeLimits::of_clients(&config.client_limits);
@@ -453,16 +453,16 @@ fn allowed_names(config: &Config) -> api::Names {
     api::Names::new(config.client_advertise.host(), &config.allowed_hosts)
 }
 
-/// The runtime for clients. On a small machine it has one thread, which takes a third less CPU time
-/// per request than several: there is no work stealing, and no thread wakes another. On a larger
-/// machine a single thread would limit the throughput.
-fn clients_runtime() -> Builder {
-    const SMALL_MACHINE_CORES: usize = 2;
+/// The runtime for clients. By default it leaves one core to consensus. A single thread takes a
+/// third less CPU time per request than several: there is no work stealing, and no thread wakes
+/// another.
+fn clients_runtime(configured: usize) -> Builder {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    if cores <= SMALL_MACHINE_CORES {
+    let threads = if configured == 0 { cores - 1 } else { configured };
+    if threads <= 1 {
         return Builder::new_current_thread();
     }
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(cores - 1).thread_name("clients");
+    builder.worker_threads(threads).thread_name("clients");
     builder
 }

@@ -103,6 +103,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Con
         watch_progress_interval_ms: limits.watch_progress_interval_ms,
         corrupt_check_interval_ms: limits.corrupt_check_interval_ms,
         scrub_interval_ms: limits.scrub_interval_ms,
+        client_threads: limits.client_threads,
         client_limits: client_limits?,
         auto_compaction: auto_compaction?,
         authentication: authentication?,
@@ -310,6 +311,7 @@ struct Limits {
     watch_progress_interval_ms: u64,
     corrupt_check_interval_ms: u64,
     scrub_interval_ms: u64,
+    client_threads: usize,
     slow_request_ms: u64,
 }
 
@@ -335,6 +337,8 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     let corrupt_check_interval_ms = reader.get("RAFT_CORRUPT_CHECK_INTERVAL_MS", |raw| {
         value::milliseconds(0..=CORRUPT_CHECK_MS_MAX, raw)
     });
+    let client_threads =
+        reader.get("RAFT_CLIENT_THREADS", |raw| value::integer(0..=1024, "threads", raw));
     let scrub_interval_ms = reader
         .get("RAFT_SCRUB_INTERVAL_MS", |raw| value::milliseconds(0..=CORRUPT_CHECK_MS_MAX, raw));
     let slow_request_ms =
@@ -367,6 +371,7 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
         watch_progress_interval_ms: watch_progress_interval_ms?,
         corrupt_check_interval_ms: corrupt_check_interval_ms?,
         scrub_interval_ms: scrub_interval_ms?,
+        client_threads: client_threads? as usize,
         slow_request_ms: slow_request_ms?,
     })
 }

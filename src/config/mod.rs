@@ -162,6 +162,8 @@ pub struct Config {
     /// The interval between scrubs of the data directory, in milliseconds; 0 for none
     /// (`RAFT_SCRUB_INTERVAL_MS`).
     pub scrub_interval_ms: u64,
+    /// Worker threads of the client port; 0 to derive them from the cores (`RAFT_CLIENT_THREADS`).
+    pub client_threads: usize,
     /// The limits of the client port.
     pub client_limits: ClientLimits,
     /// Which history is kept (`RAFT_AUTO_COMPACTION_MODE`, `RAFT_AUTO_COMPACTION_RETENTION`).

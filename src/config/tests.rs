@@ -227,6 +227,7 @@ fn invalid_values_are_faults() {
         ("RAFT_RESPONSE_MEMORY_BYTES", "65GiB"),
         ("RAFT_REQUEST_MEMORY_BYTES", "5MiB"),
         ("RAFT_WATCH_MEMORY_BYTES", "65GiB"),
+        ("RAFT_CLIENT_THREADS", "1025"),
         ("RAFT_CLIENT_CONNECTIONS_MAX", "0"),
         ("RAFT_CLIENT_CONNECTIONS_PER_ADDRESS", "1000001"),
         ("RAFT_CLIENT_CONNECTIONS_PER_S", "100001"),

@@ -48,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 83] = [
+pub static VARIABLES: [Variable; 84] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -225,6 +225,11 @@ pub static VARIABLES: [Variable; 83] = [
         "RAFT_WATCH_MEMORY_BYTES",
         "768MiB",
         "memory for all watches; each counts with 512 bytes and its keys",
+    ),
+    fixed(
+        "RAFT_CLIENT_THREADS",
+        "0",
+        "worker threads of the client port; `0`: one less than the cores, and at least one",
     ),
     fixed(
         "RAFT_CLIENT_CONNECTIONS_MAX",

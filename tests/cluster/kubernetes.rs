@@ -463,7 +463,8 @@ async fn grant(client: &Client) -> i64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders() {
     let options = Options::default().env("RAFT_WATCH_PROGRESS_INTERVAL_MS", "100");
-    let mut cluster = Cluster::start(options).await;
+    // As on a large machine, however few cores this one has.
+    let mut cluster = Cluster::start(options.env("RAFT_CLIENT_THREADS", "8")).await;
     let lease = grant(cluster.client(1)).await;
     let shared = Arc::new(Shared::default());
     let (announce, last) = watch::channel(None);
