@@ -33,8 +33,8 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Returns when the member serves its ports.
-    pub(crate) fn start(config: Config) -> Result<Self, StartError> {
+    /// Begins to start a member. The returned function waits until it serves its ports.
+    pub(crate) fn launch(config: Config) -> impl FnOnce() -> Result<Self, StartError> {
         let (report_start, started) = thread_channel::sync_channel(1);
         let (report_failure, failure) = thread_channel::sync_channel(1);
         let (shutdown, asked) = oneshot::channel();
@@ -67,9 +67,12 @@ impl Supervisor {
             if let Some(why) = end.err().or_else(|| failures.try_recv().ok()) {
                 drop(report_failure.send(why));
             }
-        })?;
-        let status = started.recv().expect("the member's start has panicked")?;
-        Ok(Self { status, shutdown, failure, thread })
+        });
+        move || {
+            let thread = thread?;
+            let status = started.recv().expect("the member's start has panicked")?;
+            Ok(Self { status, shutdown, failure, thread })
+        }
     }
 
     pub(crate) fn is_running(&self) -> bool {

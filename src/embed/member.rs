@@ -19,8 +19,10 @@ pub struct Member {
 }
 
 impl Member {
-    pub(super) fn start(config: Config) -> Result<Self, Error> {
-        Ok(Self { running: Some(Supervisor::start(config.clone())?), config })
+    /// See [`Supervisor::launch`].
+    pub(super) fn launch(config: Config) -> impl FnOnce() -> Result<Self, Error> {
+        let wait = Supervisor::launch(config.clone());
+        move || Ok(Self { running: Some(wait()?), config })
     }
 
     /// The URL for gRPC, the JSON gateway and the console, such as `http://127.0.0.1:41234`.
@@ -54,7 +56,7 @@ impl Member {
     /// serve yet: [`Cluster::leader`](super::Cluster::leader) waits for that.
     pub fn restart(&mut self) -> Result<(), Error> {
         self.stop()?;
-        self.running = Some(Supervisor::start(self.config.clone())?);
+        self.running = Some(Supervisor::launch(self.config.clone())()?);
         Ok(())
     }
 

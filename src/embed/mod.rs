@@ -118,9 +118,9 @@ impl Builder {
         let (clients, peers) = addresses.split_at(self.members);
         let all = peers.iter().zip(1..).map(|(address, id)| format!("{id}={address}"));
         let all = all.collect::<Vec<_>>().join(",");
-        let mut cluster = Cluster { members: Vec::new(), _ports: ports, data };
+        let mut configs = Vec::new();
         for index in 0..self.members {
-            let directory = cluster.data.path().join(format!("node{}", index + 1));
+            let directory = data.path().join(format!("node{}", index + 1));
             let own = [
                 ("RAFT_NODE_ID", (index + 1).to_string()),
                 ("RAFT_PEERS", all.clone()),
@@ -128,8 +128,14 @@ impl Builder {
                 ("RAFT_CLIENT_LISTEN", clients[index].to_string()),
                 ("RAFT_DATA_DIR", directory.display().to_string()),
             ];
-            cluster.members.push(Member::start(self.config(index, &own)?)?);
+            configs.push(self.config(index, &own)?);
         }
+        // A start mostly waits for the disk, so the members start together. All are waited for,
+        // also after an error, so that none outlives its directory.
+        let launched: Vec<_> = configs.into_iter().map(Member::launch).collect();
+        let started: Vec<_> = launched.into_iter().map(|wait| wait()).collect();
+        let members = started.into_iter().collect::<Result<_, _>>()?;
+        let mut cluster = Cluster { members, _ports: ports, _data: data };
         cluster.leader()?;
         Ok(cluster)
     }
@@ -160,7 +166,7 @@ pub struct Cluster {
     // The members are dropped before their ports and their directory.
     members: Vec<Member>,
     _ports: Vec<Option<TcpSocket>>,
-    data: TempDir,
+    _data: TempDir,
 }
 
 impl Cluster {
