@@ -1,8 +1,8 @@
 //! The generated messages, clients and servers of all services.
 //!
-//! `build.rs` compiles them from `proto/`. Only [`checked`] and [`timeout`] are written by hand, so
-//! lints for documentation and style are off here. `transport::decode` validates the messages of
-//! peers, and `api` those of clients.
+//! `build.rs` compiles them from `proto/`, so lints for documentation and style are off here. Only
+//! the modules in files of their own are written by hand. `transport::decode` validates the
+//! messages of peers, and `api` those of clients.
 
 pub mod checked;
 pub(crate) mod frame;
