@@ -13,6 +13,8 @@ import tempfile
 import time
 import urllib.request
 
+# The launcher of members.
+DRILL = os.environ.get("DRILL", "raft-drill")
 MEMBERS = (1, 2, 3)
 # A bound on what should take a moment: the machine installs other clients meanwhile.
 PATIENCE_S = 60
@@ -53,6 +55,7 @@ class Cluster:
 
     def __init__(self, binary):
         self.binary = binary
+        self.system = "etcd" if os.path.basename(binary) == "etcd" else "raft-node"
         ports = free_ports(2 * len(MEMBERS))
         self.ports = dict(zip(MEMBERS, ports))
         self.peers = dict(zip(MEMBERS, ports[len(MEMBERS):]))
@@ -73,39 +76,22 @@ class Cluster:
         self.stop(logs=kind is not None)
 
     def start(self, member):
+        options = [
+            f"--system={self.system}",
+            f"--binary={self.binary}",
+            f"--data-dir={os.path.join(self.root, f'data{member}')}",
+            f"--client-port={self.ports[member]}",
+            f"--peer-ports={','.join(map(str, self.peers.values()))}",
+            f"--index={member - 1}",
+            *(f"--set={name}={value}" for name, value in TIMING.items()),
+        ]
         with open(self.log(member), "ab") as log:
-            is_etcd = os.path.basename(self.binary) == "etcd"
-            flags, variables = self.etcd(member) if is_etcd else self.raft_node(member)
             self.processes[member] = subprocess.Popen(
-                [self.binary, *flags],
-                env=os.environ | variables,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
+                [DRILL, "member", *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
-    def raft_node(self, member):
-        peers = (f"{other}=127.0.0.1:{port}" for other, port in self.peers.items())
-        return [], TIMING | {
-            "RAFT_NODE_ID": str(member),
-            "RAFT_PEERS": ",".join(peers),
-            "RAFT_PEER_LISTEN": f"127.0.0.1:{self.peers[member]}",
-            "RAFT_CLIENT_LISTEN": f"127.0.0.1:{self.ports[member]}",
-            "RAFT_DATA_DIR": os.path.join(self.root, f"data{member}"),
-        }
-
-    def etcd(self, member):
-        peers = (f"node{other}=http://127.0.0.1:{port}" for other, port in self.peers.items())
-        client, peer = (f"http://127.0.0.1:{ports[member]}" for ports in (self.ports, self.peers))
-        return [
-            f"--name=node{member}",
-            f"--data-dir={os.path.join(self.root, f'data{member}')}",
-            f"--initial-cluster={','.join(peers)}",
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--listen-client-urls={client}",
-            f"--advertise-client-urls={client}",
-        ], {}
+    def name(self, member):
+        return f"etcd{member - 1}" if self.system == "etcd" else f"node{member}"
 
     def log(self, member):
         return os.path.join(self.root, f"log{member}")

@@ -72,7 +72,7 @@ async def maintenance(cluster, client):
     members = [member async for member in client.members()]
     assert len(members) == len(MEMBERS), members
     status = await client.status()
-    assert status.leader.name == f"node{cluster.leader()}" and status.raft_index > 0
+    assert status.leader.name == cluster.name(cluster.leader()) and status.raft_index > 0
     put = await client.put(b"last", b"")
     await client.compact(put.header.revision)
     await client.defragment()

@@ -64,7 +64,7 @@ def maintenance(cluster, client):
     names = {(member.name, len(list(member.client_urls))) for member in client.members}
     assert len(names) == len(MEMBERS), names
     status = client.status()
-    assert status.leader.name == f"node{cluster.leader()}" and status.raft_index > 0
+    assert status.leader.name == cluster.name(cluster.leader()) and status.raft_index > 0
     assert not list(client.list_alarms()) and list(client.create_alarm())
     assert list(client.disarm_alarm()) and not list(client.list_alarms())
     client.compact(client.put("last", "").header.revision)

@@ -55,13 +55,13 @@ struct Cli {
     tls: TlsArgs,
 }
 
-/// How members that speak TLS are reached, as `etcdctl` is told it.
+/// The options for TLS, named as in `etcdctl`.
 #[derive(Args)]
 struct TlsArgs {
-    /// Speak TLS, and verify members by the authorities in this file
+    /// Use TLS, and verify members with the CAs in this file
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Show this certificate
+    /// The client certificate
     #[arg(long, global = true, requires = "key", requires = "cacert", value_name = "FILE")]
     cert: Option<PathBuf>,
     /// The certificate's key
@@ -94,6 +94,8 @@ enum Command {
     Drill(drill::DrillArgs),
     /// Every fault and every planned change on the running compose cluster, and a report
     GameDay(game_day::GameDayArgs),
+    /// Run one member of a new cluster on loopback, of this project or of etcd
+    Member(drill::member::Member),
     /// Write many keys quickly
     Fill(bulk::FillArgs),
     /// Compare the hash of every member's store at one revision
@@ -104,7 +106,7 @@ enum Command {
     Watchers(watchers::WatchersArgs),
     /// Keep-alives of leases, or the end of many at once
     Lease(leases::LeaseArgs),
-    /// What the members take while no client requests anything
+    /// CPU time and memory of idle members
     Idle(idle::IdleArgs),
     /// Answer each call with its request: with `load put`, the cost of HTTP/2 alone
     Echo(echo::EchoArgs),
@@ -126,6 +128,7 @@ fn main() -> ExitCode {
         Command::Probe(args) => probe::run(&args),
         Command::Drill(args) => drill::run(&args),
         Command::GameDay(args) => game_day::run(&args),
+        Command::Member(member) => member.exec().map_err(Failure::from),
         Command::Fill(args) => bulk::run_fill(&args).map_err(Failure::from),
         Command::Hash(args) => bulk::run_hash(&args).map_err(Failure::from),
         Command::Watch(args) => watch::run(&args).map_err(Failure::from),

@@ -7,6 +7,7 @@
 pub mod cluster;
 pub mod docker;
 mod kernel;
+pub mod member;
 mod processes;
 mod report;
 pub mod round;
@@ -20,7 +21,8 @@ use crate::verdict::Failure;
 use clap::Args;
 use cluster::{Cluster, Fault};
 use docker::Docker;
-use processes::{Processes, System};
+use member::System;
+use processes::Processes;
 use report::{DrillReport, GapLimits};
 use round::{ELECTION_PATIENCE, Injection};
 use std::path::PathBuf;

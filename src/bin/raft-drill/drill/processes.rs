@@ -2,32 +2,21 @@
 //! docker, and to measure etcd in the same way.
 
 use super::cluster::{Cluster, Fault};
+use super::member::{Member, System};
 use crate::grpc::Endpoint;
 use crate::launch::{self, Process};
-use clap::ValueEnum;
 use rustix::process::Signal;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const MEMBERS: usize = 3;
-/// A member that was asked to end and has not after this long is stuck.
+/// The time limit for a member's exit.
 const EXIT_PATIENCE: Duration = Duration::from_secs(15);
 /// The lines of a member's log that a failed drill shows.
 const LOG_TAIL_LINES: usize = 5;
-
-/// Whose command line to use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum System {
-    /// This project
-    RaftNode,
-    /// etcd, for comparison
-    Etcd,
-}
 
 /// Three processes, ended and their directory removed when dropped.
 pub struct Processes {
@@ -36,7 +25,7 @@ pub struct Processes {
     client_ports: Vec<u16>,
     peer_ports: Vec<u16>,
     children: Mutex<Vec<Option<Process>>>,
-    // Last: the processes end before their files go.
+    // Dropped last, so that the processes end before their files are removed.
     dir: TempDir,
 }
 
@@ -62,15 +51,20 @@ impl Processes {
     }
 
     fn children(&self) -> MutexGuard<'_, Vec<Option<Process>>> {
-        self.children.lock().expect("nothing panics with the children in hand")
+        self.children.lock().expect("no thread panics with this lock")
     }
 
     fn spawn(&self, member: usize) -> Result<(), String> {
-        let mut command = match self.system {
-            System::RaftNode => self.raft_node(member),
-            System::Etcd => self.etcd(member),
+        let launched = Member {
+            system: self.system,
+            binary: self.binary.clone(),
+            data_dir: self.dir.path().join(self.name(member)),
+            client_port: self.client_ports[member],
+            peer_ports: self.peer_ports.clone(),
+            index: member,
+            variables: Vec::new(),
         };
-        let child = Process::spawn_logged(&mut command, &self.log_path(member));
+        let child = Process::spawn_logged(&mut launched.command()?, &self.log_path(member));
         let child = child.map_err(|error| format!("{}: {error}", self.binary.display()))?;
         self.children()[member] = Some(child);
         Ok(())
@@ -78,36 +72,6 @@ impl Processes {
 
     fn log_path(&self, member: usize) -> PathBuf {
         self.dir.path().join(format!("member{}.log", member + 1))
-    }
-
-    fn data_dir(&self, member: usize) -> PathBuf {
-        self.dir.path().join(format!("member{}", member + 1))
-    }
-
-    fn raft_node(&self, member: usize) -> Command {
-        let peers = self.peer_ports.iter().enumerate();
-        let peers: Vec<String> =
-            peers.map(|(index, port)| format!("{}=127.0.0.1:{port}", index + 1)).collect();
-        let mut command = Command::new(&self.binary);
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"RAFT_") {
-                command.env_remove(name); // the caller's, not the members'
-            }
-        }
-        command
-            .env("RAFT_NODE_ID", (member + 1).to_string())
-            .env("RAFT_PEERS", peers.join(","))
-            .env("RAFT_PEER_LISTEN", format!("127.0.0.1:{}", self.peer_ports[member]))
-            .env("RAFT_CLIENT_LISTEN", format!("127.0.0.1:{}", self.client_ports[member]))
-            .env("RAFT_DATA_DIR", self.data_dir(member));
-        command
-    }
-
-    fn etcd(&self, member: usize) -> Command {
-        let url = |port: &u16| format!("http://127.0.0.1:{port}");
-        let peer_urls: Vec<String> = self.peer_ports.iter().map(url).collect();
-        let client_url = url(&self.client_ports[member]);
-        launch::etcd(&self.binary, &self.data_dir(member), &client_url, &peer_urls, member)
     }
 
     fn signal(&self, member: usize, signal: Signal) -> Result<(), String> {

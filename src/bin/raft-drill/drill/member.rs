@@ -1,0 +1,86 @@
+//! The command line of a member on loopback, for drills, benchmarks and test scripts.
+
+use crate::launch;
+use clap::{Args, ValueEnum};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// The program that the members run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum System {
+    /// This project
+    RaftNode,
+    /// etcd, for comparison
+    Etcd,
+}
+
+/// `member`'s arguments.
+#[derive(Args)]
+pub struct Member {
+    /// The program that --binary is
+    #[arg(long, value_enum, default_value_t = System::RaftNode)]
+    pub system: System,
+    /// The member's binary
+    #[arg(long, value_name = "FILE")]
+    pub binary: PathBuf,
+    /// Its data directory
+    #[arg(long, value_name = "DIRECTORY")]
+    pub data_dir: PathBuf,
+    /// Its client port
+    #[arg(long, value_name = "PORT")]
+    pub client_port: u16,
+    /// The peer ports of all members
+    #[arg(long, required = true, value_delimiter = ',', value_name = "PORT,…")]
+    pub peer_ports: Vec<u16>,
+    /// Its position among them, from 0
+    #[arg(long)]
+    pub index: usize,
+    /// A further variable; the caller's own `RAFT_*` variables are not passed on
+    #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
+    pub variables: Vec<(String, String)>,
+}
+
+fn variable(raw: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = raw.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+impl Member {
+    /// The command that starts the member.
+    pub fn command(&self) -> Result<Command, String> {
+        let Self { binary, data_dir, client_port, peer_ports, index, .. } = self;
+        let peer_port = peer_ports.get(*index).ok_or("--index names none of the --peer-ports")?;
+        let mut command = match self.system {
+            System::RaftNode => {
+                let peer = |(port, id)| format!("{id}=127.0.0.1:{port}");
+                let peers: Vec<String> = peer_ports.iter().zip(1_u64..).map(peer).collect();
+                let inherited = std::env::vars_os()
+                    .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"RAFT_"));
+                let mut command = Command::new(binary);
+                command
+                    .env_clear()
+                    .envs(inherited)
+                    .env("RAFT_NODE_ID", (index + 1).to_string())
+                    .env("RAFT_PEERS", peers.join(","))
+                    .env("RAFT_PEER_LISTEN", format!("127.0.0.1:{peer_port}"))
+                    .env("RAFT_CLIENT_LISTEN", format!("127.0.0.1:{client_port}"))
+                    .env("RAFT_DATA_DIR", data_dir);
+                command
+            }
+            System::Etcd => {
+                let url = |port: &u16| format!("http://127.0.0.1:{port}");
+                let peer_urls: Vec<String> = peer_ports.iter().map(url).collect();
+                launch::etcd(binary, data_dir, &url(client_port), &peer_urls, *index)
+            }
+        };
+        command.envs(self.variables.iter().cloned());
+        Ok(command)
+    }
+
+    /// `raft-drill member`. The member replaces this process, so the caller can signal it.
+    pub fn exec(&self) -> Result<(), String> {
+        Err(format!("{}: {}", self.binary.display(), self.command()?.exec()))
+    }
+}
