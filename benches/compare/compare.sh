@@ -13,6 +13,7 @@
 #                     the best for etcd)
 #   PARTS             what to measure (default: all of the functions `measure_…` below)
 #   KEYS              of the part `keys` (default 10000000)
+#   LIST_KEYS         of the part `lists` (default "100000 1000000")
 #   LEASES            of the parts `leases` and `expiry` (default 100000)
 #   SYSTEMS           which to run (default "etcd raft-node"; "etcd" measures it alone)
 #   RESULTS           where the JSON lines go (default: a temporary file, printed at the end)
@@ -28,7 +29,8 @@ positive ROUNDS "$rounds"
 duration_s=${DURATION_S:-10}
 connections=${CONNECTIONS:-3}
 systems=${SYSTEMS:-etcd raft-node}
-parts=${PARTS:-requests memory watches watchers leases expiry keys members floors failover}
+parts=${PARTS:-clientv3 kubernetes lists requests memory watches watchers leases expiry keys
+  members floors failover}
 keys=${KEYS:-10000000}
 leases=${LEASES:-100000}
 results=${RESULTS:-$(mktemp)}
@@ -57,6 +59,40 @@ load() {
 }
 
 fill() { "$drill" fill --endpoints "$ENDPOINTS" "$@" >&2; }
+
+# clientv3 ARGUMENT...: one measurement with etcd's Go client.
+clientv3() {
+  build_clientv3
+  "$work/clientv3" -endpoints "$ENDPOINTS" -pids "$(IFS=, && echo "${PIDS[*]}")" \
+    -duration-s "$duration_s" -label "$system" "$@" | tee -a "$results" >&2
+}
+
+measure_clientv3() {
+  local clients
+  start_cluster "$system"
+  for clients in 16 64 256; do
+    clientv3 -clients "$clients" put
+  done
+  clientv3 -clients 64 get
+  clientv3 -clients 256 get
+  clientv3 event
+}
+
+measure_kubernetes() {
+  local threads=false
+  [[ $system != raft-node ]] || threads=true
+  start_cluster "$system"
+  clientv3 -clients 256 -keys 20000 -value-bytes 500 "-threads=$threads" update
+}
+
+measure_lists() {
+  local count
+  start_cluster "$system"
+  for count in ${LIST_KEYS:-100000 1000000}; do
+    clientv3 -keys "$count" list
+  done
+  clientv3 -keys "$count" -churn list
+}
 
 measure_requests() {
   start_cluster "$system"
