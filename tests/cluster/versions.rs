@@ -67,7 +67,8 @@ impl Directory {
     }
 
     /// Saves the state of a member that understood and applied that command, as a snapshot.
-    fn save_as_understood(self) {
+    fn save_as_understood(mut self) {
+        self.apply_whole_log();
         let last = self.unknown;
         self.save(last);
     }
@@ -75,8 +76,16 @@ impl Directory {
     /// Saves a snapshot of the state after the last entry, with the unlogged `command` also
     /// applied.
     pub(crate) fn save_altered(mut self, command: Command) {
-        let Recovered { machine, restored, wal, .. } = &mut self.recovered;
-        let last = wal.last();
+        self.apply_whole_log();
+        let last = self.recovered.wal.last();
+        let at = LogPosition { term: last.term.0, index: last.index.next().0 };
+        self.recovered.machine.apply(at, command).expect("it has an effect");
+        self.save(last);
+    }
+
+    /// Recovery stops at the durable commit index, which differs between members with equal logs.
+    fn apply_whole_log(&mut self) {
+        let Recovered { machine, restored, .. } = &mut self.recovered;
         let applied = Index(machine.applied());
         for Entry { id, payload } in
             restored.entries.iter().filter(|entry| entry.id.index > applied)
@@ -87,9 +96,6 @@ impl Directory {
             // A refusal is an outcome like any other.
             let _ = machine.apply(at, proposed);
         }
-        let at = LogPosition { term: last.term.0, index: last.index.next().0 };
-        machine.apply(at, command).expect("it has an effect");
-        self.save(last);
     }
 
     /// A snapshot of the machine, as the state after the entry `last`.
