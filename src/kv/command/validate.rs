@@ -71,12 +71,8 @@ impl TxnRequest {
     pub(crate) fn validate_within(&self, ops_max: usize) -> Result<(), Error> {
         check_txn(self, ops_max, TXN_DEPTH_MAX)?;
         // After `check_txn`, whose limits keep this cheap.
-        for branch in [&self.success, &self.failure] {
-            // A single operation conflicts with nothing.
-            if matches!(branch[..], [RequestOp::Txn(_)] | [_, _, ..]) {
-                check_keys(branch)?;
-            }
-        }
+        check_keys(&self.success)?;
+        check_keys(&self.failure)?;
         Ok(())
     }
 }

@@ -187,11 +187,8 @@ impl Record {
             &self.head
         } else {
             let older = &self.older.as_ref()?.0;
-            // Events mostly read the version before the newest, and each probe is a cache miss.
-            older.back().filter(|previous| previous.revision() <= as_of).or_else(|| {
-                let begun = older.partition_point(|version| version.revision() <= as_of);
-                older.get(begun.checked_sub(1)?)
-            })?
+            let begun = older.partition_point(|version| version.revision() <= as_of);
+            older.get(begun.checked_sub(1)?)?
         };
         let is_live = !found.is_tombstone();
         mutate!(TombstoneReadable => let is_live = true);
