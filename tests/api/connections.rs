@@ -1,4 +1,4 @@
-//! Idle and silent connections.
+//! Idle and silent connections, and the threads that serve connections.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use http::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::common::{Cluster, Options, within};
+use crate::common::{Cluster, Options, eventually, usage, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -70,9 +70,8 @@ async fn stalled_request_times_out_but_idle_stream_stays() {
     idle.put("after", "1").await.expect("the idle connection stands");
 }
 
-/// The listen backlog holds the connections while the member is frozen.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_of_clients_reconnect_at_once() {
+async fn listen_backlog_holds_a_burst_of_connections() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
     // Stay below the largest listen backlog that the kernel allows.
@@ -90,4 +89,19 @@ async fn thousands_of_clients_reconnect_at_once() {
         cluster.client(1).put("k", "v").await.map_err(|status| status.to_string())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_port_has_the_configured_threads() {
+    // One thread accepts connections. It also serves them, unless there are several workers.
+    for (configured, expected) in [("1", 1), ("5", 6)] {
+        let options = Options::single().env("RAFT_CLIENT_THREADS", configured);
+        let mut cluster = Cluster::start(options).await;
+        let process = cluster.member(1).process();
+        eventually(&format!("{expected} threads"), async || {
+            let found = usage::threads_named(process, "clients");
+            if found == expected { Ok(()) } else { Err(format!("{found} threads")) }
+        })
+        .await;
+    }
 }

@@ -1,4 +1,4 @@
-//! The memory and the file descriptors of a process, from Linux's `/proc`.
+//! The memory, the file descriptors and the threads of a process, from Linux's `/proc`.
 
 use std::fs;
 
@@ -17,6 +17,13 @@ pub fn memory_peak_bytes(pid: Pid) -> u64 {
 /// The number of open files and sockets.
 pub fn descriptors(pid: Pid) -> usize {
     fs::read_dir(format!("/proc/{pid}/fd")).expect("the process runs").count()
+}
+
+/// The number of threads with this name.
+pub fn threads_named(pid: Pid, name: &str) -> usize {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
+    let names = threads.flatten().flat_map(|thread| fs::read_to_string(thread.path().join("comm")));
+    names.filter(|found| found.trim_end() == name).count()
 }
 
 fn status_bytes(pid: Pid, field: &str) -> u64 {
