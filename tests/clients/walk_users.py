@@ -1,5 +1,5 @@
 """Users, roles and permissions by `etcdctl` over TLS, with a client certificate and with passwords.
-A member and etcd get the same commands, and every answer is compared.
+A member and etcd get the same flags and commands, and every answer is compared.
 
     walk_users.py BINARY ETCD ETCDCTL...
 """
@@ -92,37 +92,22 @@ class Server:
         self.port, peer_port = free_ports(2)
         self.certificates = os.path.join(root, "certificates")
         files = {name: f"{self.certificates}/server/{name}.pem" for name in ("cert", "key", "ca")}
-        name = os.path.basename(program)
-        data = tempfile.mkdtemp(dir=root)
-        if name == "etcd":
-            peer_url = f"http://127.0.0.1:{peer_port}"
-            flags = [
-                f"--data-dir={data}/etcd",
-                f"--listen-client-urls=https://127.0.0.1:{self.port}",
-                f"--advertise-client-urls=https://127.0.0.1:{self.port}",
-                f"--listen-peer-urls={peer_url}",
-                f"--initial-advertise-peer-urls={peer_url}",
-                f"--initial-cluster=default={peer_url}",
-                f"--cert-file={files['cert']}",
-                f"--key-file={files['key']}",
-                f"--trusted-ca-file={files['ca']}",
-                "--client-cert-auth",
-                "--bcrypt-cost=4",
-            ]
-            variables = {}
-        else:
-            flags = []
-            variables = {
-                "RAFT_DATA_DIR": f"{data}/node",
-                "RAFT_CLIENT_LISTEN": f"127.0.0.1:{self.port}",
-                "RAFT_PEER_LISTEN": f"127.0.0.1:{peer_port}",
-                "RAFT_TLS_CERT_FILE": files["cert"],
-                "RAFT_TLS_KEY_FILE": files["key"],
-                "RAFT_TLS_CA_FILE": files["ca"],
-                "RAFT_BCRYPT_COST": "4",
-            }
+        peer_url = f"http://127.0.0.1:{peer_port}"
+        flags = [
+            f"--data-dir={tempfile.mkdtemp(dir=root)}",
+            f"--listen-client-urls=https://127.0.0.1:{self.port}",
+            f"--advertise-client-urls=https://127.0.0.1:{self.port}",
+            f"--listen-peer-urls={peer_url}",
+            f"--initial-advertise-peer-urls={peer_url}",
+            f"--initial-cluster=default={peer_url}",
+            f"--cert-file={files['cert']}",
+            f"--key-file={files['key']}",
+            f"--trusted-ca-file={files['ca']}",
+            "--client-cert-auth",
+            "--bcrypt-cost=4",
+        ]
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        self.process = subprocess.Popen([program, *flags], env=os.environ | variables, **streams)
+        self.process = subprocess.Popen([*program, *flags], **streams)
 
     def answer(self, etcdctl, command):
         """The exit code and what is printed, without the client's own log."""
@@ -152,7 +137,7 @@ with tempfile.TemporaryDirectory(prefix="raft-node-users-") as root:
     folder = os.path.join(root, "certificates")
     make = ["bash", "-c", CERTIFICATES, "../../deploy/tls/authority.sh", folder]
     subprocess.run(make, check=True, capture_output=True)
-    servers = [Server(program, root) for program in (etcd, binary)]
+    servers = [Server(program, root) for program in ([etcd], [binary, "etcd"])]
     try:
         for server in servers:
             eventually("an answer", lambda: server.answer(etcdctls[-1], "get a") == (0, []))
