@@ -128,7 +128,7 @@ instruments! {
 }
 
 instruments! {
-    /// A deliberate bug.
+    /// A deliberate bug. The discriminants are public, so new ones go at the end.
     Mutant {
         // The core. The first half is about who leads, the second about what is final.
         VoteBlind = "a vote is granted to a candidate whose log is not up to date (§5.4.1)",
@@ -190,30 +190,6 @@ instruments! {
         ProposalTwice = "a duplicate of a forwarded proposal is appended again",
         RefusesForgotten = "a restarted member refuses proposals that it may have appended",
         ProposeInTransfer = "proposals are accepted during a leadership transfer",
-
-        // Slow disks.
-        TimerRunsInSync = "election timers run while term and vote are written",
-        ElectionsNotBackedOff = "a candidate does not back off after unanswered elections",
-        SlowTakenForHung = "a leader gives up leadership although all disks are as slow as its own",
-
-        // Starts on empty, old and cloned directories.
-        ConfiguredUnasked = "a member surveys only the addresses in its log",
-        FirstRoundSkipped = "a member takes part before its first survey is answered",
-        CallersUnheard = "an empty member forms a cluster before others can have called it",
-        FormationIgnored = "empty members form a cluster whatever their policy says",
-        FollowingCampaigns = "empty members elect an empty leader although a member has data",
-        ContestIgnored = "a member keeps running although a peer knows it by another directory",
-        StartedForgotten = "an emptied member counts as new where no peer has met it",
-        OlderYields = "of two histories, the older one stops",
-        SideNotTold = "members that joined a newer history keep running when its founders stop",
-        FenceForgotten = "a restart serves a fenced directory",
-        ContradictionIgnored = "a member keeps running although a leader contradicts its commits",
-        ProbeIgnored = "committed entries with equal ids count as equal",
-        RollbackUnnoticed = "a member keeps running without entries that it acknowledged",
-        CloneUnnoticed = "a clone keeps running although the original answers it",
-        RivalIgnored = "a clone keeps running although a peer reaches the original",
-        CloneRebuilt = "an outdated clone counts as a rolled-back member",
-        EmptyStoreServed = "a member that waits for its data answers reads",
 
         // The store.
         RevisionNotBumped = "a deletion leaves the revision of the store as it was",
@@ -295,6 +271,30 @@ instruments! {
         OpeningUncounted = "two starts with the same data directory get the same number",
         SnapshotMislabelled = "a snapshot says that it holds one entry less than it does",
         RestoreSkipped = "a received snapshot advances the index but does not restore the state",
+
+        // Slow disks.
+        TimerRunsInSync = "election timers run while term and vote are written",
+        ElectionsNotBackedOff = "a candidate does not back off after unanswered elections",
+        SlowTakenForHung = "a leader gives up leadership although all disks are as slow as its own",
+
+        // Starts on empty, old and cloned directories.
+        ConfiguredUnasked = "a member surveys only the addresses in its log",
+        FirstRoundSkipped = "a member takes part before its first survey is answered",
+        CallersUnheard = "an empty member forms a cluster before others can have called it",
+        FormationIgnored = "empty members form a cluster whatever their policy says",
+        FollowingCampaigns = "empty members elect an empty leader although a member has data",
+        ContestIgnored = "a member keeps running although a peer knows it by another directory",
+        StartedForgotten = "an emptied member counts as new where no peer has met it",
+        OlderYields = "of two histories, the older one stops",
+        SideNotTold = "members that joined a newer history keep running when its founders stop",
+        FenceForgotten = "a restart serves a fenced directory",
+        ContradictionIgnored = "a member keeps running although a leader contradicts its commits",
+        ProbeIgnored = "committed entries with equal ids count as equal",
+        RollbackUnnoticed = "a member keeps running without entries that it acknowledged",
+        CloneUnnoticed = "a clone keeps running although the original answers it",
+        RivalIgnored = "a clone keeps running although a peer reaches the original",
+        CloneRebuilt = "an outdated clone counts as a rolled-back member",
+        EmptyStoreServed = "a member that waits for its data answers reads",
     }
 }
 

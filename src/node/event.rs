@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
 
@@ -136,6 +137,10 @@ pub enum Event<T: Replies> {
 
 /// A callback that passes a replica's view to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
+
+// A call consumes the callback, so nothing of it is seen after a panic.
+impl UnwindSafe for ViewReply {}
+impl RefUnwindSafe for ViewReply {}
 
 impl fmt::Debug for ViewReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,5 +1,6 @@
 //! Tokens, which a client sends instead of its password: the cluster's own, or JSON Web Tokens.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -17,6 +18,10 @@ pub enum Tokens {
     /// JSON Web Tokens, signed with the operator's keys.
     Jwt(Box<Jwt>),
 }
+
+// The trait objects within, a clock and a signing key, are only read.
+impl UnwindSafe for Tokens {}
+impl RefUnwindSafe for Tokens {}
 
 impl Tokens {
     /// Tokens signed with the cluster's secret, which expire `ttl` after their last use.

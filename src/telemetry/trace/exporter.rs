@@ -117,10 +117,7 @@ impl Exporter {
                 let partial = response.into_inner().partial_success.unwrap_or_default();
                 // The collector does not say which spans it rejected: each may be of another trace.
                 let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
-                (
-                    rejected.min(count),
-                    format!("{rejected} spans rejected: {}", partial.error_message),
-                )
+                (rejected.min(count), format!("{rejected} spans rejected; see the collector's log"))
             }
             Ok(Err(status)) => (count, dial::describe(&status)),
             Err(_) => (count, "no answer".to_owned()),
@@ -159,8 +156,7 @@ mod tests {
             &self,
             _: Request<otlp::ExportTraceServiceRequest>,
         ) -> Result<Response<otlp::ExportTraceServiceResponse>, Status> {
-            let partial =
-                otlp::ExportTracePartialSuccess { rejected_spans: 1, ..Default::default() };
+            let partial = otlp::ExportTracePartialSuccess { rejected_spans: 1 };
             Ok(Response::new(otlp::ExportTraceServiceResponse { partial_success: Some(partial) }))
         }
     }
