@@ -73,6 +73,10 @@ compare ROUNDS="5":
     benches/compare/join.sh >> target/compare.txt
     cat target/compare.txt
 
+# Compare the public Rust items with those of release 0.1.0 (needs cargo-semver-checks)
+public-api:
+    .ci/public-api
+
 # Build the image twice, and compare the two
 reproducible:
     .ci/reproducible
