@@ -3,8 +3,9 @@
 //!
 //! Reading order: [`plan`] and [`faults`] derive a run from a seed; [`simulator`] executes it;
 //! [`checks`] has the invariants; [`run`] is the course of a run, from the faults to the checks at
-//! its end. [`sweep`] runs many seeds, [`shrink`] shortens a failing one, and [`cli`] has the
-//! commands. [`starts`] is a simulation of its own, in which histories may split.
+//! its end. [`workloads`] has the clients, and [`member`] connects the production code. [`runner`]
+//! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
+//! histories may split.
 //!
 //! Without arguments it is a test binary like any other; `cargo test --test sim -- sweep --help`
 //! shows the long forms.
@@ -13,39 +14,26 @@ use std::process::ExitCode;
 
 use libtest_mimic::Arguments;
 
-mod changes;
+use crate::runner::{cli, trials};
+
 mod checks;
-mod cli;
-mod clients;
 mod configurations;
 mod faults;
 mod hostile;
 mod hosts;
-mod leases;
-mod locks;
 mod log;
+mod member;
 mod nemesis;
 mod network;
-mod own_trials;
 mod plan;
-mod process;
-mod processes;
 mod queue;
-mod rejoining;
 mod rng;
 mod run;
-mod service;
-mod shrink;
+mod runner;
 mod simulator;
 mod starts;
-mod stats;
-mod sweep;
-mod transfers;
-mod trials;
-mod users;
 mod versions;
-mod watches;
-mod workers;
+mod workloads;
 
 #[path = "../checkers/mod.rs"]
 mod checkers;

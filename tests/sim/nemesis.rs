@@ -11,10 +11,10 @@ use raft_node::node::Event;
 use raft_node::raft::{Body, EntryId, Message, Term};
 use raft_node::storage::testing::Fault as DiskFault;
 
-use crate::clients::What;
 use crate::faults::{Fault, Whom};
-use crate::processes::Termination;
+use crate::member::processes::Termination;
 use crate::simulator::{Damage, SimEvent, Simulator};
+use crate::workloads::clients::What;
 
 /// What ends a fault.
 #[derive(Clone, Debug)]

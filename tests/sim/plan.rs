@@ -8,10 +8,10 @@ use raft_node::raft::{self, DirectoryId, LogCacheLimits, NodeId};
 use raft_node::storage::Options;
 
 use crate::faults::{self, Decision, FaultProfile};
-use crate::leases::Keeping;
 use crate::rng::Rng;
-use crate::users::Administering;
-use crate::watches::Watching;
+use crate::workloads::leases::Keeping;
+use crate::workloads::users::Administering;
+use crate::workloads::watches::Watching;
 
 /// The independent random streams of a seed.
 pub mod stream {

@@ -9,11 +9,11 @@ use raft_node::raft::{Index, NodeId};
 use raft_node::testpoints::{self, Mark, Mutant};
 
 use crate::checkers::{Outcome, Request, Verdict, register, revisions};
-use crate::clients::What;
+use crate::member::process::{CallId, Process};
 use crate::plan::{Cut, Length, Plan};
-use crate::process::{CallId, Process};
+use crate::runner::stats::Stats;
 use crate::simulator::Simulator;
-use crate::stats::Stats;
+use crate::workloads::clients::What;
 
 /// More than enough for the disks and the queues of a run in which nothing is wrong.
 const SERVICE_US: u64 = 5_000_000;

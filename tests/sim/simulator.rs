@@ -15,22 +15,23 @@ use raft_node::storage::Identity;
 use raft_node::storage::testing::SimDisk;
 use tokio::runtime::Runtime;
 
-use crate::changes::Asked;
 use crate::checkers::History;
 use crate::checks::Checker;
-use crate::clients::{Client, Request};
-use crate::leases::{Keeper, Promises};
+use crate::member::process::{CallId, Process};
+use crate::member::service;
+use crate::member::transfers::Transfer;
 use crate::nemesis::Repair;
 use crate::network::{Network, Route};
 use crate::plan::{Plan, stream};
-use crate::process::{CallId, Process};
 use crate::queue::Queue;
 use crate::rng::Rng;
-use crate::stats::Stats;
-use crate::transfers::Transfer;
+use crate::runner::stats::Stats;
 use crate::versions::Release;
-use crate::watches::{Watch, Watcher};
-use crate::{service, users};
+use crate::workloads::changes::Asked;
+use crate::workloads::clients::{Client, Request};
+use crate::workloads::leases::{Keeper, Promises};
+use crate::workloads::users;
+use crate::workloads::watches::{Watch, Watcher};
 
 /// The name of every simulated cluster.
 pub const CLUSTER: u64 = 0x51_4d_55_4c_41_54_45_44;

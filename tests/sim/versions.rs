@@ -13,9 +13,9 @@ use raft_node::node::applier::Entries;
 use raft_node::raft::{Index, Payload};
 
 use crate::hosts;
+use crate::member::process::CallId;
+use crate::member::processes::Termination;
 use crate::plan::Plan;
-use crate::process::CallId;
-use crate::processes::Termination;
 use crate::simulator::Simulator;
 
 const SEEDS: u64 = 4;

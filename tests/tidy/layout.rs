@@ -28,11 +28,13 @@ pub fn lines(file: &File) -> Vec<Finding> {
     too_many.then(|| file.finding(0, format!("{lines} lines"))).into_iter().collect()
 }
 
-/// A folder of `src` has few source files, and its root is its `mod.rs`.
+/// A folder has few source files, and its root is its `mod.rs`.
 pub fn folders(tree: &Tree) -> Vec<Finding> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for file in tree.files().filter(|file| file.is_rust() && file.path.starts_with("src/")) {
-        *counts.entry(file.path.rsplit_once('/').expect("it is in src").0).or_default() += 1;
+    for file in tree.files().filter(|file| file.is_rust()) {
+        if let Some((folder, _)) = file.path.rsplit_once('/') {
+            *counts.entry(folder).or_default() += 1;
+        }
     }
     let mut findings = Vec::new();
     for (folder, count) in counts {

@@ -111,7 +111,7 @@ fn packages_satisfy_deny_toml() {
 
 #[test]
 fn folders_are_small_and_have_their_root_inside() {
-    report("folders of src", &layout::folders(&Tree::read()));
+    report("folders", &layout::folders(&Tree::read()));
 }
 
 #[test]

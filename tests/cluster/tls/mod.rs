@@ -21,7 +21,7 @@ use tonic::Code;
 use crate::common::certificates::{Authority, write};
 use crate::common::tls::Files;
 use crate::common::{Client, Cluster, Load, Options, eventually, http, within};
-use crate::snapshots::{churn, got_a_snapshot};
+use crate::storage::snapshots::{churn, got_a_snapshot};
 
 /// Enough for a new machine to need a snapshot where little of the log is kept.
 const LOG_BYTES: usize = 40 << 20;

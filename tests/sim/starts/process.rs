@@ -10,7 +10,7 @@ use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, Per
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, Identity, Options, PeerDirectories, Wal};
 
-use crate::process::CallId;
+use crate::member::process::CallId;
 
 /// The length of a tick, which is also the delay of every message.
 pub const TICK_MS: u64 = 10;

@@ -15,8 +15,8 @@ use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, Fence, FenceReason, Identity, PeerDirectories, Rejoined};
 
 use crate::hosts;
+use crate::member::process::CallId;
 use crate::plan::Plan;
-use crate::process::CallId;
 use crate::rng::Rng;
 use crate::simulator::{CLUSTER, Simulator};
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use raft_node::proto::etcdserverpb::CompactionRequest;
 
-use super::inspections::inspected;
 use crate::common::http::gauge;
 use crate::common::mount::Mount;
 use crate::common::{self, Cluster, Member, Options, within};
+use crate::storage::inspections::inspected;
 
 const DISK: i32 = 74;
 const DISK_FULL: i32 = 75;
@@ -130,7 +130,7 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
     let volume = cluster.root().join("volume");
     let database = volume.join("default.etcd/member/snap/db");
     fs::create_dir_all(database.parent().expect("a parent")).expect("create");
-    let saved = include_bytes!("../../src/backup/testdata/etcd-3.5.1.db");
+    let saved = include_bytes!("../../../src/backup/testdata/etcd-3.5.1.db");
     fs::write(&database, &saved[..saved.len() - 32]).expect("write");
     let before = fingerprint(&volume);
     let member = cluster.member(1);

@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use crate::common::{Cluster, Options, eventually};
-use crate::lost_disks::ask_in_vain;
+use crate::storage::lost_disks::ask_in_vain;
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
 const CONFIGURATION: i32 = 78;

@@ -17,9 +17,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
 use crate::checkers::{Answer, Freshness, OperationId, Request, Sender, Time};
-use crate::clients::What;
-use crate::process::CallId;
+use crate::member::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
+use crate::workloads::clients::What;
 
 /// More than all responses of a member take.
 const RESPONSE_MEMORY_BYTES: u64 = 1 << 30;

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use clap::{Args, Parser, Subcommand};
 use raft_node::testpoints::{Mark, Mutant};
 
-use crate::own_trials;
 use crate::plan::{Cut, Length};
 use crate::run::Run;
-use crate::shrink;
-use crate::sweep::{Found, Sweep};
+use crate::runner::own_trials;
+use crate::runner::shrink;
+use crate::runner::sweep::{Found, Sweep};
 
 /// Whole members in a simulated cluster.
 #[derive(Debug, Parser)]

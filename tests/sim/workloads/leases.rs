@@ -15,12 +15,12 @@ use raft_node::kv::{
 use raft_node::node::{self, Applied, Event, LeaseTime};
 use raft_node::raft::{self, Payload, Role};
 
-use crate::clients::What;
 use crate::faults::Fault;
+use crate::member::process::CallId;
 use crate::plan::{Plan, stream};
-use crate::process::CallId;
 use crate::rng::Rng;
 use crate::simulator::{SimEvent, Simulator};
+use crate::workloads::clients::What;
 
 /// What keepers do in a run.
 #[derive(Clone, Copy, Debug)]
@@ -136,7 +136,8 @@ impl Simulator {
 
     /// Asks a member that believes it is the leader: there may be several.
     fn ask_to_keep(&mut self, keeper: usize, lease: Lease) {
-        let leads = |process: &crate::process::Process| process.replica.seen().role == Role::Leader;
+        let leads =
+            |process: &crate::member::process::Process| process.replica.seen().role == Role::Leader;
         let leaders: Vec<usize> =
             self.up().filter(|(_, process)| leads(process)).map(|(at, _)| at).collect();
         if leaders.is_empty() {

@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_node::node::{Event, PeerTable, RequestError};
 use raft_node::raft::{Attributes, Body, Change, Configuration, Message, NodeId, TargetRole};
 
-use crate::clients::What;
 use crate::faults::MembershipRequest;
+use crate::member::process::CallId;
+use crate::member::processes::Termination;
 use crate::plan::{self, address};
-use crate::process::CallId;
-use crate::processes::Termination;
 use crate::simulator::{SimEvent, Simulator};
+use crate::workloads::clients::What;
 
 /// An abandoned change counts as no longer in progress after this time without news of it.
 const CALM_US: u64 = 10_000_000;

@@ -11,9 +11,9 @@ use raft_node::proto::etcdserverpb as pb;
 use serde_json::json;
 
 use crate::common::{Cluster, Load, Options, eventually, load};
-use crate::inspections::inspected;
 use crate::leases::{grant, keep_alive};
-use crate::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
+use crate::storage::inspections::inspected;
+use crate::storage::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
 use crate::users::{done, login};
 
 /// Longer than an upgrade of all members takes.

@@ -24,12 +24,12 @@ use raft_node::server::{
 
 use crate::checkers::Sender;
 use crate::log::Log;
+use crate::member::process::Process;
+use crate::member::service;
 use crate::plan::stream;
-use crate::process::Process;
 use crate::rng::Rng;
-use crate::service;
 use crate::simulator::{SimEvent, Simulator};
-use crate::users;
+use crate::workloads::users;
 
 /// Watches of one stream.
 const WATCHES: usize = 2;
@@ -298,7 +298,7 @@ impl Simulator {
     /// Checks that all watches receive all events before `deadline_us`.
     pub fn watches_catch_up(&mut self, deadline_us: u64) {
         let revision = |simulator: &Self| {
-            let of = |process: &crate::process::Process| {
+            let of = |process: &crate::member::process::Process| {
                 let machine = process.machine.read().expect("nobody panics with the lock held");
                 machine.store().revision()
             };

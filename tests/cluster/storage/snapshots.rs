@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use raft_node::proto::etcdserverpb::CompactionRequest;
 
 use crate::common::{Client, Cluster, Load, Options, eventually};
-use crate::lost_disks::flip;
+use crate::storage::lost_disks::flip;
 
 /// One value: large, so that few writes make a long log.
 const VALUE_BYTES: usize = 128 << 10;

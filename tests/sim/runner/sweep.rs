@@ -10,7 +10,7 @@ use raft_node::testpoints::{Mark, Mutant};
 
 use crate::plan::Length;
 use crate::run::{Report, Run};
-use crate::stats::Stats;
+use crate::runner::stats::Stats;
 
 /// One in this many seeds is run twice.
 const TWICE_EVERY: u64 = 25;

@@ -14,8 +14,8 @@ use raft_node::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{Change, DirectoryId, Term};
 use raft_node::storage::{self, Rejoined};
 
-use crate::clients::What;
 use crate::simulator::{CLUSTER, SimEvent, Simulator};
+use crate::workloads::clients::What;
 
 /// Between two requests.
 const AGAIN_US: u64 = 700_000;

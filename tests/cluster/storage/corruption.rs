@@ -5,7 +5,7 @@ use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
 
 use crate::common::{self, Options, PATIENCE, eventually};
-use crate::versions::{Directory, killed};
+use crate::storage::versions::{Directory, killed};
 
 const DISK: i32 = 74;
 

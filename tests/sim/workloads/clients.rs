@@ -11,9 +11,9 @@ use raft_node::node::{Applied, Event, RequestError};
 use raft_node::raft::DirectoryId;
 
 use crate::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
-use crate::leases::LeaseRequest;
-use crate::process::CallId;
+use crate::member::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
+use crate::workloads::leases::LeaseRequest;
 
 /// How soon a client tries again after a refusal.
 const RETRY_US: u64 = 100_000;

@@ -22,8 +22,8 @@ use raft_node::storage::{self, PeerDirectories, SnapshotStore, SpareJob};
 use raft_node::transport::{AddressToken, TokenHash};
 use tokio::sync::mpsc;
 
-use crate::service::Service;
-use crate::workers::{LogWriter, StateOwner};
+use crate::member::service::Service;
+use crate::member::workers::{LogWriter, StateOwner};
 
 /// Identifies a call: an index into the simulator's list of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -16,7 +16,7 @@ use raft_node::raft::{Persist, PersistSeq};
 use raft_node::storage::testing::SimDisk;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
-use crate::process::CallId;
+use crate::member::process::CallId;
 
 /// The log writer.
 pub struct LogWriter {

@@ -15,7 +15,7 @@ use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, PeerDirectories};
 
 use crate::checks::Memory;
-use crate::process::{CallId, Process};
+use crate::member::process::{CallId, Process};
 use crate::simulator::{SimEvent, Simulator};
 
 /// How a process ends.

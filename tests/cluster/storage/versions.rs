@@ -21,7 +21,7 @@ use raft_node::storage::{Identity, Options as LogOptions, RealDisk};
 
 use crate::common::http::{self, gauge};
 use crate::common::{Cluster, Options, eventually};
-use crate::snapshots::{FAR_BEHIND_BYTES, churn};
+use crate::storage::snapshots::{FAR_BEHIND_BYTES, churn};
 
 /// The directory of a member that does not run.
 pub(crate) struct Directory {

@@ -6,14 +6,14 @@ use raft_node::testpoints::{self, Mutant};
 
 use crate::hostile;
 use crate::hosts;
-use crate::locks;
-use crate::own_trials;
 use crate::plan::Length;
 use crate::run::Run;
-use crate::shrink;
+use crate::runner::own_trials;
+use crate::runner::shrink;
+use crate::runner::sweep::Sweep;
 use crate::starts;
-use crate::sweep::Sweep;
 use crate::versions;
+use crate::workloads::locks;
 
 /// Enough to reach every mark, and few enough to run quickly.
 const SEEDS: u64 = 300;

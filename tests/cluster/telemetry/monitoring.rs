@@ -12,11 +12,11 @@ use crate::common::certificates::{Authority, write};
 use crate::common::launch::Process;
 use crate::common::{Cluster, Options, eventually, free_port, http};
 
-const CONFIG: &str = include_str!("../../deploy/prometheus/prometheus.yml");
-const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
-const ALERT_TESTS: &str = include_str!("../../deploy/prometheus/alerts_test.yml");
-const DASHBOARD: &str = include_str!("../../deploy/grafana/raft-node.json");
-const RUNBOOKS: &str = include_str!("../../docs/runbooks.md");
+const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");
+const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");
+const ALERT_TESTS: &str = include_str!("../../../deploy/prometheus/alerts_test.yml");
+const DASHBOARD: &str = include_str!("../../../deploy/grafana/raft-node.json");
+const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 
 /// The prefixes of this process's metrics. A metric with such a prefix in a query must exist.
 const PREFIXES: [&str; 5] = ["etcd_", "raft_node_", "grpc_server_", "process_", "os_fd_"];

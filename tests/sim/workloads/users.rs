@@ -9,10 +9,10 @@ use bytes::Bytes;
 use raft_node::kv::{AuthRequest, Command, Permission, PermissionKind};
 
 use crate::checkers::{Request, Sender};
-use crate::clients::Client;
 use crate::plan::{Plan, stream};
 use crate::rng::Rng;
 use crate::simulator::Simulator;
+use crate::workloads::clients::Client;
 
 const ROOT: &str = "root";
 const USERS: [&str; 2] = ["ann", "bob"];

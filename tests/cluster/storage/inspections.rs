@@ -4,8 +4,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::disks::{flip, place_of};
 use crate::common::{Cluster, Load, Options, eventually};
+use crate::storage::disks::{flip, place_of};
 
 const DISK: i32 = 74;
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use raft_node::proto::etcdserverpb as pb;
 
-use super::inspections::inspected;
 use crate::common::etcd::Etcd;
 use crate::common::http::gauge;
 use crate::common::mount::Mount;
 use crate::common::{Client, Cluster, Options, eventually, within};
+use crate::storage::inspections::inspected;
 
 const KEEP: usize = 2;
 

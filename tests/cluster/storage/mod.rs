@@ -1,0 +1,12 @@
+//! Data directories that are damaged, lost, outdated or of another release; snapshots and backups.
+
+mod backups;
+mod corruption;
+pub mod disks;
+mod histories;
+pub mod inspections;
+pub mod lost_disks;
+mod lost_majority;
+pub mod snapshots;
+mod upgrades;
+pub mod versions;
