@@ -77,9 +77,12 @@ pub mod testpoints;
 #[doc(hidden)]
 pub mod app;
 
+mod cli;
 mod moved;
 mod platform;
+mod start;
 mod sync;
+mod tasks;
 
 // The paths of release 0.1.0.
 #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use crate::config::Config;
 use crate::net::address::HostPort;
-use crate::node::recovery;
+use crate::node::replay;
 use crate::raft::NodeId;
 use crate::storage;
 
@@ -49,13 +49,13 @@ impl Advice {
     }
 
     /// The cause and the remedy for a failed recovery from disk.
-    pub(super) fn on_recovery(&self, error: &recovery::Error) -> String {
+    pub(super) fn on_recovery(&self, error: &replay::Error) -> String {
         match error {
-            recovery::Error::Storage(error) => self.on_storage(error),
-            recovery::Error::Snapshot { source, .. } if source.is_of_later_release() => {
+            replay::Error::Storage(error) => self.on_storage(error),
+            replay::Error::Snapshot { source, .. } if source.is_of_later_release() => {
                 format!("{error}. {LATER_RELEASE}")
             }
-            recovery::Error::Snapshot { .. } => format!("{error}. {}", self.damaged()),
+            replay::Error::Snapshot { .. } => format!("{error}. {}", self.damaged()),
         }
     }
 
@@ -185,7 +185,7 @@ mod tests {
     fn snapshot_of_a_later_release_is_not_reported_as_damage() {
         let id = EntryId { index: Index(7), term: Term(2) };
         let told = |source| {
-            let error = StartError::Recovery(recovery::Error::Snapshot { id, source });
+            let error = StartError::Recovery(replay::Error::Snapshot { id, source });
             (error.exit_code(), advice("2=node2:5001").on_start(&error))
         };
         let (code, text) = told(DecodeError::Version(9).into());

@@ -28,15 +28,15 @@ use crate::transport::{
 use super::advice::Advice;
 use super::host::Host;
 use super::round_trips::RoundTrips;
-use super::survey::Rejection;
 use super::{exit, peer_calls};
+use crate::tasks::survey::Rejection;
 
 /// The recorded data directories of the members. Both directions share them.
-pub(super) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
+pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
 
 /// Receives what the transport reports, and passes it to the driver and to the list of members.
 #[derive(Clone)]
-pub(super) struct DriverInbox {
+pub(crate) struct DriverInbox {
     events: mpsc::Sender<Event<ReplyChannels>>,
     members: Members,
     directories: SharedDirectories,
@@ -47,7 +47,7 @@ pub(super) struct DriverInbox {
 }
 
 impl DriverInbox {
-    pub(super) fn new(
+    pub(crate) fn new(
         events: mpsc::Sender<Event<ReplyChannels>>,
         members: Members,
         directories: SharedDirectories,
@@ -61,12 +61,12 @@ impl DriverInbox {
     }
 
     /// The files of `store`, which report to the same driver.
-    pub(super) fn snapshot_files<D: Disk>(&self, store: SnapshotStore<D>) -> SnapshotFiles<D> {
+    pub(crate) fn snapshot_files<D: Disk>(&self, store: SnapshotStore<D>) -> SnapshotFiles<D> {
         SnapshotFiles { store, events: self.events.clone() }
     }
 
     /// The membership for nodes that want to join. It notices members that have lost their data.
-    pub(super) fn membership(&self, handle: node::Handle) -> Membership {
+    pub(crate) fn membership(&self, handle: node::Handle) -> Membership {
         let (own, directories) = (handle.status().node_id, Arc::clone(&self.directories));
         Membership::new(handle).with_known_directory(Arc::new(move |id| {
             let directories = directories.locked();
@@ -76,7 +76,7 @@ impl DriverInbox {
 
     /// Passes vote requests of `proto.NodeRegistration` to the transport, which treats them like
     /// those of peers.
-    pub(super) fn vote_requests(self, transport: Transport) -> api::RequestVote {
+    pub(crate) fn vote_requests(self, transport: Transport) -> api::RequestVote {
         Box::new(move |candidate, term| {
             let (inbox, transport) = (self.clone(), transport.clone());
             Box::pin(async move { transport.request_vote(&inbox, candidate, term).await })
@@ -136,14 +136,14 @@ impl Inbox for DriverInbox {
 }
 
 /// Passes messages from the driver to the transport.
-pub(super) struct TransportOutbox {
+pub(crate) struct TransportOutbox {
     transport: Transport,
     members: Members,
     directories: SharedDirectories,
 }
 
 impl TransportOutbox {
-    pub(super) fn new(
+    pub(crate) fn new(
         transport: Transport,
         members: Members,
         directories: SharedDirectories,
@@ -173,7 +173,7 @@ impl PeerSender for TransportOutbox {
 }
 
 /// The snapshot files. They are read and written on threads that may wait for the disk.
-pub(super) struct SnapshotFiles<D: Disk> {
+pub(crate) struct SnapshotFiles<D: Disk> {
     store: SnapshotStore<D>,
     events: mpsc::Sender<Event<ReplyChannels>>,
 }
@@ -225,7 +225,7 @@ impl<D: Disk> Snapshots for SnapshotFiles<D> {
 }
 
 /// A snapshot that is being read. The reader moves to the blocking thread during each read.
-pub(super) struct Source<D: Disk> {
+pub(crate) struct Source<D: Disk> {
     reader: Option<SnapshotReader<D>>,
     /// The rest of the last chunk.
     rest: Bytes,
@@ -257,7 +257,7 @@ impl<D: Disk> Drop for Source<D> {
 }
 
 /// A snapshot that is being written. The file moves to the blocking thread during each write.
-pub(super) struct Sink<D: Disk> {
+pub(crate) struct Sink<D: Disk> {
     store: SnapshotStore<D>,
     file: Option<Receiving<D>>,
 }
@@ -320,7 +320,7 @@ mod tests {
 
     use super::*;
     use crate::kv::{Machine, SnapshotCursor};
-    use crate::node::recovery::recover;
+    use crate::node::replay::recover;
     use crate::node::workers::snapshot_stream;
     use crate::raft::{Configuration, EntryId, Term};
     use crate::storage::testing::SimDisk;

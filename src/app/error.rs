@@ -8,7 +8,7 @@ use crate::backup;
 use crate::config::LastMember;
 use crate::kv::SnapshotError;
 use crate::net::address::HostPort;
-use crate::node::recovery;
+use crate::node::replay;
 use crate::platform::threads::SystemError;
 use crate::raft::{EntryId, NodeId};
 use crate::storage;
@@ -33,7 +33,7 @@ pub enum StartError {
     Storage(#[from] storage::Error),
     /// The state cannot be read from the log and the snapshot.
     #[error(transparent)]
-    Recovery(recovery::Error),
+    Recovery(replay::Error),
     /// The data directory must not be served.
     #[error("the data directory is fenced ({}): see docs/recovery.md", .0.reason.as_str())]
     Fenced(storage::Fence),
@@ -67,11 +67,11 @@ pub enum StartError {
     System(#[from] SystemError),
 }
 
-impl From<recovery::Error> for StartError {
-    fn from(error: recovery::Error) -> Self {
+impl From<replay::Error> for StartError {
+    fn from(error: replay::Error) -> Self {
         match error {
-            recovery::Error::Storage(error) => Self::Storage(error),
-            other @ recovery::Error::Snapshot { .. } => Self::Recovery(other),
+            replay::Error::Storage(error) => Self::Storage(error),
+            other @ replay::Error::Snapshot { .. } => Self::Recovery(other),
         }
     }
 }
@@ -96,10 +96,10 @@ impl StartError {
             | Self::Restore(_)
             | Self::NewCluster(_)
             | Self::File { .. } => exit::CONFIGURATION,
-            Self::Storage(error) | Self::Recovery(recovery::Error::Storage(error)) => {
+            Self::Storage(error) | Self::Recovery(replay::Error::Storage(error)) => {
                 exit::of_storage(error)
             }
-            Self::Recovery(recovery::Error::Snapshot { source, .. })
+            Self::Recovery(replay::Error::Snapshot { source, .. })
                 if source.is_of_later_release() =>
             {
                 exit::DISK
@@ -228,6 +228,6 @@ pub enum NewClusterError {
 }
 
 /// Formats member ids for a message.
-pub(super) fn list(ids: &[NodeId]) -> String {
+pub(crate) fn list(ids: &[NodeId]) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -3,7 +3,7 @@
 
 use tokio::sync::mpsc;
 
-use crate::node::startup::Formation;
+use crate::node::survey::Formation;
 use crate::storage::Options;
 
 use super::exit;
@@ -17,7 +17,7 @@ pub(crate) enum Host {
 
 impl Host {
     /// Ends the member. If this returns, the caller must acknowledge nothing more.
-    pub(super) fn fail(&self, exit_code: u8, why: String) {
+    pub(crate) fn fail(&self, exit_code: u8, why: String) {
         match self {
             Self::Process => exit::fatal(exit_code, &why),
             // Only the first failure counts.
@@ -25,7 +25,7 @@ impl Host {
         }
     }
 
-    pub(super) fn log_sizes(&self, disk_bytes: u64) -> Options {
+    pub(crate) fn log_sizes(&self, disk_bytes: u64) -> Options {
         match self {
             Self::Process => Options::for_disk(disk_bytes),
             Self::Embedded(_) => Options {
@@ -36,7 +36,7 @@ impl Host {
         }
     }
 
-    pub(super) fn formation(&self, configured: Formation) -> Formation {
+    pub(crate) fn formation(&self, configured: Formation) -> Formation {
         match (self, configured) {
             (Self::Embedded(_), Formation::All) => Formation::Immediate,
             _ => configured,

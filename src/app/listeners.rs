@@ -7,20 +7,20 @@ use crate::net::listener;
 
 use super::error::StartError;
 
-pub(super) struct Listeners {
-    pub(super) clients: ClientListeners,
-    pub(super) peers: TcpListener,
+pub(crate) struct Listeners {
+    pub(crate) clients: ClientListeners,
+    pub(crate) peers: TcpListener,
 }
 
 /// The listeners that the runtime for clients serves.
-pub(super) struct ClientListeners {
-    pub(super) first: TcpListener,
-    pub(super) more: Vec<Endpoint<TcpListener>>,
-    pub(super) metrics: Vec<Endpoint<TcpListener>>,
+pub(crate) struct ClientListeners {
+    pub(crate) first: TcpListener,
+    pub(crate) more: Vec<Endpoint<TcpListener>>,
+    pub(crate) metrics: Vec<Endpoint<TcpListener>>,
 }
 
 impl Listeners {
-    pub(super) fn bind(config: &Config) -> Result<Self, StartError> {
+    pub(crate) fn bind(config: &Config) -> Result<Self, StartError> {
         let clients = ClientListeners {
             first: listen("RAFT_CLIENT_LISTEN", config.client_listen)?,
             more: listen_all("RAFT_CLIENT_LISTEN", &config.more_client_listen)?,

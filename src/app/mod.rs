@@ -53,7 +53,7 @@
 //! | clients → responses | lists to sort or free | [`RESPONSE_WORK_MAX`](serve::RESPONSE_WORK_MAX) | `clients` does it itself |
 //! | clients → passwords | logins, new passwords | [`PASSWORDS_MAX`](authentication::PASSWORDS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | transport → driver | messages | [`MESSAGES_MAX`](start::MESSAGES_MAX) | the peer's stream waits |
-//! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
+//! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](crate::tasks::survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
 //! | threads → driver | completions | [`COMPLETIONS_MAX`](start::COMPLETIONS_MAX) | the thread waits |
 //! | clients → exporter of traces | traced calls | 1024 | the trace is lost, and counted |
 //! | applier, driver → reply batcher | outcomes of commands | the proposals that wait | – |
@@ -70,26 +70,22 @@
 
 mod advice;
 mod authentication;
-mod bootstrap;
-mod bridge;
-mod cli;
-mod error;
+pub(crate) mod bridge;
+pub(crate) mod error;
 pub mod exit;
 mod fence;
-mod host;
-mod listeners;
+pub(crate) mod host;
+pub(crate) mod listeners;
 pub mod log;
 mod peer_calls;
 mod round_trips;
 mod scrape;
-mod security;
-mod serve;
-mod settings;
+pub(crate) mod security;
+pub(crate) mod serve;
+pub(crate) mod settings;
 mod start;
 mod stop;
 pub(crate) mod supervisor;
-mod survey;
-mod tasks;
 mod unused;
 mod workers;
 
@@ -106,16 +102,16 @@ use crate::config::Config;
 use crate::kv::Store;
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
-use crate::node::startup::{FIRST_INDEX, Verdict};
+use crate::node::survey::{FIRST_INDEX, Verdict};
 use crate::storage::{Fence, FenceReason, RealDisk};
 
+use crate::start::{Bootstrap, Lost};
 use advice::Advice;
-use bootstrap::{Bootstrap, Lost};
 use host::Host;
 use security::Security;
 use settings::VERSIONS;
 
-pub use cli::inspect::inspect;
+pub use crate::cli::inspect::inspect;
 pub use error::StartError;
 pub use start::Node;
 
@@ -134,7 +130,7 @@ pub fn run(config: &Config) -> ExitCode {
         "starting"
     );
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
-    tasks::memory::follow_limit(config);
+    crate::tasks::memory::follow_limit(config);
     crate::net::listener::raise_descriptor_limit(config.client_limits.connections);
     // This comes early because process 1 of a container ignores signals by default, and one that
     // arrives while the log is read must not be lost.
@@ -152,7 +148,7 @@ pub fn run(config: &Config) -> ExitCode {
             exit::fatal(error.exit_code(), last)
         }
     };
-    let config = &match signals.unless_signalled(bootstrap::identify(config, &security)) {
+    let config = &match signals.unless_signalled(crate::start::identify(config, &security)) {
         Ok(Ok(identified)) => identified,
         Ok(Err(error)) => fatal(config, &error),
         Err(signal) => {

@@ -22,20 +22,20 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How both ports and all outgoing connections are secured. Clones share the certificates.
 #[derive(Clone, Debug)]
-pub(super) struct Security {
+pub(crate) struct Security {
     /// TLS on the client port.
-    pub(super) clients: Option<tls::Port>,
+    pub(crate) clients: Option<tls::Port>,
     /// TLS on the peer port.
-    pub(super) peers: Option<tls::Port>,
+    pub(crate) peers: Option<tls::Port>,
     /// The secret of the cluster, in addition to TLS or without it.
-    pub(super) secret: Option<PeerSecret>,
+    pub(crate) secret: Option<PeerSecret>,
     dialer: Dialer,
 }
 
 impl Security {
     /// Loads the files that `config` names, and reloads them as long as a port uses them. Also
     /// checks the files of [`authentication`].
-    pub(super) fn load(config: &Config) -> Result<Self, StartError> {
+    pub(crate) fn load(config: &Config) -> Result<Self, StartError> {
         let mut faults = Vec::new();
         let mut watchers = Vec::new();
         let hosts = own_hosts(config);
@@ -92,14 +92,14 @@ impl Security {
     }
 
     /// Adds the certificates and the secret to the settings of the transport.
-    pub(super) fn apply(&self, settings: &mut transport::Config) {
+    pub(crate) fn apply(&self, settings: &mut transport::Config) {
         settings.dialer = self.dialer();
         settings.secret.clone_from(&self.secret);
     }
 
     /// The dialer for connections to other members. All of them share it, because it remembers
     /// addresses.
-    pub(super) fn dialer(&self) -> Dialer {
+    pub(crate) fn dialer(&self) -> Dialer {
         self.dialer.clone()
     }
 }
@@ -148,7 +148,7 @@ fn follow(mut watchers: Vec<Watcher>) {
 
 /// Warns the operator if a port is not protected, and says what any host on the network can do
 /// there.
-pub(super) fn warn_of_open_ports(config: &Config) {
+pub(crate) fn warn_of_open_ports(config: &Config) {
     let mut open = Vec::new();
     let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
     for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {

@@ -36,7 +36,6 @@ use crate::transport;
 use crate::transport::PeerCalls;
 
 use super::advice::Advice;
-use super::bootstrap::import;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::error::StartError;
 use super::host::Host;
@@ -46,11 +45,12 @@ use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::security::Security;
 use super::settings::{REQUESTS_MAX, VERSIONS};
-use super::survey::{self, SurveyParts};
-use super::tasks::{
+use super::{authentication, exit};
+use crate::start::import;
+use crate::tasks::survey::{self, SurveyParts};
+use crate::tasks::{
     backups, load, memory, metrics_port, preferred_leader, publish, scrub, systemd, traces,
 };
-use super::{authentication, exit};
 
 /// Maximum number of long lists queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
@@ -375,7 +375,7 @@ fn response_memory(config: &Config) -> Result<server::ResponseMemory, SystemErro
 }
 
 /// The connection info of requests to the peer port.
-pub(super) fn peer_connection(
+pub(crate) fn peer_connection(
     stream: &TcpStream,
     slot: &ConnectionSlot,
     certificate: Option<PresentedCertificate>,

@@ -14,10 +14,10 @@ use crate::node::{
 use crate::raft::{self, DirectoryId, Index, LogCacheLimits, NodeId, Role, Term};
 use crate::telemetry::metrics::{self, Metrics};
 
-use super::bootstrap::Bootstrap;
+use crate::start::Bootstrap;
 
 /// The versions of this program and of what it serves.
-pub(super) const VERSIONS: admin::Versions = admin::Versions {
+pub(crate) const VERSIONS: admin::Versions = admin::Versions {
     node: env!("CARGO_PKG_VERSION"),
     server: api::VERSION,
     cluster: api::CLUSTER_VERSION,
@@ -25,7 +25,7 @@ pub(super) const VERSIONS: admin::Versions = admin::Versions {
 };
 
 /// Maximum number of requests of clients that wait for the driver.
-pub(super) const REQUESTS_MAX: usize = 16 * 1024;
+pub(crate) const REQUESTS_MAX: usize = 16 * 1024;
 
 /// How long a request waits for its outcome, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -48,7 +48,7 @@ const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
 /// All members whose addresses are known without the log, this node included.
-pub(super) fn members(config: &Config, bootstrap: &Bootstrap) -> Vec<Member> {
+pub(crate) fn members(config: &Config, bootstrap: &Bootstrap) -> Vec<Member> {
     let own = Member {
         id: NodeId::from(config.node_id),
         name: config.node_name.clone(),
@@ -74,7 +74,7 @@ fn addresses(config: &Config, bootstrap: &Bootstrap) -> BTreeMap<NodeId, String>
 }
 
 /// The metrics, with their constant values for this member.
-pub(super) fn new_metrics(config: &Config) -> Metrics {
+pub(crate) fn new_metrics(config: &Config) -> Metrics {
     let constants = metrics::Constants {
         server_id: format!("{:x}", config.node_id),
         server_version: api::VERSION,
@@ -91,11 +91,11 @@ fn overrides(config: &Config) -> BTreeMap<NodeId, String> {
     overrides.map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
 }
 
-pub(super) fn tick(config: &Config) -> Duration {
+pub(crate) fn tick(config: &Config) -> Duration {
     driver::tick_length(Duration::from_millis(config.heartbeat_interval_ms))
 }
 
-pub(super) fn replica_config(
+pub(crate) fn replica_config(
     config: &Config,
     bootstrap: &Bootstrap,
     directory_id: DirectoryId,
@@ -147,11 +147,11 @@ pub(super) fn replica_config(
 }
 
 /// The limit of this member's writes in progress.
-pub(super) fn write_memory_bytes(config: &Config) -> usize {
+pub(crate) fn write_memory_bytes(config: &Config) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }
 
-pub(super) fn limits(config: &Config) -> Limits {
+pub(crate) fn limits(config: &Config) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         quota_bytes: config.quota_bytes,
@@ -159,7 +159,7 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-pub(super) fn first_status(config: &Config, bootstrap: &Bootstrap) -> Status {
+pub(crate) fn first_status(config: &Config, bootstrap: &Bootstrap) -> Status {
     Status {
         node_id: NodeId::from(config.node_id),
         cluster_id: bootstrap.cluster_id,

@@ -10,15 +10,13 @@ use tokio::sync::{mpsc, watch};
 use crate::config::Config;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
-use crate::node::startup::Verdict;
+use crate::node::survey::Verdict;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::platform::threads::runtime;
 use crate::raft::{Configuration, NodeId};
 use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
-use super::bootstrap::recover::{Opened, recover};
-use super::bootstrap::{self, Bootstrap};
 use super::error::StartError;
 use super::host::Host;
 use super::listeners::Listeners;
@@ -28,9 +26,11 @@ use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
 };
-use super::survey::SurveyParts;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
+use crate::start::open::{Opened, recover};
+use crate::start::{self, Bootstrap};
+use crate::tasks::survey::SurveyParts;
 
 /// Maximum number of peer messages queued for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
@@ -61,7 +61,7 @@ impl Node {
     pub(super) fn start_in(config: &Config, host: &Host) -> Result<Self, StartError> {
         let security = Security::load(config)?;
         let runtime = runtime(Builder::new_current_thread())?;
-        let config = &runtime.block_on(bootstrap::identify(config, &security))?;
+        let config = &runtime.block_on(start::identify(config, &security))?;
         let bootstrap = runtime.block_on(Bootstrap::find(config, &security))?;
         Self::start_from(config, &bootstrap, &security, host)
     }

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::config::Config;
 use crate::node::Status;
-use crate::node::startup::Verdict;
+use crate::node::survey::Verdict;
 use crate::platform::threads::{runtime, start_thread};
 
 use super::host::Host;

@@ -17,7 +17,7 @@ use crate::raft::{
 use super::client::reply::{Replies, Reply};
 use super::error::RequestError;
 use super::replica::lessor::LeaseTime;
-use super::startup::{LogView, Participation};
+use super::survey::{LogView, Participation};
 
 /// An input of [`Replica`](super::Replica).
 #[derive(Debug)]

@@ -6,8 +6,8 @@
 //! | [`driver`], [`event`], [`clock`] | the event loop, its inputs and outputs, and its ticks |
 //! | `workers` | the threads that write the log, apply it, and write snapshots |
 //! | `client` | the side of the callers: [`Handle`], admission control, batching |
-//! | [`startup`] | whether a member may take part with the data directory that it has |
-//! | [`recovery`] | restoring a member from its data directory |
+//! | [`survey`] | whether a member may take part with the data directory that it has |
+//! | [`replay`] | rebuilding a member from its data directory |
 //! | [`status`] | the state that probes, metrics, the log and the status page show |
 //!
 //! The threads report by events, and the driver does not wait for them, with two exceptions that it
@@ -20,10 +20,10 @@ pub mod error;
 pub mod event;
 #[cfg(any(test, feature = "sim"))]
 mod for_tests;
-pub mod recovery;
+pub mod replay;
 pub mod replica;
-pub mod startup;
 pub mod status;
+pub mod survey;
 pub(crate) mod workers;
 
 #[cfg(test)]
@@ -45,6 +45,8 @@ pub use status::{MatchIndexes, MemberReport, Status, TimelineEvent};
 pub use workers::disk_space::DiskSpace;
 
 // The paths of release 0.1.0.
+#[doc(hidden)]
+pub use self::replay as recovery;
 #[doc(hidden)]
 pub use client::{
     admission, handle, large_writes, proposal_batcher, read_batcher, reply, reply_batcher,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use raft_node::kv::{LeaseState, LogPosition, Machine, StoreHash};
-use raft_node::node::recovery::Recovered;
+use raft_node::node::replay::Recovered;
 use raft_node::node::{Replica, Replies};
 use raft_node::raft::invariants::{
     Committed, Leaders, Watermarks, Written, assert_holds, configuration_in, is_quorum,

@@ -8,7 +8,7 @@ use crate::code::{self, Code};
 use crate::tree::{File, Finding, Tree};
 
 /// These connect the other modules, and may use all of them.
-const WIRING: [&str; 5] = ["main", "lib", "moved", "app", "embed"];
+const WIRING: [&str; 8] = ["main", "lib", "moved", "app", "embed", "start", "tasks", "cli"];
 
 /// Every module may use these: marks and mutants, and the locks.
 const COMMON: [&str; 2] = ["testpoints", "sync"];
@@ -22,7 +22,7 @@ const NODE_HANDLE: &[&str] = &[
     "node::client::handle",
     "node::clock",
     "node::error",
-    "node::startup",
+    "node::survey",
     "node::status",
     "node::Applied",
     "node::LeaseRequest",

@@ -5,9 +5,11 @@ use crate::tree::{Finding, Tree};
 
 /// The wiring, and the code that starts a task for each connection or batch of reads, or a thread
 /// for the wiring.
-const ALLOWED: [&str; 6] = [
+const ALLOWED: [&str; 8] = [
     "src/app/",
     "src/embed/",
+    "src/start/",
+    "src/tasks/",
     "src/net/listener/",
     "src/api/pipeline/http_server.rs",
     "src/node/client/read_batcher.rs",

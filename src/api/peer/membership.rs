@@ -17,7 +17,7 @@ use crate::server::{self, LostDirectory, NotRegistered};
 
 /// Limits the callers that wait for DNS lookups.
 const LOOKUPS_MAX: usize = 64;
-/// The timeout of a lookup: half the caller's timeout for the response (`app::bootstrap`).
+/// The timeout of a lookup: half the caller's timeout for the response (`start`).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Every address that is accepted here must fit into the log.

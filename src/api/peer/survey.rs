@@ -1,4 +1,4 @@
-//! `raft.v1.Survey`: members exchange reports of their data directories (`node::startup`).
+//! `raft.v1.Survey`: members exchange reports of their data directories (`node::survey`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::net::address::HostPort;
-use crate::node::startup::{Answers, Probe, Report};
+use crate::node::survey::{Answers, Probe, Report};
 use crate::proto::raft as wire;
 use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};

@@ -1,4 +1,4 @@
-//! The replica's side of [`startup`](crate::node::startup): it takes part in Raft only as far as
+//! The replica's side of [`survey`](crate::node::survey): it takes part in Raft only as far as
 //! that allows, and provides the view of its log that a survey needs.
 
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use crate::node::client::reply::Replies;
 use crate::raft::{Body, DirectoryId, EntryId, Index, Message, NodeId, Payload, Role};
 use crate::testpoints::mutate;
 
-use super::super::startup::{LogView, Participation, Probe};
+use super::super::survey::{LogView, Participation, Probe};
 use super::Replica;
 
 /// The replica's state for the surveys.

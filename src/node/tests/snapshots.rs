@@ -1,6 +1,6 @@
 //! Snapshots that a follower ignores, and one that its leader cannot read.
 
-use crate::node::recovery::recover;
+use crate::node::replay::recover;
 use crate::node::workers::persister::{Job, Persister};
 use crate::raft::Body;
 use crate::storage::testing::SimDisk;

@@ -4,7 +4,7 @@
 //! installed only after all of its content was decoded. That needs the memory of a second state
 //! while it is received, as restoring it does in any case.
 
-use crate::node::recovery::Error;
+use crate::node::replay::Error;
 use crate::raft::{EntryId, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SnapshotWriter};
 use crate::testpoints::mutate;

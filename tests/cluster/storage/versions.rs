@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_node::kv::{Command, Envelope, LogPosition, SnapshotCursor};
 use raft_node::node::persister::{Job, Persister};
-use raft_node::node::recovery::{self, Recovered};
+use raft_node::node::replay::{self, Recovered};
 use raft_node::node::snapshotter::{self, Saving};
 use raft_node::raft::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, Persist, PersistSeq,
@@ -36,7 +36,7 @@ impl Directory {
         let total_bytes = disk.total_bytes().expect("a file system has a size");
         let options = LogOptions::for_disk(total_bytes);
         let first = Configuration::of_voters([]);
-        let recovered = recovery::recover(&disk, options, identity, &first, 1 << 30)
+        let recovered = replay::recover(&disk, options, identity, &first, 1 << 30)
             .unwrap_or_else(|error| panic!("member {id}: {error}"));
         let last = recovered.wal.last();
         let unknown = EntryId { index: last.index.next(), ..last };

@@ -9,7 +9,7 @@ use raft_node::metrics::Metrics;
 use raft_node::node::applier::{Applier, Batch};
 use raft_node::node::clock::Watchdog;
 use raft_node::node::persister::{self, Persister};
-use raft_node::node::recovery::Recovered;
+use raft_node::node::replay::Recovered;
 use raft_node::node::snapshotter::{self, Saving};
 use raft_node::node::{
     Event, Handle, Limits, PeerTable, Replica, ReplicaConfig, Replies, ReplyChannels, Status,

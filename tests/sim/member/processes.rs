@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raft_node::node::applier::{self, Slice};
-use raft_node::node::recovery::{self, Recovered};
+use raft_node::node::replay::{self, Recovered};
 use raft_node::node::snapshotter::Saving;
 use raft_node::node::{Event, RequestError, persister};
 use raft_node::raft::{Configuration, Index, Persist, Role};
@@ -56,7 +56,7 @@ impl Simulator {
         &self,
         at: usize,
         disk: &SimDisk,
-    ) -> Result<(Recovered<SimDisk>, PeerDirectories<SimDisk>), recovery::Error> {
+    ) -> Result<(Recovered<SimDisk>, PeerDirectories<SimDisk>), replay::Error> {
         let rejoined = storage::rejoined(disk)?;
         let first = match rejoined {
             Some(_) => Configuration::default(),
@@ -64,7 +64,7 @@ impl Simulator {
         };
         let (identity, sizes) = (self.identity(at), self.plan.sizes);
         let mut recovered =
-            recovery::recover(disk, sizes.options, identity, &first, sizes.cache_bytes)?;
+            replay::recover(disk, sizes.options, identity, &first, sizes.cache_bytes)?;
         recovered.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
         let directories = PeerDirectories::open(disk, self.next_directory(at))?;
         Ok((recovered, directories))
@@ -107,12 +107,12 @@ impl Simulator {
     }
 
     /// A member fails to start. Damage is permanent; a disk error or a lack of space may pass.
-    fn refuse_start(&mut self, at: usize, error: &recovery::Error) {
+    fn refuse_start(&mut self, at: usize, error: &replay::Error) {
         self.tell(|| format!("member {at} does not start: {error}"));
         self.trace(5, at, 0);
         let passes = matches!(
             error,
-            recovery::Error::Storage(storage::Error::Io { .. } | storage::Error::NoRoom { .. })
+            replay::Error::Storage(storage::Error::Io { .. } | storage::Error::NoRoom { .. })
         );
         if !passes {
             assert!(self.members[at].damage.is_some(), "member {at} sees damage in vain: {error}");
@@ -436,13 +436,13 @@ impl Simulator {
                     self.apply_soon(at);
                 }
             }
-            Err(recovery::Error::Storage(error)) => self.end_by_disk(at, &error),
+            Err(replay::Error::Storage(error)) => self.end_by_disk(at, &error),
             Err(error) => panic!("member {at} cannot go on: {error}"),
         }
     }
 
     /// True if there is more to do.
-    fn apply_step(&mut self, at: usize) -> Result<bool, recovery::Error> {
+    fn apply_step(&mut self, at: usize) -> Result<bool, replay::Error> {
         let process = self.process(at);
         if process.batch.is_none() {
             match process.applier.next_job() {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use raft_node::node::received::Receiving;
-use raft_node::node::{Event, recovery};
+use raft_node::node::{Event, replay};
 use raft_node::raft::{Body, Index, Message, SnapshotMeta, Term};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, SnapshotReader};
@@ -187,10 +187,10 @@ impl Simulator {
     }
 
     /// The receiver's disk fails. A snapshot from a member must always decode to a state.
-    fn not_received(&self, at: usize, error: &recovery::Error) -> Piece {
+    fn not_received(&self, at: usize, error: &replay::Error) -> Piece {
         match error {
-            recovery::Error::Storage(error) => self.broken(at, error),
-            error @ recovery::Error::Snapshot { .. } => {
+            replay::Error::Storage(error) => self.broken(at, error),
+            error @ replay::Error::Snapshot { .. } => {
                 panic!("member {at} was sent a snapshot that it refuses: {error}")
             }
         }

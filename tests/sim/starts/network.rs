@@ -1,7 +1,7 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::startup::{Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
+use raft_node::node::survey::{Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
 use raft_node::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Message, NodeId};
 

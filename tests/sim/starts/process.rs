@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use raft_node::node::recovery::{self, Recovered};
-use raft_node::node::startup::{Local, Participation, Settings, Startup};
+use raft_node::node::replay::{self, Recovered};
+use raft_node::node::survey::{Local, Participation, Settings, Startup};
 use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
 use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, PersistSeq};
 use raft_node::storage::testing::SimDisk;
@@ -51,7 +51,7 @@ pub fn recover(
     first: &raft_node::raft::Configuration,
 ) -> Recovered<SimDisk> {
     let mut recovered =
-        recovery::recover(disk, options, identity, first, 1 << 30).expect("a sound disk");
+        replay::recover(disk, options, identity, first, 1 << 30).expect("a sound disk");
     let rejoined = storage::rejoined(disk).expect("a sound disk");
     recovered.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
     recovered

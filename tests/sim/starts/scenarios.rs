@@ -1,7 +1,7 @@
 //! One story for each rule of the start. Host `n` is member `n + 1`.
 
 use libtest_mimic::Failed;
-use raft_node::node::startup::{Formation, Warning};
+use raft_node::node::survey::{Formation, Warning};
 use raft_node::storage::FenceReason;
 
 use super::random::{assert_nothing_lost, assert_one_history, assert_recovers, with_seeds};

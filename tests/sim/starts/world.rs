@@ -7,7 +7,7 @@ use bytes::Bytes;
 use libtest_mimic::Failed;
 use raft_node::kv::{Command, Envelope, Origin, PutRequest};
 use raft_node::node::Event;
-use raft_node::node::startup::{Directory, Formation, Route, Settings, Verdict, Warning, route};
+use raft_node::node::survey::{Directory, Formation, Route, Settings, Verdict, Warning, route};
 use raft_node::raft::{
     Attributes, Change, Configuration, DirectoryId, Message, NodeId, Role, TargetRole,
 };

@@ -27,7 +27,7 @@ use crate::node::client::reply::{Applied, ProposalReply, Replies, ReplyChannels}
 use crate::node::client::reply_batcher::ReplyBatch;
 use crate::node::error::RequestError;
 use crate::node::event::Event;
-use crate::node::recovery::{self, Error};
+use crate::node::replay::{self, Error};
 use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::storage::{Disk, SnapshotStore};
 use crate::sync::{MutexExt, RwLockExt};
@@ -194,7 +194,7 @@ impl<D: Disk> Applier<D> {
             (self.applied, self.config) = (meta.last, meta.config.clone());
             return Ok(());
         });
-        let Some(restored) = recovery::load(reader, goes_on)? else { return Ok(()) };
+        let Some(restored) = replay::load(reader, goes_on)? else { return Ok(()) };
         let mut machine = self.machine.write_locked();
         let replaced = machine.replace(restored);
         let revision = machine.store().revision();

@@ -12,7 +12,7 @@ use crate::kv::{
 };
 use crate::node::RequestError;
 use crate::node::client::reply_batcher;
-use crate::node::recovery::recover;
+use crate::node::replay::recover;
 use crate::node::workers::persister::{self, Persister};
 use crate::node::workers::snapshotter::Saving;
 use crate::raft::{HardState, Index, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};

@@ -3,7 +3,7 @@
 use std::sync::mpsc as thread_channel;
 
 use super::*;
-use crate::node::recovery::{Recovered, recover};
+use crate::node::replay::{Recovered, recover};
 use crate::raft::{Configuration, HardState, Index, NodeId, Payload, Term};
 use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::{Identity, Options, SnapshotWriter};

@@ -21,7 +21,7 @@ use super::{ASK_TIMEOUT, BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
 
 /// `config` with the real id. With `RAFT_JOIN` and without data, this waits until a cluster has a
 /// member at this node's address.
-pub(in crate::app) async fn resolve(config: &Config, security: &Security) -> Config {
+pub(crate) async fn resolve(config: &Config, security: &Security) -> Config {
     let mut config = config.clone();
     if !config.node_id_is_auto {
         return config;

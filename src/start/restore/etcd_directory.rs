@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use crate::app::bootstrap::import;
 use crate::app::error::StartError;
 use crate::config::Config;
+use crate::start::import;
 
 const DATABASE: &str = "member/snap/db";
 /// One of these is in every directory that a member has used.
 const OWN_FILES: [&str; 2] = ["identity", "instances"];
 
 /// Fails if a member would begin empty in a directory of etcd. Writes nothing.
-pub(in crate::app) fn check(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check(config: &Config) -> Result<(), StartError> {
     let directory = &config.data_dir;
     let Some(database) = database_in(directory) else { return Ok(()) };
     if config.restore.is_some() || import::outcome(config).is_some() {

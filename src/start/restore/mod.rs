@@ -17,7 +17,7 @@ use crate::app::error::{RestoreError, StartError};
 use crate::backup::{self, Import};
 use crate::config::Config;
 use crate::kv::SnapshotError;
-use crate::node::recovery::Recovered;
+use crate::node::replay::Recovered;
 use crate::storage::{self, RealDisk};
 
 pub(crate) use crate::backup::OnDisk;

@@ -9,11 +9,11 @@ use crate::app::error::StartError;
 use crate::app::host::Host;
 use crate::app::security::Security;
 use crate::config::Config;
-use crate::node::recovery::{self, Recovered};
+use crate::node::replay::{self, Recovered};
 use crate::raft::{DirectoryId, NodeId};
 use crate::storage::{Identity, PeerDirectories, RealDisk};
 
-use super::{Bootstrap, new_cluster};
+use super::{Bootstrap, force};
 
 /// The content of the data directory.
 pub(crate) struct Opened {
@@ -35,7 +35,7 @@ pub(crate) fn recover(
     let identity = Identity { cluster_id: bootstrap.cluster_id, node_id };
     let options = host.log_sizes(disk.total_bytes()?);
     let cache_bytes = config.log_cache_bytes;
-    let read = || recovery::recover(disk, options, identity, &bootstrap.first, cache_bytes);
+    let read = || replay::recover(disk, options, identity, &bootstrap.first, cache_bytes);
     let mut recovered = read()?;
     if let Some(restore) = bootstrap.restore
         && restore.begin(config, &mut recovered)?
@@ -43,7 +43,7 @@ pub(crate) fn recover(
         drop(recovered);
         recovered = read()?;
     }
-    if new_cluster::begin(config, bootstrap.cluster_id, disk, &mut recovered, security)? {
+    if force::begin(config, bootstrap.cluster_id, disk, &mut recovered, security)? {
         drop(recovered);
         recovered = read()?;
     }

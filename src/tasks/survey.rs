@@ -17,7 +17,7 @@ use crate::api::peer::survey::{self, Call, SurveyService};
 use crate::config::{BootstrapPolicy, Config};
 use crate::kv::Store;
 use crate::net::address::HostPort;
-use crate::node::startup::{
+use crate::node::survey::{
     Formation, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Settings, Source,
     Startup, Verdict, Warning,
 };
@@ -30,13 +30,13 @@ use crate::storage::{self, RealDisk};
 use crate::sync::MutexExt;
 use crate::transport;
 
-use super::bootstrap::Bootstrap;
-use super::bridge::SharedDirectories;
-use super::error::list;
-use super::host::Host;
+use crate::app::bridge::SharedDirectories;
+use crate::app::error::list;
+use crate::app::host::Host;
+use crate::start::Bootstrap;
 
 /// The capacity of the task's queues for calls and for rejections.
-pub(super) const QUEUE_MAX: usize = 64;
+pub(crate) const QUEUE_MAX: usize = 64;
 /// How long a fenced member tries to tell the others why it stops.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member waits before it logs what it waits for.
@@ -45,10 +45,10 @@ const WAIT_NOTICE: Duration = Duration::from_secs(3);
 const LATEST: Index = Index(u64::MAX);
 
 /// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
-pub(super) type Rejection = (NodeId, Option<PeerRejection>);
+pub(crate) type Rejection = (NodeId, Option<PeerRejection>);
 
 /// The inputs of the survey task.
-pub(super) struct SurveyParts {
+pub(crate) struct SurveyParts {
     settings: Settings,
     disk: RealDisk,
     verdict: watch::Sender<Option<Verdict>>,
@@ -57,7 +57,7 @@ pub(super) struct SurveyParts {
 impl SurveyParts {
     /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
     /// history gets its origin now.
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &Config,
         bootstrap: &Bootstrap,
         left: &[u64],
@@ -92,12 +92,12 @@ impl SurveyParts {
 }
 
 /// The running member, as the task sees it.
-pub(super) struct Member {
-    pub(super) events: mpsc::Sender<Event<ReplyChannels>>,
-    pub(super) handle: Handle,
-    pub(super) directories: SharedDirectories,
+pub(crate) struct Member {
+    pub(crate) events: mpsc::Sender<Event<ReplyChannels>>,
+    pub(crate) handle: Handle,
+    pub(crate) directories: SharedDirectories,
     /// For the dialer, the secret and the time limit.
-    pub(super) transport: transport::Config,
+    pub(crate) transport: transport::Config,
 }
 
 impl Member {
@@ -139,7 +139,7 @@ struct Survey {
 }
 
 /// Starts the task. Returns the service for the peer port, and where rejections go.
-pub(super) fn start(
+pub(crate) fn start(
     parts: SurveyParts,
     member: Member,
 ) -> (SurveyServer<SurveyService>, mpsc::Sender<Rejection>) {

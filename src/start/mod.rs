@@ -10,10 +10,10 @@
 //! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
 //! has data, it repeats the request. [`route`] decides which of these a start is.
 
+pub(crate) mod force;
+pub(crate) mod identify;
 pub(crate) mod import;
-pub(crate) mod new_cluster;
-pub(crate) mod node_id;
-pub(crate) mod recover;
+pub(crate) mod open;
 pub(crate) mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,15 @@ use crate::backup::data_dir::Outcome;
 use crate::config::{Config, Peer};
 use crate::net::address::HostPort;
 use crate::net::backoff::Backoff;
-use crate::node::startup::{Directory, Route, route};
+use crate::node::survey::{Directory, Route, route};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::raft::{Configuration, DirectoryId, NodeId, Term};
 use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
 
-use super::error::StartError;
-use super::listeners::Listeners;
-use super::security::Security;
+use crate::app::error::StartError;
+use crate::app::listeners::Listeners;
+use crate::app::security::Security;
 
 use restore::{Restore, etcd_directory};
 
@@ -47,15 +47,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// The cluster of a node, and what is known of its members before the log says more.
 #[derive(Clone, Debug)]
-pub(super) struct Bootstrap {
+pub(crate) struct Bootstrap {
     /// The id of the cluster.
-    pub(super) cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The configuration that the log begins with.
-    pub(super) first: Configuration,
+    pub(crate) first: Configuration,
     /// The addresses of members. Those in the log take precedence.
-    pub(super) peers: Vec<(NodeId, String)>,
+    pub(crate) peers: Vec<(NodeId, String)>,
     /// The data that the cluster begins with, if any.
-    pub(super) restore: Option<Restore>,
+    pub(crate) restore: Option<Restore>,
 }
 
 impl Bootstrap {
@@ -85,12 +85,12 @@ impl Bootstrap {
     }
 
     /// The cluster. Joins it first, if necessary.
-    pub(super) async fn find(config: &Config, security: &Security) -> Result<Self, StartError> {
+    pub(crate) async fn find(config: &Config, security: &Security) -> Result<Self, StartError> {
         etcd_directory::check(config)?;
         let disk = disk(config)?;
         let directory = Directory::read(&disk)?;
         if directory.fence.is_none() && !directory.is_rejoined {
-            new_cluster::check(config)?;
+            force::check(config)?;
         }
         let accepted = if directory.fence.is_none() { accepted_by(&disk)? } else { None };
         let may_ask = match accepted {
@@ -137,7 +137,7 @@ impl Bootstrap {
     /// Asks the cluster to accept this member with an empty data directory, since its own is lost
     /// or damaged. Removes the old data only after the cluster has agreed. A cluster does not agree
     /// if the old data do not belong to it, or if it has begun again without them.
-    pub(super) async fn rejoin(
+    pub(crate) async fn rejoin(
         config: &Config,
         security: &Security,
         lost: &Lost,
@@ -181,7 +181,7 @@ impl Bootstrap {
 
     /// This member's current cluster, which may differ from the one that its data directory began
     /// with, and the clusters that it has left.
-    pub(super) fn in_force(&self, disk: &RealDisk) -> Result<(Self, Vec<u64>), StartError> {
+    pub(crate) fn in_force(&self, disk: &RealDisk) -> Result<(Self, Vec<u64>), StartError> {
         let present = self.clone();
         Ok(match storage::new_cluster(disk)? {
             Some(new) => (Self { cluster_id: new.cluster_id, ..present }, new.left),
@@ -192,10 +192,10 @@ impl Bootstrap {
 
 /// `config`, with the id that etcd's data, the data directory or the cluster has for this member.
 /// Imports etcd's data first, if that is due.
-pub(super) async fn identify(config: &Config, security: &Security) -> Result<Config, StartError> {
+pub(crate) async fn identify(config: &Config, security: &Security) -> Result<Config, StartError> {
     Ok(match import::prepare(config, security).await? {
         Some(imported) => imported,
-        None => node_id::resolve(config, security).await,
+        None => identify::resolve(config, security).await,
     })
 }
 
@@ -221,20 +221,18 @@ fn may_ask_again(config: &Config, disk: &RealDisk, cluster_id: u64) -> Result<bo
     // The directory of another member is refused when it is opened.
     let owner = storage::identity(disk)?.map(|identity| identity.node_id);
     let is_own = owner.is_none_or(|owner| owner == NodeId::from(config.node_id));
-    Ok(is_own
-        && !config.other_members().is_empty()
-        && !new_cluster::is_asked_of(config, cluster_id))
+    Ok(is_own && !config.other_members().is_empty() && !force::is_asked_of(config, cluster_id))
 }
 
 /// A data directory that is lost or damaged.
 #[derive(Debug)]
-pub(super) struct Lost {
+pub(crate) struct Lost {
     /// The cause.
-    pub(super) why: String,
+    pub(crate) why: String,
     /// It is known to contain no data of the cluster.
-    pub(super) is_empty: bool,
+    pub(crate) is_empty: bool,
     /// Peer addresses of the cluster, besides the configured ones.
-    pub(super) contacts: Vec<HostPort>,
+    pub(crate) contacts: Vec<HostPort>,
 }
 
 /// The new data directory of a member that has lost one.

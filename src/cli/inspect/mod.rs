@@ -11,10 +11,10 @@ use std::{fs, io};
 
 use serde::Serialize;
 
-use crate::app::bootstrap::restore::OnDisk;
 use crate::app::{exit, log};
 use crate::backup::Content;
 use crate::config::{self, Config};
+use crate::start::restore::OnDisk;
 use crate::storage::{self, RealDisk, inspect};
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};

@@ -12,8 +12,8 @@ use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
 use crate::config::{self, Config};
 use crate::kv::SnapshotCursor;
 use crate::net::address::HostPort;
-use crate::node::recovery::{self, Recovered};
-use crate::node::startup::FIRST_INDEX;
+use crate::node::replay::{self, Recovered};
+use crate::node::survey::FIRST_INDEX;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, NodeId, Term};
 use crate::storage::{self, Identity, Options, RealDisk};
@@ -122,5 +122,5 @@ fn open(
     let node_id = NodeId::from(record.own.id);
     let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };
     let (options, first) = (Options::for_disk(disk.total_bytes()?), first_members(&record.outcome));
-    Ok(recovery::recover(disk, options, identity, &first, config.log_cache_bytes)?)
+    Ok(replay::recover(disk, options, identity, &first, config.log_cache_bytes)?)
 }

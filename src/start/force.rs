@@ -21,7 +21,7 @@ use crate::app::error::{NewClusterError, StartError, list};
 use crate::app::security::Security;
 use crate::config::{Config, ForceNewCluster, LastMember, Peer};
 use crate::net::address::HostPort;
-use crate::node::recovery::Recovered;
+use crate::node::replay::Recovered;
 use crate::platform::threads::{end_runtime, runtime};
 use crate::raft::{Configuration, DirectoryId, NodeId};
 use crate::storage::{self, NewCluster, PeerDirectories, RealDisk};

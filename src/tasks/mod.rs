@@ -7,5 +7,6 @@ pub(crate) mod metrics_port;
 pub(crate) mod preferred_leader;
 pub(crate) mod publish;
 pub(crate) mod scrub;
+pub(crate) mod survey;
 pub(crate) mod systemd;
 pub(crate) mod traces;

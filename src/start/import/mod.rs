@@ -50,7 +50,7 @@ pub(super) fn outcome(config: &Config) -> Option<Outcome> {
 }
 
 /// The service that reports the import to members that start later.
-pub(in crate::app) fn service(config: &Config) -> ImportServer<ImportService> {
+pub(crate) fn service(config: &Config) -> ImportServer<ImportService> {
     ImportService::server(outcome(config).map(ImportState::Done))
 }
 
