@@ -9,6 +9,10 @@
 /// Whether the instruments are in this build.
 pub const ENABLED: bool = cfg!(testpoints);
 
+/// An environment variable of builds with test points: a new cluster forms without the waiting that
+/// protects an emptied member.
+pub const FORM_AT_ONCE: &str = "TEST_FORM_AT_ONCE";
+
 /// Declares a closed set of instruments: each with its name and what it stands for.
 macro_rules! instruments {
     ($(#[$meta:meta])* $type:ident { $($name:ident = $what:literal,)* }) => {

@@ -19,7 +19,7 @@ const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 
 /// The configuration on which the instructions depend.
 #[derive(Clone, Debug)]
-pub(super) struct Advice {
+pub(crate) struct Advice {
     id: NodeId,
     directory: PathBuf,
     /// The peer addresses of other members that the configuration contains.

@@ -3,8 +3,8 @@
 
 use tokio::sync::mpsc;
 
-use crate::node::survey::Formation;
 use crate::storage::Options;
+use crate::testpoints::{self, FORM_AT_ONCE};
 
 use super::exit;
 
@@ -36,10 +36,11 @@ impl Host {
         }
     }
 
-    pub(crate) fn formation(&self, configured: Formation) -> Formation {
-        match (self, configured) {
-            (Self::Embedded(_), Formation::All) => Formation::Immediate,
-            _ => configured,
+    /// Whether no other cluster can know this member's address.
+    pub(crate) fn is_private(&self) -> bool {
+        match self {
+            Self::Process => testpoints::ENABLED && std::env::var_os(FORM_AT_ONCE).is_some(),
+            Self::Embedded(_) => true,
         }
     }
 }

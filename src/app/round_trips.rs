@@ -19,7 +19,7 @@ const COMFORT_SHARE: u32 = 2;
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
 
 /// The round-trip times to all peers.
-pub(super) struct RoundTrips {
+pub(crate) struct RoundTrips {
     metrics: Arc<Metrics>,
     election_timeout_min: Duration,
     seen: Mutex<BTreeMap<NodeId, Seen>>,

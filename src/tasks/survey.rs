@@ -1,4 +1,4 @@
-//! Runs the surveys of [`Startup`], and carries out what it decides: the replica's participation,
+//! Runs the surveys of [`Survey`], and carries out what it decides: the replica's participation,
 //! the origin on the disk, and the fence.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::kv::Store;
 use crate::net::address::HostPort;
 use crate::node::survey::{
     Formation, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Settings, Source,
-    Startup, Verdict, Warning,
+    Survey, Verdict, Warning,
 };
 use crate::node::{Event, Handle, ReplyChannels, ViewReply};
 use crate::platform::threads::off_loop;
@@ -81,11 +81,12 @@ impl SurveyParts {
             origin_ms: storage::ORIGIN.read(&disk)?,
             initial: bootstrap.first.voters.clone(),
             configured: config.other_members().iter().map(HostPort::to_string).collect(),
-            formation: host.formation(match config.bootstrap {
+            formation: match config.bootstrap {
                 BootstrapPolicy::Majority => Formation::Majority,
                 BootstrapPolicy::All => Formation::All,
                 BootstrapPolicy::Never => Formation::Never,
-            }),
+            },
+            forms_at_once: host.is_private(),
         };
         Ok((Self { settings, disk, verdict }, decided))
     }
@@ -125,8 +126,8 @@ struct Target {
 /// An address, when it was asked, and its answer.
 type Exchanged = (String, Instant, Option<Report>);
 
-struct Survey {
-    startup: Startup,
+struct Task {
+    survey: Survey,
     member: Member,
     disk: RealDisk,
     began: Instant,
@@ -158,8 +159,8 @@ async fn run(
 ) -> Option<()> {
     let SurveyParts { settings, disk, verdict } = parts;
     let (stored_origin_ms, formation) = (settings.origin_ms, settings.formation);
-    let mut survey = Survey {
-        startup: Startup::new(settings, &member.local(LATEST).await?.log),
+    let mut task = Task {
+        survey: Survey::new(settings, &member.local(LATEST).await?.log),
         member,
         disk,
         began: Instant::now(),
@@ -172,30 +173,30 @@ async fn run(
     let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut has_noticed = false;
-    while survey.startup.verdict().is_none() {
+    while task.survey.verdict().is_none() {
         let local = tokio::select! {
-            now = ticks.tick() => survey.ask_due(now).await?,
-            Some(exchanged) = survey.exchanges.next() => survey.on_exchanged(exchanged).await?,
+            now = ticks.tick() => task.ask_due(now).await?,
+            Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
             Some((theirs, reply)) = calls.recv() => {
-                let local = survey.on_report(Source::Called, &theirs).await?;
-                drop(reply.send(survey.startup.report(&local)));
+                let local = task.on_report(Source::Called, &theirs).await?;
+                drop(reply.send(task.survey.report(&local)));
                 local
             }
-            Some((by, why)) = rejections.recv() => survey.on_rejection(by, why).await?,
+            Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
         };
-        survey.follow(&local).await?;
-        let waits = survey.participation == Participation::Waiting;
-        if waits && !has_noticed && survey.began.elapsed() > WAIT_NOTICE {
+        task.follow(&local).await?;
+        let waits = task.participation == Participation::Waiting;
+        if waits && !has_noticed && task.began.elapsed() > WAIT_NOTICE {
             has_noticed = true;
-            log_wait(formation, &survey.startup.missing().collect::<Vec<_>>());
+            log_wait(formation, &task.survey.missing().collect::<Vec<_>>());
         }
     }
     drop((calls, rejections));
-    verdict.send_replace(survey.end().await);
+    verdict.send_replace(task.end().await);
     Some(())
 }
 
-impl Survey {
+impl Task {
     fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis() as u64
     }
@@ -203,17 +204,17 @@ impl Survey {
     /// Begins an exchange with every address that is due.
     async fn ask_due(&mut self, now: Instant) -> Option<Local> {
         let local = self.member.local(LATEST).await?;
-        let addresses = self.startup.addresses(&local.log);
+        let addresses = self.survey.addresses(&local.log);
         self.targets.retain(|address, _| addresses.contains(address));
         for address in addresses {
             let Some(target) = self.target(&address, now) else {
-                self.startup.on_silence(&address);
+                self.survey.on_silence(&address);
                 continue;
             };
             if target.due.take_if(|due| *due <= now).is_some() {
                 let probe = std::mem::replace(&mut target.probe, local.log.committed.index);
                 let channel = target.channel.clone();
-                let own = self.startup.report(&self.member.local(probe).await?);
+                let own = self.survey.report(&self.member.local(probe).await?);
                 self.exchanges.push(self.exchange(address, now, channel, own));
             }
         }
@@ -264,19 +265,19 @@ impl Survey {
         if let Some(theirs) = theirs {
             return self.on_report(Source::Asked(&address), &theirs).await;
         }
-        self.startup.on_silence(&address);
+        self.survey.on_silence(&address);
         self.member.local(LATEST).await
     }
 
     async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
         let local = self.member.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
-        if let Some(warning) = self.startup.on_report(&local, from, theirs)
+        if let Some(warning) = self.survey.on_report(&local, from, theirs)
             && local.log.config.is_member(theirs.id)
             && self.warned.insert((theirs.id, warning), theirs.process) != Some(theirs.process)
         {
             log_warning(warning, theirs);
         }
-        if let Some(Verdict::Fenced(fence)) = self.startup.verdict() {
+        if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
             let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
             let (own_last, peer_last) = (local.log.last, theirs.last);
             let reason = fence.reason.as_str();
@@ -286,7 +287,7 @@ impl Survey {
     }
 
     async fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> Option<Local> {
-        if self.startup.on_rejection(by, why, self.now_ms())
+        if self.survey.on_rejection(by, why, self.now_ms())
             && let Some(why) = why
         {
             warn!(peer = by.get(), ?why, "a peer rejects this member");
@@ -296,14 +297,16 @@ impl Survey {
 
     /// Carries out what has been decided so far.
     async fn follow(&mut self, local: &Local) -> Option<()> {
-        self.startup.check(local);
-        let participation = self.startup.participation(&local.log, self.now_ms());
-        let is_removed = self.startup.verdict() == Some(&Verdict::Removed);
-        if !is_removed && std::mem::replace(&mut self.participation, participation) != participation
-        {
+        self.survey.check(local);
+        let participation = self.survey.participation(&local.log, self.now_ms());
+        let is_removed = self.survey.verdict() == Some(&Verdict::Removed);
+        let is_change = std::mem::replace(&mut self.participation, participation) != participation;
+        // The peers may have started since the last campaign.
+        let campaigns = participation == Participation::Campaigning && !local.log.leads;
+        if !is_removed && (is_change || campaigns) {
             self.member.events.send(Event::Participate(participation)).await.ok()?;
         }
-        let origin_ms = self.startup.origin_ms();
+        let origin_ms = self.survey.origin_ms();
         if std::mem::replace(&mut self.stored_origin_ms, origin_ms) != origin_ms {
             let disk = self.disk.clone();
             // If this fails, the next start learns the origin again.
@@ -314,14 +317,14 @@ impl Survey {
 
     /// Makes a fence durable, and tells the other members of it.
     async fn end(mut self) -> Option<Verdict> {
-        let verdict = self.startup.verdict()?.clone();
+        let verdict = self.survey.verdict()?.clone();
         let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
         let disk = self.disk.clone();
         let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
             error!(%error, "the fence was not written: a restart would serve this directory");
         }
-        let own = self.startup.report(&self.member.local(LATEST).await?);
+        let own = self.survey.report(&self.member.local(LATEST).await?);
         if own.superseded_by.is_some() || own.is_rolled_back {
             self.exchanges.clear();
             for (address, target) in &self.targets {
@@ -337,7 +340,7 @@ impl Survey {
 
 fn log_wait(formation: Formation, missing: &[NodeId]) {
     match formation {
-        Formation::Majority | Formation::Immediate => {
+        Formation::Majority => {
             info!("this member is empty, and waits for its peers to answer");
         }
         Formation::All => warn!(

@@ -85,8 +85,13 @@ impl<T: Replies> Replica<T> {
     }
 
     pub(super) fn participate(&mut self, participation: Participation) {
-        if !self.is_fenced() {
-            self.gate.participation = participation;
+        if self.is_fenced() {
+            return;
+        }
+        self.gate.participation = participation;
+        let is_idle = matches!(self.raft.role(), Role::Follower | Role::PreCandidate);
+        if participation == Participation::Campaigning && is_idle && self.raft.leader().is_none() {
+            self.raft.campaign();
         }
     }
 
@@ -107,7 +112,7 @@ impl<T: Replies> Replica<T> {
 
     /// Whether the core's clock runs.
     pub(super) fn takes_part(&self) -> bool {
-        matches!(self.gate.participation, Participation::Following | Participation::Full)
+        !matches!(self.gate.participation, Participation::Waiting | Participation::Stopped)
     }
 
     /// Whether `message` may reach the core, or leave it.

@@ -5,7 +5,7 @@
 //! 2. The running member *surveys* every address that it knows: both sides send a [`Report`] of
 //!    their directory. It takes no part in Raft before the first round is over, and goes on
 //!    surveying, because histories can meet at any time.
-//! 3. `compare` evaluates each pair of reports. [`Startup`] collects the results, and derives the
+//! 3. `compare` evaluates each pair of reports. [`Survey`] collects the results, and derives the
 //!    member's [`Participation`] and possibly a [`Verdict`] that stops it.
 
 mod compare;
@@ -18,7 +18,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{DirectoryId, NodeId};
+use crate::raft::{DirectoryId, NodeId, is_quorum};
 use crate::storage::{Fence, FenceReason};
 use crate::testpoints::mutate;
 
@@ -46,9 +46,6 @@ pub enum Formation {
     Majority,
     /// When all of them have answered that they are empty.
     All,
-    /// Like `All`, without listening for other members first: no other cluster can know the
-    /// addresses of an embedded one.
-    Immediate,
     /// Never.
     Never,
 }
@@ -62,6 +59,8 @@ pub enum Participation {
     Following,
     /// Without restriction.
     Full,
+    /// Like `Full`, and it campaigns without waiting for an election timeout.
+    Campaigning,
     /// No more: it ignores messages, and refuses clients.
     Stopped,
 }
@@ -97,7 +96,7 @@ pub enum Source<'a> {
     Called,
 }
 
-/// The settings of this process, fixed at startup.
+/// The settings of this process, fixed at survey.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// This member.
@@ -122,6 +121,9 @@ pub struct Settings {
     pub configured: BTreeSet<String>,
     /// When it forms a cluster.
     pub formation: Formation,
+    /// No other cluster can know its address, as in a test. So it does not listen before it forms a
+    /// cluster, and the first of the initial members campaigns at once.
+    pub forms_at_once: bool,
 }
 
 /// The state of a member at one moment.
@@ -144,7 +146,7 @@ impl Local {
 
 /// The survey results of this process.
 #[derive(Debug)]
-pub struct Startup {
+pub struct Survey {
     settings: Settings,
     /// The addresses of the first round that have neither answered nor failed.
     pending: BTreeSet<String>,
@@ -165,10 +167,10 @@ pub struct Startup {
     verdict: Option<Verdict>,
 }
 
-impl Startup {
+impl Survey {
     /// The state before the first survey.
     pub fn new(settings: Settings, log: &LogView) -> Self {
-        let mut startup = Self {
+        let mut survey = Self {
             pending: BTreeSet::new(),
             empty: BTreeSet::from([settings.id]),
             cluster_exists: false,
@@ -180,8 +182,8 @@ impl Startup {
             verdict: None,
             settings,
         };
-        startup.pending = startup.addresses(log);
-        startup
+        survey.pending = survey.addresses(log);
+        survey
     }
 
     /// The addresses to survey. This member's own are among them: a clone finds the original there.
@@ -216,25 +218,30 @@ impl Startup {
         let has_asked = self.pending.is_empty();
         mutate!(FirstRoundSkipped => let has_asked = true);
         let has_waited = has_asked || now_ms >= FIRST_ROUND_MS_MAX;
+        let Settings { id, initial, forms_at_once, .. } = &self.settings;
+        let is_sole_voter = log.config.is_voter(*id) && is_quorum(&log.config, |one| one == *id);
+        let full = |is_first: bool| {
+            if is_first || is_sole_voter { Participation::Campaigning } else { Participation::Full }
+        };
         if self.verdict.is_some() {
             Participation::Stopped
         } else if self.is_behind {
             Participation::Waiting
-        } else if log.has_history() || self.settings.initial.is_empty() {
-            allowed(has_waited, Participation::Full)
+        } else if log.has_history() || initial.is_empty() {
+            allowed(has_waited, full(false))
         } else if self.cluster_exists {
             allowed(has_waited, Participation::Following)
         } else {
             let may_form = match self.settings.formation {
                 Formation::Majority => true,
-                Formation::All | Formation::Immediate => self.missing().next().is_none(),
+                Formation::All => self.missing().next().is_none(),
                 Formation::Never => false,
             };
             mutate!(FormationIgnored => let may_form = true);
-            let has_listened =
-                now_ms >= LISTEN_MS || self.settings.formation == Formation::Immediate;
+            let has_listened = now_ms >= LISTEN_MS || *forms_at_once;
             mutate!(CallersUnheard => let has_listened = true);
-            allowed(may_form && has_asked && has_listened, Participation::Full)
+            let is_first = *forms_at_once && initial.first() == Some(id);
+            allowed(may_form && has_asked && has_listened, full(is_first))
         }
     }
 

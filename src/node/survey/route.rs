@@ -34,7 +34,7 @@ impl Directory {
     }
 }
 
-/// The next step of startup.
+/// The next step of survey.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// The member does not start.

@@ -31,8 +31,9 @@ fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
+        forms_at_once: false,
     };
-    Startup::new(settings, &log).report(&Local { log, met, is_store_unused: false })
+    Survey::new(settings, &log).report(&Local { log, met, is_store_unused: false })
 }
 
 fn yields(own: &Report, theirs: &Report) -> bool {

@@ -37,14 +37,14 @@ impl World {
             let now = self.now;
             let caller = self.process_mut(at);
             if why.is_some() {
-                caller.startup.on_rejection(peer, why, caller.age_ms(now));
+                caller.survey.on_rejection(peer, why, caller.age_ms(now));
                 continue;
             }
             let known = caller.directories.known(peer);
             let directory = (check.may_learn_ours() || known == Some(theirs)).then_some(theirs);
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
-                caller.startup.on_rejection(peer, None, caller.age_ms(now));
+                caller.survey.on_rejection(peer, None, caller.age_ms(now));
                 caller.replica.handle(Event::PeerReached { peer, address });
                 self.connections.push((at, to));
             }
@@ -81,19 +81,19 @@ impl World {
     pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
         let (now, process) = (self.now, self.process(at));
         let (log, first) = (process.replica.view(LATEST), process.began + self.first_survey_ticks);
-        for address in process.startup.addresses(&log) {
+        for address in process.survey.addresses(&log) {
             let surveys = &mut self.process_mut(at).surveys;
             let (due, probe) = *surveys.entry(address.clone()).or_insert((first, LATEST));
             if due > now && !is_farewell {
                 continue;
             }
-            let own = self.process(at).startup.report(&self.process(at).local(probe));
+            let own = self.process(at).survey.report(&self.process(at).local(probe));
             let to = self.reach(at, &address).filter(|_| self.answers_surveys);
             if let Some(to) = to {
                 let theirs = self.receive(to, Source::Called, &own);
                 self.receive(at, Source::Asked(&address), &theirs);
             } else {
-                self.process_mut(at).startup.on_silence(&address);
+                self.process_mut(at).survey.on_silence(&address);
             }
             let pause_ms = if to.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
             let next = (now + pause_ms / TICK_MS, log.committed.index);
@@ -106,9 +106,9 @@ impl World {
         let now = self.now;
         let process = self.process_mut(at);
         let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index));
-        let warning = process.startup.on_report(&local, from, theirs);
+        let warning = process.survey.on_report(&local, from, theirs);
         process.follow(now);
-        let own = process.startup.report(&local);
+        let own = process.survey.report(&local);
         self.warnings.extend(warning);
         own
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft_node::node::replay::{self, Recovered};
-use raft_node::node::survey::{Local, Participation, Settings, Startup};
+use raft_node::node::survey::{Local, Participation, Settings, Survey};
 use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
 use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, PersistSeq};
 use raft_node::storage::testing::SimDisk;
@@ -31,7 +31,7 @@ pub struct Output {
 pub struct Process {
     pub replica: Replica<CallId>,
     pub directories: PeerDirectories<SimDisk>,
-    pub startup: Startup,
+    pub survey: Survey,
     pub participation: Participation,
     pub table: PeerTable,
     /// The applied entries, from the first on, with their commands.
@@ -76,7 +76,7 @@ impl Process {
         let history = restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
         let replica = Replica::new(config, restored, Index(0), 0).waiting();
         Self {
-            startup: Startup::new(settings, &replica.view(LATEST)),
+            survey: Survey::new(settings, &replica.view(LATEST)),
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),
@@ -117,8 +117,8 @@ impl Process {
     /// Passes on to the replica what has been decided so far.
     pub fn follow(&mut self, now: u64) {
         let (local, age_ms) = (self.local(LATEST), self.age_ms(now));
-        self.startup.check(&local);
-        self.participation = self.startup.participation(&local.log, age_ms);
+        self.survey.check(&local);
+        self.participation = self.survey.participation(&local.log, age_ms);
         self.replica.handle(Event::Participate(self.participation));
     }
 

@@ -61,7 +61,7 @@ pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Fai
 pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
     for at in world.ready() {
         let process = world.process(at);
-        let addresses = process.startup.addresses(&process.replica.view(LATEST));
+        let addresses = process.survey.addresses(&process.replica.view(LATEST));
         let others = addresses.iter().filter_map(|address| world.reach(at, address));
         for other in others.filter(|other| world.is_ready(*other)) {
             if process.history.iter().zip(&world.process(other).history).any(|(a, b)| a != b) {

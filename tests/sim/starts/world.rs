@@ -299,7 +299,7 @@ impl World {
         }
         self.dial(at);
         output.messages.into_iter().for_each(|message| self.send(at, message));
-        match self.process(at).startup.verdict().cloned() {
+        match self.process(at).survey.verdict().cloned() {
             Some(Verdict::Fenced(fence)) => {
                 fence.write(&self.hosts[at].disk).expect("a sound disk");
                 self.survey(at, true);
@@ -315,7 +315,7 @@ impl World {
     /// What the process and its clients do regularly.
     fn use_member(&mut self, at: usize) {
         let (id, process) = (self.hosts[at].id, self.process(at));
-        let origin_ms = process.startup.origin_ms();
+        let origin_ms = process.survey.origin_ms();
         if storage::ORIGIN.read(&self.hosts[at].disk).expect("a sound disk") != origin_ms {
             storage::ORIGIN.write(&self.hosts[at].disk, origin_ms).expect("a sound disk");
         }
@@ -435,6 +435,7 @@ impl World {
             initial: first.voters.clone(),
             configured: self.configured(at),
             formation: self.formation,
+            forms_at_once: false,
         };
         let whose = (id, directories.own());
         let config = self.plan.replica(whose, recovered.restarts, self.rng.next(), addresses);
