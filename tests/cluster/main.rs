@@ -1,11 +1,12 @@
 //! Clusters of real processes on loopback, with real disks, under faults. Each test ends with the
 //! same check: no acknowledged write is lost, no linearizable read was stale, and all members have
-//! the same data.
+//! the same data. [`api`] tests the client port of single members.
 
 #[path = "../common/mod.rs"]
 mod common;
 
 mod addresses;
+mod api;
 mod balancer;
 mod environment;
 mod faults;

@@ -91,7 +91,7 @@ async fn metrics_format_matches_content_type() {
     for family in FAMILIES {
         assert!(plain.body.contains(&format!("\n# TYPE {family} ")), "{family}: {}", plain.body);
     }
-    let manual = include_str!("../../docs/metrics.md");
+    let manual = include_str!("../../../docs/metrics.md");
     for line in plain.body.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = line.split(' ').next().expect("a name");
         assert!(manual.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");

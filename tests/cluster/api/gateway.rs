@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use super::pages::without_leader;
 use crate::common::http::{Answer, Exchange, gauge, get, post, request};
 use crate::common::{Cluster, Options, PATIENCE, eventually};
-use crate::pages::without_leader;
 
 fn value(answer: &Answer) -> Value {
     serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("no JSON: {answer:?}"))

@@ -107,7 +107,7 @@ async fn member_restored_from_other_snapshot_is_rejected() {
 async fn unusable_snapshot_fails_start_with_reason() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let file = cluster.root().join("saved.db");
-    let of_etcd = include_bytes!("../../src/backup/testdata/etcd-3.5.1.db").to_vec();
+    let of_etcd = include_bytes!("../../../src/backup/testdata/etcd-3.5.1.db").to_vec();
     let mut damaged = of_etcd.clone();
     damaged[5000] ^= 1;
     for (content, reason) in [

@@ -5,7 +5,7 @@ use futures_util::{StreamExt, stream};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
-use crate::calls::{Connection, framed, messages};
+use super::calls::{Connection, framed, messages};
 use crate::common::{Client, Cluster, Options, eventually};
 
 async fn grant(client: &Client, id: i64, ttl: i64) {

@@ -3,9 +3,6 @@
 //! The tests beside `kv` and `api` check etcd's semantics in detail; these check that they hold
 //! over the network.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod alarms;
 mod calls;
 mod connections;
