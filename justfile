@@ -22,7 +22,8 @@ docs:
 # A verdict on the core: Raft, the store, the log and the event loop
 quick:
     cargo test --lib -- raft:: kv:: storage:: node::
-    cargo test --test model --test tidy
+    cargo test --test sim -- model::
+    cargo test --test tidy
 
 # Run the tests; those that need a tool are ignored
 test *ARGS:
@@ -55,7 +56,7 @@ sim *ARGS:
 
 # The core through the states of small worlds: `just model check`, `just model list`
 model *ARGS="check":
-    cargo test --test model -- {{ARGS}}
+    cargo test --test sim -- model {{ARGS}}
 
 # Turn every deliberate bug on, and see what finds it
 mutants:

@@ -7,6 +7,8 @@
 //! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
 //! histories may split.
 //!
+//! Two more suites that depend on no clock share this binary: [`model`] and [`linearizability`].
+//!
 //! Without arguments it is a test binary like any other; `cargo test --test sim -- sweep --help`
 //! shows the long forms.
 
@@ -21,8 +23,10 @@ mod configurations;
 mod faults;
 mod hostile;
 mod hosts;
+mod linearizability;
 mod log;
 mod member;
+mod model;
 mod nemesis;
 mod network;
 mod plan;
@@ -37,6 +41,9 @@ mod workloads;
 
 #[path = "../checkers/mod.rs"]
 mod checkers;
+#[allow(dead_code, reason = "shared with `tests/verification`")]
+#[path = "../components/mod.rs"]
+mod components;
 
 /// Faster than the system's allocator, in which a search would spend much of its time.
 #[global_allocator]
@@ -48,5 +55,11 @@ fn main() -> ExitCode {
     if cli::COMMANDS.contains(&first.as_str()) {
         return cli::run();
     }
-    libtest_mimic::run(&Arguments::from_args(), trials::all()).exit_code()
+    if let Some(command) = model::command::from_arguments() {
+        return command.run();
+    }
+    let mut all = trials::all();
+    all.extend(model::trials::all());
+    all.extend(linearizability::trials());
+    libtest_mimic::run(&Arguments::from_args(), all).exit_code()
 }

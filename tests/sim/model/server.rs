@@ -14,9 +14,9 @@ use raft_node::raft::{
     ReadState, Ready, Refusal, RequestId, Restored, Role, SnapshotMeta, Term,
 };
 
-use crate::bounds::{DiskPace, FIRST_DIRECTORY, RequestedChange, Rules, SECOND_DIRECTORY};
-use crate::fingerprint::{self, Fingerprint};
-use crate::steps;
+use crate::model::bounds::{DiskPace, FIRST_DIRECTORY, RequestedChange, Rules, SECOND_DIRECTORY};
+use crate::model::fingerprint::{self, Fingerprint};
+use crate::model::steps;
 
 #[derive(Clone, Debug)]
 pub struct Server {

@@ -7,7 +7,7 @@ use raft_node::raft::invariants::{
 };
 use raft_node::raft::{Body, Entry, Message, Payload, Role};
 
-use crate::server::{Input, Reaction, Server};
+use crate::model::server::{Input, Reaction, Server};
 
 /// Checks that the state which a message reveals is durable at its sender.
 pub fn of_a_message(durable: &Durable, message: &Message) -> Checked {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use raft_node::raft::{Payload, Role, Term};
 
-use crate::server::Event;
-use crate::system_state::{Events, SystemState};
+use crate::model::server::Event;
+use crate::model::system_state::{Events, SystemState};
 
 /// Something that happens in some order of events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,7 +67,7 @@ impl Goals {
         }
         let (old, new) = (before.ghost.committed.entries(), after.ghost.committed.entries());
         for entry in &new[old.len()..] {
-            let led = |part: &std::sync::Arc<crate::intern::Interned>| {
+            let led = |part: &std::sync::Arc<crate::model::intern::Interned>| {
                 let node = &part.server.node;
                 node.role() == Role::Leader && node.committed() >= entry.id.index
             };
@@ -95,7 +95,7 @@ impl Goals {
         match event {
             Event::Leads(term) => {
                 let removed = |system: &SystemState| {
-                    let led = |part: &&std::sync::Arc<crate::intern::Interned>| {
+                    let led = |part: &&std::sync::Arc<crate::model::intern::Interned>| {
                         part.server.node.role() == Role::Leader && part.server.node.is_removed()
                     };
                     system.servers.iter().any(|part| led(&part))
@@ -130,7 +130,11 @@ impl Goals {
         }
     }
 
-    fn note_change(&mut self, old: &crate::server::Server, new: &crate::server::Server) {
+    fn note_change(
+        &mut self,
+        old: &crate::model::server::Server,
+        new: &crate::model::server::Server,
+    ) {
         let leads = new.node.role() == Role::Leader;
         if new.node.committed() > old.node.committed() && !leads {
             self.0.insert(Goal::FollowerCommits);

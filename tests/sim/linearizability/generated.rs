@@ -8,7 +8,6 @@ use crate::components::{self, store};
 
 const SEEDS: u64 = 120;
 
-#[test]
 fn store_histories_are_accepted_with_and_without_log() {
     for seed in 0..SEEDS {
         store::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
@@ -16,7 +15,6 @@ fn store_histories_are_accepted_with_and_without_log() {
 }
 
 /// Most are decided; where too many writes are unanswered the search may give up, but never err.
-#[test]
 fn unanswered_writes_are_inferred_from_effects_without_log() {
     let mut decided = 0;
     for seed in 0..SEEDS {
@@ -30,7 +28,6 @@ fn unanswered_writes_are_inferred_from_effects_without_log() {
     assert!(decided * 10 >= SEEDS * 9, "only {decided} of {SEEDS} were decided");
 }
 
-#[test]
 fn one_altered_response_is_rejected() {
     let mut registers = 0;
     for seed in 0..SEEDS {
@@ -43,87 +40,63 @@ fn one_altered_response_is_rejected() {
     assert!(registers > 0, "values that nobody wrote are seen without revisions too");
 }
 
-#[test]
 fn every_store_mutant_is_killed() {
     for mutant in components::STORE {
-        let kill = components::killed(*mutant, 300);
-        let kill = kill.unwrap_or_else(|| panic!("{mutant:?} survived"));
-        let first = kill.how.lines().next().unwrap_or_default();
-        println!("{mutant:?}: seed {}: {first}", kill.seed);
+        assert!(components::killed(*mutant, 300).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn only_changes_that_lose_quorum_are_refused() {
     for seed in 0..300 {
         components::quorum::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::QUORUM {
-        let kill = components::killed(*mutant, 300);
-        let kill = kill.unwrap_or_else(|| panic!("{} survives", mutant.name()));
-        println!("{:24} seed {:4}: {}", mutant.name(), kill.seed, kill.how);
+        assert!(components::killed(*mutant, 300).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn undecodable_data_is_neither_proposed_nor_adopted() {
     for seed in 0..200 {
         components::poison::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::POISON {
-        let kill = components::killed(*mutant, 100);
-        let kill = kill.unwrap_or_else(|| panic!("{} survives", mutant.name()));
-        println!("{:24} seed {:4}: {}", mutant.name(), kill.seed, kill.how);
+        assert!(components::killed(*mutant, 100).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn peer_is_identified_by_its_first_directory_id() {
     for seed in 0..100 {
         components::callers::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::CALLERS {
-        let kill = components::killed(*mutant, 100);
-        let kill = kill.unwrap_or_else(|| panic!("{} survives", mutant.name()));
-        println!("{:24} seed {:4}: {}", mutant.name(), kill.seed, kill.how);
+        assert!(components::killed(*mutant, 100).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn rebuilt_member_does_not_confuse_old_proposals_with_new() {
     for seed in 0..100 {
         components::rebuild::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::REBUILD {
-        let kill = components::killed(*mutant, 100);
-        let kill = kill.unwrap_or_else(|| panic!("{} survives", mutant.name()));
-        println!("{:24} seed {:4}: {}", mutant.name(), kill.seed, kill.how);
+        assert!(components::killed(*mutant, 100).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn users_have_exactly_the_permissions_of_their_roles() {
     for seed in 0..100 {
         components::users::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::USERS {
-        let kill = components::killed(*mutant, 100);
-        let kill = kill.unwrap_or_else(|| panic!("{} survives", mutant.name()));
-        println!("{:24} seed {:4}: {}", mutant.name(), kill.seed, kill.how);
+        assert!(components::killed(*mutant, 100).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn every_disk_space_mutant_is_killed() {
     for mutant in components::DISK {
-        let kill = components::killed(*mutant, 3000);
-        let kill = kill.unwrap_or_else(|| panic!("{mutant:?} survived"));
-        let first = kill.how.lines().next().unwrap_or_default();
-        println!("{mutant:?}: seed {}: {first}", kill.seed);
+        assert!(components::killed(*mutant, 3000).is_some(), "{mutant:?} survived");
     }
 }
 
-#[test]
 fn components_reach_their_coverage_marks() {
     use raft_node::testpoints::Mark;
     testpoints::take_hits();
@@ -136,3 +109,17 @@ fn components_reach_their_coverage_marks() {
         components::MARKS.iter().filter(|mark| !hits.contains_key(mark)).collect();
     assert!(missed.is_empty(), "never taken: {missed:?} of {hits:?}");
 }
+
+trials![
+    store_histories_are_accepted_with_and_without_log,
+    unanswered_writes_are_inferred_from_effects_without_log,
+    one_altered_response_is_rejected,
+    every_store_mutant_is_killed,
+    only_changes_that_lose_quorum_are_refused,
+    undecodable_data_is_neither_proposed_nor_adopted,
+    peer_is_identified_by_its_first_directory_id,
+    rebuilt_member_does_not_confuse_old_proposals_with_new,
+    users_have_exactly_the_permissions_of_their_roles,
+    every_disk_space_mutant_is_killed,
+    components_reach_their_coverage_marks,
+];

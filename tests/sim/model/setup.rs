@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use raft_node::raft::invariants::Checked;
 
-use crate::bounds::{SetupStep, id};
-use crate::intern::Interner;
-use crate::server::Input;
-use crate::system_state::{Step, SystemState};
+use crate::model::bounds::{SetupStep, id};
+use crate::model::intern::Interner;
+use crate::model::server::Input;
+use crate::model::system_state::{Step, SystemState};
 
 /// An exchange with more messages than this is taken to be endless.
 const MESSAGES_MAX: usize = 200;
@@ -68,7 +68,7 @@ impl Step<'_> {
 
     /// Delivers the oldest message from `from` to `to`.
     fn deliver_one(&mut self, from: u64, to: u64) -> Checked<bool> {
-        let is_it = |packet: &Arc<crate::intern::Packet>| {
+        let is_it = |packet: &Arc<crate::model::intern::Packet>| {
             packet.message.from.get() == from && packet.message.to.get() == to
         };
         let Some(at) = self.system.net.iter().position(is_it) else { return Ok(false) };

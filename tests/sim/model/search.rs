@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use raft_node::raft::invariants::Violation;
 use raft_node::testpoints::{self, Mark, Mutant};
 
-use crate::bounds::Rules;
-use crate::fingerprint::Set;
-use crate::intern::{Interner, Sharded};
-use crate::reachability::Goals;
-use crate::setup;
-use crate::sync::MutexExt;
-use crate::system_state::{Action, SystemState};
+use crate::model::bounds::Rules;
+use crate::model::fingerprint::Set;
+use crate::model::intern::{Interner, Sharded};
+use crate::model::reachability::Goals;
+use crate::model::setup;
+use crate::model::sync::MutexExt;
+use crate::model::system_state::{Action, SystemState};
 
 /// States that a thread takes at a time.
 const CHUNK: usize = 128;

@@ -8,10 +8,12 @@ use raft_node::raft::state_encoding::Ticks;
 use raft_node::raft::{Configuration, Entry, EntryId, Index, NodeId, Payload, Term};
 use raft_node::testpoints::Mark;
 
-use crate::bounds::{self, Budget, DiskPace, Elections, RequestedChange, Rules, SetupStep, id};
-use crate::lost_disks;
-use crate::reachability::Goal;
-use crate::search::Found;
+use crate::model::bounds::{
+    self, Budget, DiskPace, Elections, RequestedChange, Rules, SetupStep, id,
+};
+use crate::model::lost_disks;
+use crate::model::reachability::Goal;
+use crate::model::search::Found;
 
 pub struct Preset {
     pub name: &'static str,

@@ -10,10 +10,10 @@ use clap::Parser;
 use raft_node::testpoints::Mutant;
 use serde_json::json;
 
-use crate::search::{self, Found, Limits};
-use crate::specs::{self, Preset};
-use crate::trials::STATES_FOR_A_MUTANT;
-use crate::{counterexample, mutants};
+use crate::model::search::{self, Found, Limits};
+use crate::model::specs::{self, Preset};
+use crate::model::trials::STATES_FOR_A_MUTANT;
+use crate::model::{counterexample, mutants};
 
 const PROGRESS: Duration = Duration::from_secs(10);
 
@@ -62,8 +62,11 @@ pub enum Command {
 
 /// The command, if the first argument names one. Everything else is for the test harness.
 pub fn from_arguments() -> Option<Command> {
-    let first = std::env::args().nth(1)?;
-    ["check", "mutants", "list"].contains(&first.as_str()).then(Command::parse)
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let [first, second, ..] = words.as_slice() else { return None };
+    // `model` alone is a filter for the tests.
+    let is_command = first == "model" && ["check", "mutants", "list"].contains(&second.as_str());
+    is_command.then(|| Command::parse_from(&words))
 }
 
 impl Command {

@@ -2,8 +2,8 @@
 
 use raft_node::testpoints::Mutant;
 
-use crate::search::{self, Counterexample, Limits};
-use crate::specs;
+use crate::model::search::{self, Counterexample, Limits};
+use crate::model::specs;
 
 /// How a bug was found.
 #[derive(Clone, Debug)]

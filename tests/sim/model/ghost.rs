@@ -8,7 +8,7 @@ use raft_node::raft::invariants::{
 use raft_node::raft::state_encoding::StateEncoder;
 use raft_node::raft::{Configuration, EntryId, Index, NodeId, Role, Term};
 
-use crate::server::{Event, Server};
+use crate::model::server::{Event, Server};
 
 /// The history that the invariants need (ghost state).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use raft_node::raft::invariants::{Checked, Violation};
 use raft_node::raft::state_encoding::StateEncoder;
 use raft_node::raft::{DirectoryId, Message};
 
-use crate::bounds::{RequestedChange, Rules};
-use crate::fingerprint::{self, Fingerprint, Table};
-use crate::server::{Event, Input, Reaction, Server, react};
-use crate::sync::MutexExt;
+use crate::model::bounds::{RequestedChange, Rules};
+use crate::model::fingerprint::{self, Fingerprint, Table};
+use crate::model::server::{Event, Input, Reaction, Server, react};
+use crate::model::sync::MutexExt;
 
 const SHARDS: usize = 64;
 

@@ -11,11 +11,11 @@ use raft_node::raft::invariants::{Checked, check};
 use raft_node::raft::state_encoding::{StateEncoder, Ticks};
 use raft_node::raft::{Body, Configuration, Role, Term, is_current};
 
-use crate::bounds::{BUDGETS, Budget, Budgets, Elections, Rules};
-use crate::fingerprint::{self, Fingerprint};
-use crate::ghost::Ghost;
-use crate::intern::{Interned, Interner, Packet};
-use crate::server::{Event, Input, Server};
+use crate::model::bounds::{BUDGETS, Budget, Budgets, Elections, Rules};
+use crate::model::fingerprint::{self, Fingerprint};
+use crate::model::ghost::Ghost;
+use crate::model::intern::{Interned, Interner, Packet};
+use crate::model::server::{Event, Input, Server};
 
 #[derive(Clone)]
 pub struct SystemState {

@@ -1,10 +1,10 @@
 //! Compares the checks of `raft-drill probe` with the linearizability checkers: on generated
 //! traffic of the probe, both must find the same violations.
 
+use super::ledger::{Begun, Expected, Ledger, value};
 use crate::checkers::{
     Answer, ClientId, Freshness, History, OperationId, Request, Time, Verdict, register, revisions,
 };
-use crate::ledger::{Begun, Expected, Ledger, value};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use raft_node::kv;
@@ -125,7 +125,6 @@ fn as_kept(kv: mvccpb::KeyValue) -> kv::KeyValue {
     }
 }
 
-#[test]
 fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     const CASES: u32 = 2000;
     let config = ProptestConfig { cases: CASES, failure_persistence: None, ..Default::default() };
@@ -144,3 +143,5 @@ fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     let both = [sound.get(), broken.get()];
     assert!(both.iter().all(|count| *count > CASES / 10), "sound and broken: {both:?}");
 }
+
+trials![ledger_finds_a_violation_exactly_where_the_checkers_do,];

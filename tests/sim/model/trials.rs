@@ -1,33 +1,26 @@
 //! The tests that a plain `cargo test` runs.
 
-use std::process::ExitCode;
-
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use raft_node::testpoints::Mutant;
 
-use crate::search::{self, Limits};
-use crate::specs::{self, Preset};
-use crate::{counterexample, mutants};
+use crate::model::search::{self, Limits};
+use crate::model::specs::{self, Preset};
+use crate::model::{counterexample, mutants};
 
 /// Enough for every bug; most die within a few thousand.
 pub const STATES_FOR_A_MUTANT: usize = 400_000;
 
-pub fn run() -> ExitCode {
-    let arguments = Arguments::from_args();
-    let on = || {
-        let on = raft_node::testpoints::ENABLED;
-        if on { Ok(()) } else { Err("no marks and no mutants in a release build".into()) }
-    };
-    let mut trials = vec![Trial::test("test_points_are_enabled", on)];
+pub fn all() -> Vec<Trial> {
+    let mut trials = Vec::new();
     for preset in specs::all() {
-        let name = format!("{}::keeps_all_invariants", preset.name);
+        let name = format!("model::{}::keeps_all_invariants", preset.name);
         trials.push(Trial::test(name, move || keeps_all_invariants(&preset)));
     }
     for mutant in mutants::all() {
-        let name = format!("mutants::{}_is_found", mutant.name());
+        let name = format!("model::mutants::{}_is_found", mutant.name());
         trials.push(Trial::test(name, move || is_found(mutant)));
     }
-    libtest_mimic::run(&arguments, trials).exit_code()
+    trials
 }
 
 fn keeps_all_invariants(preset: &Preset) -> Result<(), Failed> {

@@ -1,8 +1,8 @@
 //! The searches in which members lose their disks and take part again.
 
-use crate::bounds::{Budget, Elections, RequestedChange, Rules, SetupStep};
-use crate::reachability::Goal;
-use crate::specs::{Preset, three, voters};
+use crate::model::bounds::{Budget, Elections, RequestedChange, Rules, SetupStep};
+use crate::model::reachability::Goal;
+use crate::model::specs::{Preset, three, voters};
 
 pub fn lost_disk() -> Preset {
     Preset {

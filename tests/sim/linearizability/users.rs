@@ -130,7 +130,6 @@ fn read(key: &'static str, freshness: Freshness) -> Request {
 
 const FRESH: Freshness = Freshness::Linearizable;
 
-#[test]
 fn correct_permissions_and_denials_are_accepted() {
     Example::new()
         .put((10, 11), user("ann"))
@@ -145,19 +144,16 @@ fn correct_permissions_and_denials_are_accepted() {
         .holds();
 }
 
-#[test]
 fn write_after_revocation_is_rejected() {
     let example = || Example::new().administer((20, 30), revoke());
     example().put((31, 40), user("root")).holds();
     example().put((31, 40), user("ann")).breaks();
 }
 
-#[test]
 fn a_write_before_the_revocation_may_be_answered_after_it() {
     Example::new().put((25, 40), user("ann")).administer((20, 30), revoke()).holds();
 }
 
-#[test]
 fn read_after_revocation_is_rejected_unless_stale() {
     let example = || Example::new().put((10, 11), user("ann")).administer((20, 30), revoke());
     example().get((25, 40), user("ann"), FRESH).holds();
@@ -166,7 +162,6 @@ fn read_after_revocation_is_rejected_unless_stale() {
     example().get((31, 40), user("bob"), Freshness::Serializable).breaks();
 }
 
-#[test]
 fn denial_after_grant_is_rejected() {
     let example = || Example::new().administer((10, 11), revoke());
     let refused = |example: Example, span| {
@@ -176,7 +171,6 @@ fn denial_after_grant_is_rejected() {
     refused(example().administer((20, 30), grant("ann", "r")), (31, 40)).breaks();
 }
 
-#[test]
 fn unanswered_auth_change_applies_once_observed() {
     let grant = || Request::Write(Command::Auth(grant("ann", "r")));
     let example = || {
@@ -204,7 +198,6 @@ fn unanswered_auth_change_applies_once_observed() {
     refused(told, (50, 60)).breaks();
 }
 
-#[test]
 fn anonymous_requests_pass_only_while_auth_is_off() {
     let example = || Example::new().put((10, 11), user("ann"));
     example().get((12, 13), Sender::Nobody, FRESH).breaks();
@@ -214,7 +207,6 @@ fn anonymous_requests_pass_only_while_auth_is_off() {
         .holds();
 }
 
-#[test]
 fn comparison_of_unreadable_key_is_rejected() {
     let compare = |key: &'static str| TxnRequest {
         compare: vec![Compare {
@@ -234,8 +226,19 @@ fn comparison_of_unreadable_key_is_rejected() {
     told("l").breaks();
 }
 
-#[test]
 fn auth_changes_are_not_checked_without_log() {
     let verdict = revisions::check(&Example::new().history, None);
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }
+
+trials![
+    correct_permissions_and_denials_are_accepted,
+    write_after_revocation_is_rejected,
+    a_write_before_the_revocation_may_be_answered_after_it,
+    read_after_revocation_is_rejected_unless_stale,
+    denial_after_grant_is_rejected,
+    unanswered_auth_change_applies_once_observed,
+    anonymous_requests_pass_only_while_auth_is_off,
+    comparison_of_unreadable_key_is_rejected,
+    auth_changes_are_not_checked_without_log,
+];

@@ -124,64 +124,53 @@ const A: Found<'_> = ("k", Some(("a", 2, 2, 1)));
 const B: Found<'_> = ("k", Some(("b", 2, 3, 2)));
 const C: Found<'_> = ("k", Some(("c", 2, 4, 3)));
 
-#[test]
 fn linearizable_history_is_accepted() {
     let example = two_writes().get((0, 5), 1, ("k", None)).get((11, 15), 2, A);
     example.get((22, 35), 2, A).get((25, 33), 3, B).get((40, 50), 3, B).holds();
 }
 
-#[test]
 fn stale_read_is_rejected() {
     two_writes().get((31, 40), 2, A).breaks();
 }
 
-#[test]
 fn non_monotonic_reads_are_rejected() {
     let example = two_writes().put((40, 90), "k", "c", 4);
     example.get((50, 60), 4, C).get((61, 70), 3, B).breaks();
 }
 
-#[test]
 fn lost_write_is_rejected() {
     two_writes().get((31, 40), 3, A).breaks();
     two_writes().get((31, 40), 3, ("k", None)).breaks();
 }
 
-#[test]
 fn duplicated_write_is_rejected() {
     let twice = ("k", Some(("a", 2, 4, 3)));
     two_writes().get((31, 40), 4, twice).breaks();
 }
 
-#[test]
 fn read_of_future_write_is_rejected() {
     let example = Example::default().get((0, 10), 2, A).put((20, 30), "k", "a", 2);
     example.breaks();
 }
 
-#[test]
 fn read_of_unwritten_value_is_rejected() {
     two_writes().get((31, 40), 4, ("k", Some(("z", 2, 4, 3)))).breaks();
 }
 
-#[test]
 fn writes_out_of_real_time_order_are_rejected() {
     let example = Example::default().put((0, 10), "k", "a", 3).put((20, 30), "k", "b", 2);
     example.breaks_the_order();
     two_writes().get((40, 50), 3, A).breaks();
 }
 
-#[test]
 fn two_writes_of_one_revision_are_rejected() {
     two_writes().put((20, 30), "other", "x", 3).breaks_the_order();
 }
 
-#[test]
 fn revision_without_write_is_rejected() {
     two_writes().put((40, 50), "k", "c", 5).breaks_the_order();
 }
 
-#[test]
 fn unanswered_write_takes_effect_at_most_once() {
     let example = || two_writes().lost_put(5, "k", "c");
     example().holds();
@@ -192,20 +181,17 @@ fn unanswered_write_takes_effect_at_most_once() {
     after.get((51, 60), 6, again).breaks();
 }
 
-#[test]
 fn unanswered_write_has_no_effect_before_its_call() {
     let example = two_writes().get((31, 40), 4, C).lost_put(50, "k", "c");
     example.breaks();
 }
 
-#[test]
 fn definitely_refused_write_has_no_effect() {
     let outcome = Outcome::NoEffect { at: Time(25) };
     let example = two_writes().tell(15, put("k", "c"), outcome);
     example.get((31, 40), 4, C).breaks();
 }
 
-#[test]
 fn later_responses_disambiguate_unanswered_writes() {
     // Either put may have made revision 4; the key's later version decides which.
     let example = || two_writes().lost_put(31, "k", "c").lost_put(31, "other", "x");
@@ -217,7 +203,6 @@ fn later_responses_disambiguate_unanswered_writes() {
     example().put((40, 50), "k", "d", 5).get((60, 70), 5, neither).breaks_the_order();
 }
 
-#[test]
 fn log_decides_outcome_of_unanswered_writes() {
     let example = two_writes().lost_put(15, "k", "c").lost_put(16, "k", "d");
     let command = |value: &str| match put("k", value) {
@@ -240,7 +225,6 @@ fn log_decides_outcome_of_unanswered_writes() {
     }
 }
 
-#[test]
 fn serializable_reads_may_be_stale_but_not_wrong() {
     let late =
         |revision, found| two_writes().get_so((40, 50), revision, found, Freshness::Serializable);
@@ -252,7 +236,6 @@ fn serializable_reads_may_be_stale_but_not_wrong() {
     early.breaks_the_order();
 }
 
-#[test]
 fn only_serializable_reads_may_predate_the_history() {
     let begun = || Example(History { base: 46, ..History::new() });
     let past = ("x", Some(("of another test", 40, 40, 1)));
@@ -263,7 +246,6 @@ fn only_serializable_reads_may_predate_the_history() {
     later(begun().get_so((0, 10), 46, past, Freshness::Serializable)).breaks_the_order();
 }
 
-#[test]
 fn deletions_take_effect_exactly_once() {
     let gone = || two_writes().delete((40, 50), "k", 1, 4);
     gone().get((60, 70), 4, ("k", None)).delete((80, 90), "k", 0, 4).holds();
@@ -298,7 +280,6 @@ fn swapped(revision: i64, succeeded: bool) -> Answer {
     Answer::Written(Response::Txn(TxnResponse { revision, succeeded, responses }))
 }
 
-#[test]
 fn a_swap_happens_if_and_only_if_its_comparison_held() {
     let request = |expected| Request::Write(Command::Txn(swap(expected, "c")));
     let done = || two_writes().answered((40, 50), request("b"), swapped(4, true));
@@ -308,14 +289,12 @@ fn a_swap_happens_if_and_only_if_its_comparison_held() {
     two_writes().answered((40, 50), request("b"), swapped(3, false)).breaks();
 }
 
-#[test]
 fn partial_transaction_is_rejected() {
     let request = Request::Write(Command::Txn(swap("b", "c")));
     let done = two_writes().answered((40, 50), request, swapped(4, true));
     done.get((60, 70), 4, C).get((60, 70), 4, ("other", None)).breaks();
 }
 
-#[test]
 fn an_unanswered_swap_happens_where_its_comparison_holds() {
     let example =
         || two_writes().tell(5, Request::Write(Command::Txn(swap("a", "c"))), Outcome::Unknown);
@@ -324,7 +303,6 @@ fn an_unanswered_swap_happens_where_its_comparison_holds() {
     example().get((31, 40), 3, B).get((50, 60), 4, C).breaks();
 }
 
-#[test]
 fn only_compacted_revisions_may_be_refused() {
     let past = |revision| RangeRequest { key: bytes("k"), revision, ..RangeRequest::default() };
     let read = |revision| Request::Range(past(revision), Freshness::Linearizable);
@@ -349,13 +327,11 @@ fn only_compacted_revisions_may_be_refused() {
     compacted().answered((60, 70), read(3), refused(Error::FutureRevision)).breaks_the_order();
 }
 
-#[test]
 fn exhausted_search_does_not_pass() {
     let verdict = register::check_within(&two_writes().get((31, 40), 3, B).0, 1);
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }
 
-#[test]
 fn violation_names_key_and_nearby_responses() {
     let example = two_writes().get((31, 40), 2, A).put((50, 60), "k", "later", 4);
     let Verdict::Violation(what) = register::check(&example.0) else {
@@ -367,7 +343,6 @@ fn violation_names_key_and_nearby_responses() {
 
 /// Twenty of forty unanswered writes made revisions 4 to 23, which are all read later. If those
 /// reads were checked only at their own time, there would be too many orders to try.
-#[test]
 fn historical_reads_disambiguate_unanswered_writes() {
     let mut example = two_writes();
     for number in 0..40 {
@@ -384,3 +359,31 @@ fn historical_reads_disambiguate_unanswered_writes() {
     }
     example.holds();
 }
+
+trials![
+    linearizable_history_is_accepted,
+    stale_read_is_rejected,
+    non_monotonic_reads_are_rejected,
+    lost_write_is_rejected,
+    duplicated_write_is_rejected,
+    read_of_future_write_is_rejected,
+    read_of_unwritten_value_is_rejected,
+    writes_out_of_real_time_order_are_rejected,
+    two_writes_of_one_revision_are_rejected,
+    revision_without_write_is_rejected,
+    unanswered_write_takes_effect_at_most_once,
+    unanswered_write_has_no_effect_before_its_call,
+    definitely_refused_write_has_no_effect,
+    later_responses_disambiguate_unanswered_writes,
+    log_decides_outcome_of_unanswered_writes,
+    serializable_reads_may_be_stale_but_not_wrong,
+    only_serializable_reads_may_predate_the_history,
+    deletions_take_effect_exactly_once,
+    a_swap_happens_if_and_only_if_its_comparison_held,
+    partial_transaction_is_rejected,
+    an_unanswered_swap_happens_where_its_comparison_holds,
+    only_compacted_revisions_may_be_refused,
+    exhausted_search_does_not_pass,
+    violation_names_key_and_nearby_responses,
+    historical_reads_disambiguate_unanswered_writes,
+];

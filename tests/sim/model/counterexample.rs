@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use raft_node::raft::{Body, Entry, EntryId, HardState, Message, NodeId, Payload};
 use raft_node::testpoints::{self, Mutant};
 
-use crate::bounds::Rules;
-use crate::intern::Interner;
-use crate::search::Counterexample;
-use crate::server::Server;
-use crate::setup;
-use crate::system_state::{Action, SystemState};
+use crate::model::bounds::Rules;
+use crate::model::intern::Interner;
+use crate::model::search::Counterexample;
+use crate::model::server::Server;
+use crate::model::setup;
+use crate::model::system_state::{Action, SystemState};
 
 /// Describes each step, the state before the last one, and the violated invariant.
 pub fn tell(rules: &Rules, example: &Counterexample) -> String {

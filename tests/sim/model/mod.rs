@@ -1,0 +1,24 @@
+//! Model checking of the production `RaftNode`, in all states of small clusters.
+//!
+//! A plain `cargo test` runs each search with a limit, and each mutant of the core until it is
+//! found. `cargo test --test sim -- model check|mutants|list` are the long forms.
+
+mod bounds;
+pub mod command;
+mod counterexample;
+mod fingerprint;
+mod ghost;
+mod intern;
+mod lost_disks;
+mod mutants;
+mod reachability;
+mod search;
+mod server;
+mod setup;
+mod specs;
+mod steps;
+#[allow(dead_code, reason = "the search uses only mutexes")]
+#[path = "../../../src/sync.rs"]
+mod sync;
+mod system_state;
+pub mod trials;
