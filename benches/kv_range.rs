@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_node::kv::{
     Command, LogPosition, Machine, PutRequest, RangeRequest, RangeScan, SnapshotCursor,
-    SnapshotImport, SortOrder, SortTarget, Store,
+    SnapshotLoader, SortOrder, SortTarget, Store,
 };
 
 const KEYS: u64 = 1_000_000;
@@ -105,11 +105,11 @@ fn snapshot(store: &Store) {
     }
     println!("{:32} {:10.1} ms", "snapshot, made", begin.elapsed().as_secs_f64() * 1e3);
     let begin = Instant::now();
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     for chunk in &chunks {
-        import.chunk(chunk).expect("just made");
+        loader.chunk(chunk).expect("just made");
     }
-    import.finish().expect("just made");
+    loader.finish().expect("just made");
     println!(
         "{:32} {:10.1} ms",
         "snapshot, restored and dropped",

@@ -99,8 +99,8 @@ instruments! {
         ChangesLost = "a snapshot came without changes that its oldest revision overwrote",
 
         // The disk.
-        TornTailCut = "recovery truncated a torn tail of unacknowledged writes",
-        UnbegunSegment = "recovery found a segment that was named but never started",
+        TornTailCut = "a start truncated a torn tail of unacknowledged writes",
+        UnbegunSegment = "a start found a segment that was named but never started",
         LogRestarted = "replay discarded entries that a later snapshot superseded",
         SegmentRolled = "a full segment was sealed and the next one begun",
         UrgentSegment = "a segment was created on demand because no spare was ready",
@@ -232,7 +232,7 @@ instruments! {
         DamageTakenForTear = "a corrupted group is truncated like a torn write",
         ChainUnchecked = "a group's link to the previous group is not checked",
         TailNotBlanked = "stale bytes after a torn group stay where new groups will be written",
-        FoundNotRewritten = "recovery syncs data found in the page cache without rewriting it",
+        FoundNotRewritten = "a start syncs data found in the page cache without rewriting it",
         SpareNotZeroed = "a released segment is used again with its old bytes",
         StaleSnapshotAdopted = "a snapshot finished late takes the place of a newer one",
 

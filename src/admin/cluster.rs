@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Serialize;
 
-use crate::node::load::CountedSample;
+use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
 use crate::server::{ClusterView, MemberView, Overview};

@@ -36,7 +36,7 @@ impl Advice {
     pub(super) fn on_start(&self, error: &StartError) -> String {
         match error {
             StartError::Storage(error) => self.on_storage(error),
-            StartError::Recovery(error) => self.on_recovery(error),
+            StartError::Recovery(error) => self.on_replay(error),
             StartError::Listen { .. }
             | StartError::Fenced(_)
             | StartError::JoinRefused { .. }
@@ -48,8 +48,8 @@ impl Advice {
         }
     }
 
-    /// The cause and the remedy for a failed recovery from disk.
-    pub(super) fn on_recovery(&self, error: &replay::Error) -> String {
+    /// The cause and the remedy for a failed replay.
+    pub(super) fn on_replay(&self, error: &replay::Error) -> String {
         match error {
             replay::Error::Storage(error) => self.on_storage(error),
             replay::Error::Snapshot { source, .. } if source.is_of_later_release() => {

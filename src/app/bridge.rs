@@ -320,7 +320,7 @@ mod tests {
 
     use super::*;
     use crate::kv::{Machine, SnapshotCursor};
-    use crate::node::replay::recover;
+    use crate::node::replay::replay;
     use crate::node::workers::snapshot_stream;
     use crate::raft::{Configuration, EntryId, Term};
     use crate::storage::testing::SimDisk;
@@ -331,8 +331,7 @@ mod tests {
         let (disk, node_id) = (SimDisk::new(1), NodeId::new(1).expect("not zero"));
         let identity = Identity { cluster_id: 7, node_id };
         let config = Configuration::of_voters([node_id]);
-        let found =
-            recover(&disk, Options::default(), identity, &config, 0).expect("an empty disk");
+        let found = replay(&disk, Options::default(), identity, &config, 0).expect("an empty disk");
         let meta = SnapshotMeta { last: EntryId { index: Index(5), term: Term(1) }, config };
         (disk, found.snapshots, meta)
     }

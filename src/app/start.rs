@@ -28,7 +28,7 @@ use super::settings::{
 };
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
-use crate::start::open::{Opened, recover};
+use crate::start::open::{Opened, open};
 use crate::start::{self, Bootstrap};
 use crate::tasks::survey::SurveyParts;
 
@@ -75,16 +75,16 @@ impl Node {
     ) -> Result<Self, StartError> {
         let Listeners { clients, peers } = Listeners::bind(config)?;
         let disk = open_disk(&config.data_dir)?;
-        let Opened { recovered, directories } = recover(config, bootstrap, &disk, security, host)?;
+        let Opened { replayed, directories } = open(config, bootstrap, &disk, security, host)?;
         let (ref bootstrap, left) = bootstrap.in_force(&disk)?;
-        let (membership, own) = (recovered.restored.membership().clone(), directories.own());
+        let (membership, own) = (replayed.restored.membership().clone(), directories.own());
         unused::warn_of(config, &membership);
 
         let (metrics, disk_space) = (Arc::new(new_metrics(config)), DiskSpace::default());
         let (watchdog, (replies, callers)) = (Watchdog::new(), mpsc::unbounded_channel());
-        let (revisions, revisions_seen) = watch::channel(recovered.machine.store().revision());
-        let leases: Vec<_> = recovered.machine.store().leases().collect();
-        let machine = Arc::new(RwLock::new(recovered.machine));
+        let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
+        let leases: Vec<_> = replayed.machine.store().leases().collect();
+        let machine = Arc::new(RwLock::new(replayed.machine));
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
@@ -105,15 +105,15 @@ impl Node {
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
         name_members(&handle.member_registry(), config, &membership);
 
-        let settings = replica_config(config, bootstrap, own, recovered.restarts);
+        let settings = replica_config(config, bootstrap, own, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
-        let (latest, log_bytes) = (recovered.latest_snapshot, recovered.log_bytes);
-        let replica = Replica::new(settings, recovered.restored, latest, log_bytes);
+        let (latest, log_bytes) = (replayed.latest_snapshot, replayed.log_bytes);
+        let replica = Replica::new(settings, replayed.restored, latest, log_bytes);
         let (workers, persister, applier) = Workers::start(WorkersParts {
-            wal: recovered.wal,
-            snapshots: recovered.snapshots.clone(),
-            applied: recovered.applied,
-            config: recovered.config.clone(),
+            wal: replayed.wal,
+            snapshots: replayed.snapshots.clone(),
+            applied: replayed.applied,
+            config: replayed.config.clone(),
             machine,
             completions,
             metrics: Arc::clone(&metrics),
@@ -140,7 +140,7 @@ impl Node {
             large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
-        let (snapshots, peer_calls, host) = (recovered.snapshots, Arc::default(), host.clone());
+        let (snapshots, peer_calls, host) = (replayed.snapshots, Arc::default(), host.clone());
         let links = ClientLinks {
             peer_calls: Arc::clone(&peer_calls),
             replies: callers,

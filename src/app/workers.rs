@@ -114,7 +114,7 @@ impl Workers {
             start_thread("snapshot", move || snapshotter.run(&snapshotter_jobs))?,
             start_thread("apply", move || {
                 if let Err(error) = applier::run(&applier, &applier_channels) {
-                    let why = applier_advice.on_recovery(&error);
+                    let why = applier_advice.on_replay(&error);
                     applier_host.fail(StartError::from(error).exit_code(), why);
                 }
             })?,

@@ -15,9 +15,9 @@
 mod check;
 pub(crate) mod data_dir;
 mod export;
-mod import;
 mod page;
 mod reader;
+mod restore;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -26,8 +26,12 @@ mod tree;
 pub use check::Content;
 pub(crate) use check::revision;
 pub use export::Export;
-pub(crate) use import::CHUNK_BYTES;
-pub use import::Import;
 pub use reader::{Error, Source};
 pub(crate) use reader::{OnDisk, has_hash};
+pub use restore::Backup;
+pub(crate) use restore::CHUNK_BYTES;
 pub use schema::STORAGE_VERSION;
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use restore::Backup as Import;

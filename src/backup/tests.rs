@@ -5,10 +5,10 @@ use sha2::{Digest, Sha256};
 
 use super::page::PAGE_BYTES;
 use super::reader::Reader;
-use super::{Content, Error, Export, Import, schema};
+use super::{Backup, Content, Error, Export, schema};
 use crate::kv::{
     AuthRequest, Command, DeleteRangeRequest, KeyValue, LeaseGrantRequest, LeaseId, LogPosition,
-    Machine, Permission, PermissionKind, PutRequest, RangeRequest, SnapshotError, SnapshotImport,
+    Machine, Permission, PermissionKind, PutRequest, RangeRequest, SnapshotError, SnapshotLoader,
     Store,
 };
 use crate::proto::authpb;
@@ -63,9 +63,9 @@ fn saved(mut file: Vec<u8>) -> Vec<u8> {
 }
 
 fn imported(file: &[u8]) -> Result<Store, Error> {
-    let import = Import::read(file)?;
-    let mut store = SnapshotImport::new();
-    let written = import.write(|chunk| store.chunk(&chunk));
+    let backup = Backup::read(file)?;
+    let mut store = SnapshotLoader::new();
+    let written = backup.write(|chunk| store.chunk(&chunk));
     written.map_err(|_| Error::Content("no store"))?;
     store.finish().map_err(|_: SnapshotError| Error::Content("no store"))
 }
@@ -241,8 +241,8 @@ fn permissions_on_one_range_are_merged() {
 
 #[test]
 fn bump_raises_and_compacts_the_revision_and_keeps_the_keys() {
-    let read = || Import::read(OF_ETCD).expect("a sound file");
-    let mut store = SnapshotImport::new();
+    let read = || Backup::read(OF_ETCD).expect("a sound file");
+    let mut store = SnapshotLoader::new();
     read().bump(1000).expect("room").write(|chunk| store.chunk(&chunk)).expect("a store");
     let store = store.finish().expect("a store");
     assert_eq!((store.revision(), store.compacted_revision()), (1008, 1008));
@@ -255,7 +255,7 @@ fn database_without_a_hash_is_read_and_its_structure_checked() {
     let database = &OF_ETCD[..OF_ETCD.len() - 32];
     let keys = |file| imported(file).map(|store| all(&store)).expect("a store");
     assert_eq!(keys(database), keys(OF_ETCD));
-    let hash = |file| Import::read(file).expect("a sound file").hash();
+    let hash = |file| Backup::read(file).expect("a sound file").hash();
     assert_eq!(hash(database), hash(OF_ETCD));
 
     let database = exported(&filled(300), 100);

@@ -86,7 +86,7 @@ impl Machine {
     }
 
     /// A machine that continues from a snapshot of the state after log index `applied` (see
-    /// [`SnapshotImport`](super::SnapshotImport)).
+    /// [`SnapshotLoader`](super::SnapshotLoader)).
     pub fn restore(store: Store, applied: u64) -> Self {
         let (auth, figures) = (AuthSwitch::default(), StoreFigures::default());
         auth.follow(&store.auth);

@@ -95,7 +95,7 @@ pub use read::range::RangeScan;
 pub use read::txn_scan::TxnScan;
 pub use snapshot::error::SnapshotError;
 pub use snapshot::live::{LiveKeys, LiveSnapshot};
-pub use snapshot::{SnapshotCursor, SnapshotImport};
+pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use store::Store;
 pub use store::counts::OperationCounts;
 pub use types::{
@@ -108,3 +108,7 @@ pub use types::{
     ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use snapshot::SnapshotLoader as SnapshotImport;

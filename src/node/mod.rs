@@ -13,7 +13,7 @@
 //! The threads report by events, and the driver does not wait for them, with two exceptions that it
 //! documents. Messages leave through [`driver::PeerSender`]: the transport is not known here.
 
-pub(crate) mod client;
+pub mod client;
 pub mod clock;
 pub mod driver;
 pub mod error;
@@ -24,7 +24,7 @@ pub mod replay;
 pub mod replica;
 pub mod status;
 pub mod survey;
-pub(crate) mod workers;
+pub mod workers;
 
 #[cfg(test)]
 mod tests;

@@ -126,7 +126,7 @@ mod quorum;
 mod rng;
 
 #[cfg(any(test, feature = "sim"))]
-mod testing;
+pub mod testing;
 
 pub use config::{Config, Restored};
 pub use election::transfer::TransferError;

@@ -230,7 +230,7 @@ impl Entry {
     }
 }
 
-/// The persistent state of a member (§5.1). `commit` shortens recovery: it may lag, and is never
+/// The persistent state of a member (§5.1). `commit` shortens a restart: it may lag, and is never
 /// ahead of the commit index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {

@@ -21,7 +21,7 @@ use crate::app::error::{NewClusterError, StartError, list};
 use crate::app::security::Security;
 use crate::config::{Config, ForceNewCluster, LastMember, Peer};
 use crate::net::address::HostPort;
-use crate::node::replay::Recovered;
+use crate::node::replay::Replayed;
 use crate::platform::threads::{end_runtime, runtime};
 use crate::raft::{Configuration, DirectoryId, NodeId};
 use crate::storage::{self, NewCluster, PeerDirectories, RealDisk};
@@ -55,24 +55,24 @@ pub(crate) fn begin(
     config: &Config,
     first_cluster_id: u64,
     disk: &RealDisk,
-    recovered: &mut Recovered<RealDisk>,
+    replayed: &mut Replayed<RealDisk>,
     security: &Security,
 ) -> Result<bool, StartError> {
     let recorded = storage::new_cluster(disk)?;
     if let Some(new) = &recorded
-        && recovered.wal.last().index < new.first.index
+        && replayed.wal.last().index < new.first.index
     {
-        continue_alone(config, disk, recovered, new)?;
+        continue_alone(config, disk, replayed, new)?;
         return Ok(true);
     }
     let Some(asked) = config.force_new_cluster else { return Ok(false) };
     let cluster_id = recorded.as_ref().map_or(first_cluster_id, |new| new.cluster_id);
     let this = LastMember { node_id: config.node_id, cluster_id };
-    let (last, refusals) = (recovered.wal.last(), storage::FORCE_REFUSALS.read(disk)?);
+    let (last, refusals) = (replayed.wal.last(), storage::FORCE_REFUSALS.read(disk)?);
     let state = [last.term.0, last.index.0, refusals].map(u64::to_le_bytes);
     let state = crc32c::crc32c(state.as_flattened());
     let Some(named) = asked.member() else {
-        let revision = recovered.machine.store().revision();
+        let revision = replayed.machine.store().revision();
         return Err(NewClusterError::Unconfirmed { last, revision, confirmed: this, state }.into());
     };
     let holds = match asked {
@@ -90,7 +90,7 @@ pub(crate) fn begin(
         warn!(%named, %this, "RAFT_FORCE_NEW_CLUSTER has no effect: {why}");
         return Ok(false);
     }
-    let membership = recovered.restored.membership();
+    let membership = replayed.restored.membership();
     if membership.members().is_empty() {
         // The cluster has taken it back and not sent the data yet, so the majority is not lost.
         return Err(NewClusterError::NoData { directory: config.data_dir.clone() }.into());
@@ -101,9 +101,9 @@ pub(crate) fn begin(
         return Err(refusal);
     }
     let id = rand::random::<u64>().max(1);
-    let new = NewCluster::after(recorded.as_ref(), cluster_id, id, recovered.next_alone());
+    let new = NewCluster::after(recorded.as_ref(), cluster_id, id, replayed.next_alone());
     storage::record_new_cluster(disk, &new)?;
-    continue_alone(config, disk, recovered, &new)?;
+    continue_alone(config, disk, replayed, &new)?;
     if refusals > 0 {
         storage::FORCE_REFUSALS.write(disk, 0)?;
     }
@@ -113,15 +113,15 @@ pub(crate) fn begin(
 fn continue_alone(
     config: &Config,
     disk: &RealDisk,
-    recovered: &mut Recovered<RealDisk>,
+    replayed: &mut Replayed<RealDisk>,
     new: &NewCluster,
 ) -> Result<(), StartError> {
     let own = NodeId::from(config.node_id);
-    let (last, commit) = (recovered.wal.last(), recovered.wal.hard_state().commit);
-    let left = recovered.restored.membership().members().into_iter();
+    let (last, commit) = (replayed.wal.last(), replayed.wal.hard_state().commit);
+    let left = replayed.restored.membership().members().into_iter();
     let left: Vec<NodeId> = left.filter(|id| *id != own).collect();
     let directory = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?.own();
-    recovered.continue_alone(own, directory)?;
+    replayed.continue_alone(own, directory)?;
     warn!(
         cluster = format!("{:016x}", new.cluster_id),
         left_members = list(&left),

@@ -9,7 +9,7 @@ use crate::app::error::StartError;
 use crate::app::host::Host;
 use crate::app::security::Security;
 use crate::config::Config;
-use crate::node::replay::{self, Recovered};
+use crate::node::replay::{self, Replayed};
 use crate::raft::{DirectoryId, NodeId};
 use crate::storage::{Identity, PeerDirectories, RealDisk};
 
@@ -17,13 +17,13 @@ use super::{Bootstrap, force};
 
 /// The content of the data directory.
 pub(crate) struct Opened {
-    pub(crate) recovered: Recovered<RealDisk>,
+    pub(crate) replayed: Replayed<RealDisk>,
     pub(crate) directories: PeerDirectories<RealDisk>,
 }
 
 /// Reads the data directory, and reads it again if a restore or a new cluster has replaced its
 /// content.
-pub(crate) fn recover(
+pub(crate) fn open(
     config: &Config,
     bootstrap: &Bootstrap,
     disk: &RealDisk,
@@ -35,26 +35,26 @@ pub(crate) fn recover(
     let identity = Identity { cluster_id: bootstrap.cluster_id, node_id };
     let options = host.log_sizes(disk.total_bytes()?);
     let cache_bytes = config.log_cache_bytes;
-    let read = || replay::recover(disk, options, identity, &bootstrap.first, cache_bytes);
-    let mut recovered = read()?;
+    let read = || replay::replay(disk, options, identity, &bootstrap.first, cache_bytes);
+    let mut replayed = read()?;
     if let Some(restore) = bootstrap.restore
-        && restore.begin(config, &mut recovered)?
+        && restore.begin(config, &mut replayed)?
     {
-        drop(recovered);
-        recovered = read()?;
+        drop(replayed);
+        replayed = read()?;
     }
-    if force::begin(config, bootstrap.cluster_id, disk, &mut recovered, security)? {
-        drop(recovered);
-        recovered = read()?;
+    if force::begin(config, bootstrap.cluster_id, disk, &mut replayed, security)? {
+        drop(replayed);
+        replayed = read()?;
     }
     info!(
         data_dir = %config.data_dir.display(),
-        term = recovered.restored.hard_state.term.0,
-        applied = recovered.applied.index.0,
+        term = replayed.restored.hard_state.term.0,
+        applied = replayed.applied.index.0,
         took_ms = began.elapsed().as_millis() as u64,
         "data directory read"
     );
     let directories = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?;
-    recovered.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
-    Ok(Opened { recovered, directories })
+    replayed.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
+    Ok(Opened { replayed, directories })
 }

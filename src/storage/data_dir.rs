@@ -20,8 +20,8 @@ use super::meta::{fence, identity_file, new_cluster, numbers, restart_count, res
 use super::snapshot::{self, SnapshotInfo, SnapshotReader, SnapshotStore};
 use super::wal::frame::Place;
 use super::wal::options::Options;
+use super::wal::reader::{Record, WalReader};
 use super::wal::record::LogRecord;
-use super::wal::recovery::{Record, Recovery};
 use super::wal::segment::{self, GroupReader, Next};
 use super::wal::spare::SpareJob;
 use super::wal::state::LogState;
@@ -40,7 +40,7 @@ pub struct DataDir<D: Disk> {
 
 /// A data directory that was locked and checked; the log is not replayed yet.
 pub struct OpenedDataDir<D: Disk> {
-    recovery: Recovery<D>,
+    reader: WalReader<D>,
     snapshots: SnapshotStore<D>,
     formed: bool,
     restarts: u64,
@@ -70,12 +70,12 @@ pub fn open<D: Disk>(
     } else {
         form(disk, options, identity, first)?;
     }
-    let recovery = Recovery::open(disk, options, identity, Arc::clone(&lock))?
+    let reader = WalReader::open(disk, options, identity, Arc::clone(&lock))?
         .ok_or_else(|| Error::corrupt(directory(), 0, "the log is missing"))?;
-    let snapshots = SnapshotStore::open(disk, identity, recovery.base(), lock)?;
+    let snapshots = SnapshotStore::open(disk, identity, reader.base(), lock)?;
     // The reserve makes a start possible on a full disk, so that data can be deleted.
     let restarts = with_reserve(disk, || restart_count::count(disk))?;
-    Ok(OpenedDataDir { recovery, snapshots, formed: found.is_none(), restarts })
+    Ok(OpenedDataDir { reader, snapshots, formed: found.is_none(), restarts })
 }
 
 /// Runs `write`, which needs a few bytes. On a full disk they come from the reserve.
@@ -102,17 +102,17 @@ impl<D: Disk> OpenedDataDir<D> {
 
     /// Term, vote and commit as of the end of the log.
     pub fn hard_state(&self) -> HardState {
-        self.recovery.hard_state()
+        self.reader.hard_state()
     }
 
     /// The start of the log: a snapshot, or index 0 and the first configuration.
     pub fn base(&self) -> &SnapshotMeta {
-        self.recovery.base()
+        self.reader.base()
     }
 
     /// The last entry of the log.
     pub fn last(&self) -> EntryId {
-        self.recovery.last()
+        self.reader.last()
     }
 
     /// The snapshot at the base; `None` if the log begins at index 0.
@@ -131,7 +131,7 @@ impl<D: Disk> OpenedDataDir<D> {
         self,
         visit: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<DataDir<D>, E> {
-        let wal = self.recovery.replay(visit)?;
+        let wal = self.reader.replay(visit)?;
         self.snapshots.remove_leftovers()?;
         Ok(DataDir { wal, snapshots: self.snapshots })
     }

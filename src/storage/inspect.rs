@@ -1,13 +1,13 @@
 //! Reads a data directory without a lock and without changes, and reports its content and all
 //! damage.
 //!
-//! Unlike [`Recovery`], it continues after damage: it reads each file separately, and then checks
+//! Unlike [`WalReader`], it continues after damage: it reads each file separately, and then checks
 //! whether the files form one log. The rules, and the code that reads a single file, are the same.
 //!
 //! The directory may be in use. A file that is written, renamed or removed at that moment can look
 //! damaged, so the caller reads again, and reports only damage that it finds twice.
 //!
-//! [`Recovery`]: super::Recovery
+//! [`WalReader`]: super::WalReader
 
 use crate::raft::types::{Configuration, EntryId, HardState, Index, Payload, SnapshotMeta};
 

@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`disk`] is the interface to the file system, which tests simulate; `frame` and
 //! `record` are the format of the log; `segment`, `spare` and `state` its parts; [`Wal`] writes it
-//! and [`Recovery`] reads it; [`SnapshotStore`] keeps the snapshots; all other durable state is in
+//! and [`WalReader`] reads it; [`SnapshotStore`] keeps the snapshots; all other durable state is in
 //! small text files (`small_file`); [`open()`] opens all of them. The formats and their guarantees
 //! are in `docs/wal.md` and `docs/snapshot.md`.
 //!
@@ -48,5 +48,9 @@ pub use meta::restored::{read as restored_from, write as restore_from};
 pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotReader, SnapshotStore, SnapshotWriter};
 pub use wal::Wal;
 pub use wal::options::Options;
-pub use wal::recovery::{Record, Recovery};
+pub use wal::reader::{Record, WalReader};
 pub use wal::spare::{SpareJob, SpareSegment};
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use wal::reader::WalReader as Recovery;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_node::dial::Dialer;
 use raft_node::kv;
+use raft_node::net::dial::Dialer;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
 use raft_node::proto::etcdserverpb::kv_client::KvClient;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_node::dial::Dialer;
+use raft_node::net::dial::Dialer;
 use raft_node::proto::etcdserverpb as pb;
 use tempfile::TempDir;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_node::dial::Dialer;
-use raft_node::tls::{Dialling, client_config};
+use raft_node::net::dial::Dialer;
+use raft_node::net::tls::{Dialling, client_config};
 use tempfile::TempDir;
 
 use super::certificates::{Authority, Pair, write};

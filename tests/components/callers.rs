@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use raft_node::peer_claim::{Claim, ClaimCheck};
+use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{DirectoryId, NodeId};
 use raft_node::storage::PeerDirectories;
 use raft_node::storage::testing::SimDisk;

@@ -1,8 +1,8 @@
 //! The log and the snapshots of one member on a faulty disk, through many crashes. What was durable
-//! must be recovered; what cannot be distinguished from damage must be refused.
+//! must be replayed; what cannot be distinguished from damage must be refused.
 
 use bytes::Bytes;
-use raft_node::storage::testing::{Fault, Life, command, recover};
+use raft_node::storage::testing::{Fault, Life, command, reopen};
 use raft_node::storage::{Error, SnapshotInfo};
 
 const LIVES: usize = 6;
@@ -110,7 +110,7 @@ impl Member {
         let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
         let bit = life.rng.below(8 * written as u64) as usize;
         copy.flip_bit(name, bit);
-        let Ok((_, found)) = recover(&copy, life.options) else { return Ok(()) };
+        let Ok((_, found)) = reopen(&copy, life.options) else { return Ok(()) };
         let accepted = life.accept(&found);
         accepted.map_err(|what| format!("bit {bit} of {name} is off: {what}"))?;
         Ok(())
@@ -128,7 +128,7 @@ fn mixed_up(seed: u64) -> Result<(), String> {
     life.disk.kill();
     let disks = [life.disk.fork(), life.disk.fork()];
     for (disk, byte) in disks.iter().zip([1, 2]) {
-        let (mut dir, state) = recover(disk, life.options).map_err(failed)?;
+        let (mut dir, state) = reopen(disk, life.options).map_err(failed)?;
         let next = state.last().index.0 + 1;
         for index in [next, next + 1] {
             let data = Bytes::from(vec![byte; 100]);
@@ -145,7 +145,7 @@ fn mixed_up(seed: u64) -> Result<(), String> {
     let is_group = |at: &usize| &mine[at + 4..at + 8] == b"RWAL";
     let last = (0..mine.len()).step_by(64).rfind(is_group).expect("groups");
     disks[0].rot(&name, |content| content[last..].copy_from_slice(&other[last..]));
-    match recover(&disks[0], life.options) {
+    match reopen(&disks[0], life.options) {
         Err(_) => Ok(()),
         Ok(_) => Err("a write of another past was believed".to_owned()),
     }

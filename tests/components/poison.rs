@@ -5,8 +5,10 @@ use std::sync::RwLock;
 
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{Command, LogPosition, Machine, PutRequest, SnapshotCursor};
-use raft_node::node::received::Receiving;
-use raft_node::node::{intake, replay, snapshot_stream};
+use raft_node::node::replay;
+use raft_node::node::replica::intake;
+use raft_node::node::workers::received::Receiving;
+use raft_node::node::workers::snapshot_stream;
 use raft_node::raft::{
     Body, Configuration, EntryId, Index, Message, NodeId, Proposal, RequestId, SnapshotMeta, Term,
 };
@@ -79,11 +81,11 @@ fn check_snapshot(seed: u64, rng: &mut Rng) -> Result<(), String> {
     let identity = Identity { cluster_id: 1, node_id: id(1) };
     let first = Configuration::of_voters([id(1), id(2)]);
     let disk = SimDisk::new(seed);
-    let recovered = replay::recover(&disk, Options::default(), identity, &first, 0)
+    let replayed = replay::replay(&disk, Options::default(), identity, &first, 0)
         .map_err(|error| error.to_string())?;
     let last = EntryId { term: Term(1), index: Index(last) };
     let meta = SnapshotMeta { last, config: first };
-    let outcome = Receiving::begin(&recovered.snapshots, &meta)
+    let outcome = Receiving::begin(&replayed.snapshots, &meta)
         .map_err(replay::Error::from)
         .and_then(|mut file| {
             content.chunks(7).try_for_each(|piece| file.write(piece))?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_node::kv::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     LogPosition, Machine, PutRequest, RangeRequest, RangeScan, RequestOp, Response, SnapshotCursor,
-    SnapshotError, SnapshotImport, SortOrder, SortTarget, TxnRequest,
+    SnapshotError, SnapshotLoader, SortOrder, SortTarget, TxnRequest,
 };
 
 use super::Rng;
@@ -59,7 +59,7 @@ struct Pair {
     now: u64,
     values: u64,
     scan: Option<(RangeScan, RangeRequest)>,
-    export: Option<(SnapshotCursor, SnapshotImport, u64)>,
+    export: Option<(SnapshotCursor, SnapshotLoader, u64)>,
 }
 
 impl Pair {
@@ -181,41 +181,41 @@ impl Pair {
     /// Takes a snapshot of the leader or the follower in pieces. The follower then restarts from
     /// it, unless it is already further.
     fn snapshot(&mut self) -> Result<(), String> {
-        let Some((mut cursor, mut import, applied)) = self.export.take() else {
+        let Some((mut cursor, mut loader, applied)) = self.export.take() else {
             let cursor = SnapshotCursor::new(self.follower.store());
-            self.export = Some((cursor, SnapshotImport::new(), self.follower.applied()));
+            self.export = Some((cursor, SnapshotLoader::new(), self.follower.applied()));
             return Ok(());
         };
         loop {
             match cursor.next_chunk(self.follower.store(), 100) {
-                Ok(Some(chunk)) => import.chunk(&chunk).map_err(|error| error.to_string())?,
+                Ok(Some(chunk)) => loader.chunk(&chunk).map_err(|error| error.to_string())?,
                 Ok(None) => break,
                 // The follower restarted during the snapshot.
                 Err(SnapshotError::Replaced) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             }
             if self.rng.one_in(3) {
-                self.export = Some((cursor, import, applied));
+                self.export = Some((cursor, loader, applied));
                 if self.rng.one_in(4) {
                     self.replace_follower()?;
                 }
                 return Ok(());
             }
         }
-        let store = import.finish().map_err(|error| error.to_string())?;
+        let store = loader.finish().map_err(|error| error.to_string())?;
         self.begin_anew(Machine::restore(store, applied));
         Ok(())
     }
 
     fn replace_follower(&mut self) -> Result<(), String> {
         let mut cursor = SnapshotCursor::new(self.leader.store());
-        let mut import = SnapshotImport::new();
+        let mut loader = SnapshotLoader::new();
         while let Some(chunk) =
             cursor.next_chunk(self.leader.store(), 1000).map_err(|error| error.to_string())?
         {
-            import.chunk(&chunk).map_err(|error| error.to_string())?;
+            loader.chunk(&chunk).map_err(|error| error.to_string())?;
         }
-        let store = import.finish().map_err(|error| error.to_string())?;
+        let store = loader.finish().map_err(|error| error.to_string())?;
         self.begin_anew(Machine::restore(store, self.leader.applied()));
         Ok(())
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_node::kv::{
     Access, AuthRequest, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     Envelope, Error, Identity, KeySet, LogPosition, Machine, Origin, Permission, PermissionKind,
-    PutRequest, RangeRequest, RequestOp, SnapshotCursor, SnapshotImport, TxnRequest,
+    PutRequest, RangeRequest, RequestOp, SnapshotCursor, SnapshotLoader, TxnRequest,
 };
 use raft_node::node::Handle;
 use raft_node::server::{
@@ -191,11 +191,11 @@ impl Accounts {
     /// Restarts from a snapshot.
     fn restart(&mut self) -> Result<(), String> {
         let store = self.machine.store();
-        let (mut cursor, mut import) = (SnapshotCursor::new(store), SnapshotImport::new());
+        let (mut cursor, mut loader) = (SnapshotCursor::new(store), SnapshotLoader::new());
         while let Some(chunk) = cursor.next_chunk(store, 100).map_err(|error| error.to_string())? {
-            import.chunk(&chunk).map_err(|error| error.to_string())?;
+            loader.chunk(&chunk).map_err(|error| error.to_string())?;
         }
-        let store = import.finish().map_err(|error| error.to_string())?;
+        let store = loader.finish().map_err(|error| error.to_string())?;
         self.machine = Machine::restore(store, self.machine.applied());
         Ok(())
     }

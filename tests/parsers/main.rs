@@ -119,7 +119,7 @@ fn throw(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
-/// Asserts that the recovered entries are a prefix of the written ones.
+/// Asserts that the replayed entries are a prefix of the written ones.
 fn assert_prefix(found: Option<Vec<Entry>>) {
     if let Some(found) = found {
         let written = &targets::ENTRIES;
@@ -134,13 +134,13 @@ fn content_of(name: &str) -> Vec<u8> {
 #[test]
 fn damaged_segment_is_refused_or_yields_a_prefix() {
     let name = targets::last_segment();
-    throw(&[content_of(&name)], |bytes| assert_prefix(targets::recovered(&name, bytes)));
+    throw(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
 }
 
 #[test]
 fn a_damaged_snapshot_file_is_refused() {
     let name = targets::snapshot_name();
-    throw(&[content_of(&name)], |bytes| assert_prefix(targets::recovered(&name, bytes)));
+    throw(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
 }
 
 #[test]
@@ -280,11 +280,11 @@ fn arbitrary_token_causes_no_panic() {
 #[test]
 fn arbitrary_tls_files_and_first_record_cause_no_panic() {
     let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pki/files/ca.pem");
-    let config = raft_node::tls::client_config(ca.as_ref(), None).expect("a CA");
+    let config = raft_node::net::tls::client_config(ca.as_ref(), None).expect("a CA");
     let client = rustls::ClientConnection::new(config, "node".try_into().expect("a name"));
     let mut hello = Vec::new();
     client.expect("a client").write_tls(&mut hello).expect("memory");
-    assert!(raft_node::tls::bare::transcript(&hello).is_some(), "it has a server name");
+    assert!(raft_node::net::tls::bare::transcript(&hello).is_some(), "it has a server name");
     let files: [&[u8]; 6] = [
         include_bytes!("../pki/files/ca.pem"),
         include_bytes!("../pki/files/chain.crl"),

@@ -17,9 +17,10 @@ use raft_node::api::bare as api;
 use raft_node::config::Config;
 use raft_node::kv::{
     Command, CompactionRequest, Envelope, LogPosition, Machine, RangeRequest, Response,
-    SnapshotCursor, SnapshotImport, Store,
+    SnapshotCursor, SnapshotLoader, Store,
 };
-use raft_node::node::snapshot_stream;
+use raft_node::net::tls::bare as tls;
+use raft_node::node::workers::snapshot_stream;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::raft as wire;
 use raft_node::raft::types::{
@@ -30,7 +31,6 @@ use raft_node::server::{JwtOptions, Tokens};
 use raft_node::storage::disk::{Access, Disk, DiskFile};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, DataDir, Error, Identity, Options, Record};
-use raft_node::tls::bare as tls;
 use raft_node::transport::bare::{self as transport, Call, Decoder, Frame};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -48,7 +48,7 @@ pub static DIRECTORY: LazyLock<SimDisk> = LazyLock::new(make_directory);
 
 /// What that directory's log holds.
 pub static ENTRIES: LazyLock<Vec<Entry>> =
-    LazyLock::new(|| recover(&DIRECTORY.fork()).expect("it was written so").1);
+    LazyLock::new(|| reopen(&DIRECTORY.fork()).expect("it was written so").1);
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("above 0")
@@ -60,7 +60,7 @@ fn members() -> Configuration {
 
 fn make_directory() -> SimDisk {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk).expect("a new directory");
+    let (mut dir, _) = reopen(&disk).expect("a new directory");
     let mut hard_state = HardState { term: Term(2), ..HardState::default() };
     for index in 1..=12 {
         let data = Bytes::from(vec![index as u8 ^ 0x5a; 40 * index as usize]);
@@ -91,7 +91,7 @@ fn make_directory() -> SimDisk {
 }
 
 /// Opens the directory and reads all that it holds.
-fn recover(disk: &SimDisk) -> Result<(DataDir<SimDisk>, Vec<Entry>), Error> {
+fn reopen(disk: &SimDisk) -> Result<(DataDir<SimDisk>, Vec<Entry>), Error> {
     let identity = Identity { cluster_id: CLUSTER, node_id: node(1) };
     let opening = storage::open(&disk.for_process(), OPTIONS, identity, &members())?;
     if let Some(mut snapshot) = opening.read_snapshot()? {
@@ -112,8 +112,8 @@ fn recover(disk: &SimDisk) -> Result<(DataDir<SimDisk>, Vec<Entry>), Error> {
     Ok((dir, entries))
 }
 
-/// Recovers a directory in which one file was replaced, and returns its entries.
-pub fn recovered(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
+/// Replays a directory in which one file was replaced, and returns its entries.
+pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let disk = DIRECTORY.fork();
     if disk.content(name).is_some() {
         disk.remove(name).expect("it is there");
@@ -121,8 +121,8 @@ pub fn recovered(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let file = disk.open(name, Access::Create).expect("the name is free");
     file.write_at(content, 0).expect("a healthy disk");
     drop(file);
-    let (mut dir, entries) = recover(&disk).ok()?;
-    // An accepted log must take further writes, and recover again.
+    let (mut dir, entries) = reopen(&disk).ok()?;
+    // An accepted log must take further writes, and open again.
     let hard_state = dir.wal.hard_state();
     let index = dir.wal.last().index.next();
     let term = hard_state.term.max(dir.wal.last().term);
@@ -136,7 +136,7 @@ pub fn recovered(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
         dir.wal.sync().expect("a healthy disk");
         drop(dir);
         disk.kill();
-        let (_, again) = recover(&disk).expect("what was recovered once is sound");
+        let (_, again) = reopen(&disk).expect("what was replayed once is sound");
         assert_eq!(again.split_last(), Some((&entry, entries.as_slice())));
     }
     Some(entries)
@@ -150,7 +150,7 @@ pub fn last_segment() -> String {
 
 /// Uses arbitrary bytes as the last segment.
 pub fn wal(bytes: &[u8]) {
-    recovered(&last_segment(), bytes);
+    replayed(&last_segment(), bytes);
 }
 
 /// Appends a group with valid checksums and arbitrary record bytes to the last segment.
@@ -178,7 +178,7 @@ pub fn records(bytes: &[u8]) {
     group[..4].copy_from_slice(&crc.to_le_bytes());
     content[end..end + 64].copy_from_slice(&group);
     content[end + 64..end + 64 + body.len()].copy_from_slice(&body);
-    recovered(&name, &content);
+    replayed(&name, &content);
 }
 
 /// Uses arbitrary bytes as one file of the directory, which the first byte selects.
@@ -189,7 +189,7 @@ pub fn directory(bytes: &[u8]) {
     names.push("snapshot-00000000000000000099-0000000009".to_owned());
     let name = names[usize::from(*choice) % names.len()].clone();
     if name != "lock" {
-        recovered(&name, content);
+        replayed(&name, content);
     }
 }
 
@@ -201,7 +201,7 @@ pub fn snapshot_name() -> String {
 
 /// Uses arbitrary bytes as the snapshot file.
 pub fn snapshot(bytes: &[u8]) {
-    recovered(&snapshot_name(), bytes);
+    replayed(&snapshot_name(), bytes);
 }
 
 /// A sample store.
@@ -240,11 +240,11 @@ fn image_of(store: &Store) -> Vec<u8> {
 
 /// Uses arbitrary bytes as the content of a snapshot from a file or another member.
 pub fn content(bytes: &[u8]) {
-    let mut import = snapshot_stream::Import::default();
-    if bytes.chunks(7).any(|piece| import.take(piece).is_err()) {
+    let mut loader = snapshot_stream::Loader::default();
+    if bytes.chunks(7).any(|piece| loader.take(piece).is_err()) {
         return;
     }
-    let Ok(machine) = import.finish(7) else { return };
+    let Ok(machine) = loader.finish(7) else { return };
     let store = machine.store();
     let everything = RangeRequest {
         key: Bytes::from_static(b"\0"),
@@ -253,12 +253,12 @@ pub fn content(bytes: &[u8]) {
     };
     let all = store.range(&everything).expect("now can always be read");
     let written = image_of(store);
-    let mut again = snapshot_stream::Import::default();
+    let mut again = snapshot_stream::Loader::default();
     again.take(&written).expect("what was written is read");
     let again = again.finish(7).expect("what was written is whole");
     assert_eq!(again.store().hash(0), store.hash(0), "the same meaning");
     assert_eq!(again.store().range(&everything), Ok(all));
-    let _ = SnapshotImport::new().chunk(&Bytes::copy_from_slice(bytes));
+    let _ = SnapshotLoader::new().chunk(&Bytes::copy_from_slice(bytes));
     let _ = apply_to(machine, 8, Command::Compact(CompactionRequest { revision: i64::MAX }));
 }
 

@@ -1,4 +1,4 @@
-//! Checks Raft's invariants (`raft::invariants`), and those of recovery and of the store, on whole
+//! Checks Raft's invariants (`raft::testing`), and those of restarts and of the store, on whole
 //! members after each of their steps (`docs/verification.md`).
 //!
 //! The checker records for each member what it was asked to write, and how much of that its disk
@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use raft_node::kv::{LeaseState, LogPosition, Machine, StoreHash};
-use raft_node::node::replay::Recovered;
+use raft_node::node::replay::Replayed;
 use raft_node::node::{Replica, Replies};
-use raft_node::raft::invariants::{
+use raft_node::raft::testing::invariants::{
     Committed, Leaders, Watermarks, Written, assert_holds, configuration_in, is_quorum,
     revealed_is_durable,
 };
@@ -170,7 +170,7 @@ struct State {
     auth: (bool, u64),
 }
 
-/// Whether a member recovered everything that its disk had confirmed.
+/// Whether a member replayed everything that its disk had confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
     /// All that was confirmed is there.
@@ -388,11 +388,11 @@ impl Checker {
         assert_holds(revealed_is_durable(hard_state, log.last(), message));
     }
 
-    /// Checks the state that a member recovered. Confirmed data may be missing only after an
+    /// Checks the state that a member replayed. Confirmed data may be missing only after an
     /// injected disk fault, which the caller checks.
-    pub fn recovered(&mut self, at: usize, recovered: &Recovered<SimDisk>) -> Memory {
+    pub fn replayed(&mut self, at: usize, replayed: &Replayed<SimDisk>) -> Memory {
         let committed = self.committed();
-        let Recovered { restored, applied, machine, restarts, latest_snapshot, .. } = recovered;
+        let Replayed { restored, applied, machine, restarts, latest_snapshot, .. } = replayed;
         let book = &mut self.books[at];
         assert!(*restarts > book.restarts, "member {at}: opening {restarts} is not its first");
         book.restarts = *restarts;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use raft_node::raft::invariants::{assert_holds, configuration_follows};
+use raft_node::raft::testing::invariants::{assert_holds, configuration_follows};
 use raft_node::raft::{Configuration, EntryId, Index, NodeId};
 
 /// All configurations ever written, and the committed one.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use libtest_mimic::Failed;
 
 use raft_node::node::Event;
-use raft_node::peer_claim::ClaimCheck;
+use raft_node::raft::peer_claim::ClaimCheck;
 use raft_node::raft::{
     Body, Change, Configuration, DirectoryId, Entry, EntryId, Index, Message, NodeId, Payload,
     Proposal, Refusal, RequestId, SnapshotMeta, Term,

@@ -10,7 +10,7 @@
 //! frame fails its checksum, never reaches a core, and breaks the connection.
 
 use raft_node::node::Event;
-use raft_node::peer_claim::ClaimCheck;
+use raft_node::raft::peer_claim::ClaimCheck;
 use raft_node::raft::{Body, DirectoryId, Message};
 use raft_node::transport::route::{Dialled, Kind};
 use raft_node::transport::{AddressToken, testing};

@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use raft_node::node::applier::Job;
-use raft_node::node::{Effect, Event, persister};
+use raft_node::node::workers::applier::Job;
+use raft_node::node::workers::persister;
+use raft_node::node::{Effect, Event};
 use raft_node::raft::{Configuration, Message, NodeId, Role, Term};
 use raft_node::storage::Identity;
 use raft_node::storage::testing::SimDisk;

@@ -9,7 +9,7 @@ use crate::kv::{KeyValue, LeaseId, LiveSnapshot};
 use crate::proto::{etcdserverpb as pb, mvccpb};
 
 use super::super::reader::{Bucket, Error, Reader, Source};
-use super::super::{check, import, schema};
+use super::super::{check, restore, schema};
 use super::members::{Member, Membership};
 
 /// The revision of a store before its first change.
@@ -86,7 +86,7 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
     };
     let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
     reader.walk(keys, &mut |at, value| versions.push(at, value))?;
-    let (leases, auth) = (import::leases(&reader, &buckets)?, import::auth(&reader, &buckets)?);
+    let (leases, auth) = (restore::leases(&reader, &buckets)?, restore::auth(&reader, &buckets)?);
     let revision = versions.revision;
     let (compacted, versions) = versions.finish(|lease| leases.contains_key(&LeaseId(lease)));
     Ok(LiveSnapshot::with_history(revision, compacted, versions, &leases, &auth))

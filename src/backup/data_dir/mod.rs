@@ -23,11 +23,11 @@ use prost::Message;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use serde::{Deserialize, Serialize};
 
-use crate::kv::{Machine, SnapshotError, SnapshotImport};
+use crate::kv::{Machine, SnapshotError, SnapshotLoader};
 use crate::proto::etcdserverpb::AlarmType;
 
-use super::import::CHUNK_BYTES;
 use super::reader::{self, OnDisk, Source};
+use super::restore::CHUNK_BYTES;
 
 use messages::{Snapshot, SnapshotFile, SnapshotMeta};
 use replay::{ConvertTxn, Replay};
@@ -198,7 +198,7 @@ impl DataDir {
     pub(crate) fn load(&self, history: History, convert: ConvertTxn) -> Result<Machine, Error> {
         let mut snapshot = database::store(&self.database, history)
             .map_err(|source| Error::Database { path: self.path.clone(), source })?;
-        let mut store = SnapshotImport::new();
+        let mut store = SnapshotLoader::new();
         while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
             store.chunk(&chunk)?;
         }

@@ -29,7 +29,7 @@ mod watch;
 mod watchers;
 
 use clap::{Args, Parser, Subcommand};
-use raft_node::tls::{Dialling, client_config};
+use raft_node::net::tls::{Dialling, client_config};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use verdict::Failure;

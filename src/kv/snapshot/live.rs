@@ -1,4 +1,4 @@
-//! Builds a snapshot of a store from single keys, to import data from other sources.
+//! Builds a snapshot of a store from single keys, for data from other sources.
 //!
 //! The snapshot has no history before its revision. Every revision of a store must contain a
 //! change, but the last change at the snapshot's revision may have been a deletion, which leaves no
@@ -22,7 +22,7 @@ use super::sections::{self, Section};
 /// The existing keys, each with the position of its last change within its revision.
 pub type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 
-/// Exports such a snapshot in chunks, for [`SnapshotImport`](crate::kv::SnapshotImport).
+/// Exports such a snapshot in chunks, for [`SnapshotLoader`](crate::kv::SnapshotLoader).
 #[derive(Debug)]
 pub struct LiveSnapshot {
     head: Option<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Exports the whole store as a snapshot, and imports it again.
+//! Exports the whole store as a snapshot, and loads it again.
 //!
 //! A cursor pins a revision and exports the history up to it in chunks, while writes and
 //! compactions continue. The content depends on that state alone. It does not depend on the member,
@@ -186,7 +186,7 @@ pub(super) fn put_version(out: &mut Vec<u8>, version: &Version) {
 /// Builds a store from the chunks of a snapshot. Never panics: chunks that do not form a valid
 /// store cause an error.
 #[derive(Debug, Default)]
-pub struct SnapshotImport {
+pub struct SnapshotLoader {
     head: Option<(i64, i64)>,
     builder: Builder,
     /// The changes that are not compacted, each with the number of its record.
@@ -199,8 +199,8 @@ pub struct SnapshotImport {
     done: bool,
 }
 
-impl SnapshotImport {
-    /// An import before the first chunk.
+impl SnapshotLoader {
+    /// A loader before the first chunk.
     pub fn new() -> Self {
         Self::default()
     }

@@ -222,7 +222,7 @@ impl<V: Liveness> Leaf<V> {
     fn note(&mut self, was_live: bool, is_live: bool, revision: i64) {
         if was_live != is_live {
             self.live = self.live + usize::from(is_live) - usize::from(was_live);
-            // A snapshot is imported in the order of keys, not of revisions.
+            // A snapshot is loaded in the order of keys, not of revisions.
             self.changed = self.changed.max(revision);
         }
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::{
     ALARMS_MAX, Alarm, AlarmAction, AlarmKind, AlarmRequest, LeaseGrantRequest, LeaseId,
-    LeaseRevokeRequest, SnapshotCursor, SnapshotImport,
+    LeaseRevokeRequest, SnapshotCursor, SnapshotLoader,
 };
 
 fn request(action: AlarmAction, member: u64, kind: AlarmKind, automatic: bool) -> Command {
@@ -93,10 +93,10 @@ fn alarms_are_bounded_and_survive_in_a_snapshot() {
     raise(&mut node, 7, AlarmKind::NoSpace, false);
     let store = node.machine.store();
     let mut cursor = SnapshotCursor::new(store);
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     while let Some(chunk) = cursor.next_chunk(store, 500).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    let again = import.finish().unwrap();
+    let again = loader.finish().unwrap();
     assert!(again.alarms().eq(store.alarms()));
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::kv::{
-    Answer, AnswerLost, AnswerScan, Estimate, RangeScan, SnapshotCursor, SnapshotImport, SortOrder,
+    Answer, AnswerLost, AnswerScan, Estimate, RangeScan, SnapshotCursor, SnapshotLoader, SortOrder,
     SortTarget,
 };
 
@@ -151,11 +151,11 @@ fn snapshot_restore_aborts_an_unread_answer() {
     let mut node = thirty_keys();
     let mut scan = pending(&mut node, &busy_txn());
     let mut cursor = SnapshotCursor::new(node.machine.store());
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     while let Some(chunk) = cursor.next_chunk(node.machine.store(), 1000).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    node.machine = Machine::restore(import.finish().unwrap(), node.index);
+    node.machine = Machine::restore(loader.finish().unwrap(), node.index);
     assert_eq!(scan.step(node.machine.store(), usize::MAX), Err(AnswerLost));
 }
 

@@ -4,7 +4,7 @@
 use super::*;
 use crate::kv::{
     Access, AuthAnswer, AuthRequest, Envelope, Identity, KeySet, LeaseGrantRequest, LeaseId,
-    LeaseRevokeRequest, Origin, Permission, PermissionKind, SnapshotCursor, SnapshotImport,
+    LeaseRevokeRequest, Origin, Permission, PermissionKind, SnapshotCursor, SnapshotLoader,
 };
 
 impl Node {
@@ -320,11 +320,11 @@ fn users_and_roles_survive_in_a_snapshot() {
         ["root", "ann", "bob", "x"].map(|name| node.machine.store().auth().credential(name))
     };
     let store = node.machine.store();
-    let (mut cursor, mut import) = (SnapshotCursor::new(store), SnapshotImport::new());
+    let (mut cursor, mut loader) = (SnapshotCursor::new(store), SnapshotLoader::new());
     while let Some(chunk) = cursor.next_chunk(store, 10).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    let restored = Machine::restore(import.finish().unwrap(), node.index);
+    let restored = Machine::restore(loader.finish().unwrap(), node.index);
     let switch = node.machine.auth_switch();
     let mut again = Node { machine: restored, index: node.index };
     assert_eq!(credentials(&again), credentials(&node));

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::kv::{
     Alarm, AlarmAction, AlarmKind, AlarmRequest, DecodeError, Envelope, Identity, LeaseCheckpoint,
-    LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, Origin, SnapshotImport,
+    LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, Origin, SnapshotLoader,
     TXN_DEPTH_MAX,
 };
 
@@ -192,7 +192,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from(bytes);
-        let _ = SnapshotImport::new().chunk(&bytes);
+        let _ = SnapshotLoader::new().chunk(&bytes);
         if let Ok(command) = Command::decode(&bytes) {
             // The encoding is canonical.
             prop_assert_eq!(command.encode(), bytes);

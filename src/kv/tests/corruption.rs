@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::kv::{
-    Alarm, AlarmKind, HashCheckRequest, HashReportRequest, SnapshotCursor, SnapshotImport, Store,
+    Alarm, AlarmKind, HashCheckRequest, HashReportRequest, SnapshotCursor, SnapshotLoader, Store,
 };
 
 fn begin(node: &mut Node, members: &[u64]) -> u64 {
@@ -83,11 +83,11 @@ fn check_survives_a_snapshot_but_the_restored_member_does_not_report() {
     report(&mut node, check, 1, 7);
     let store = node.machine.store();
     let mut cursor = SnapshotCursor::new(store);
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     while let Some(chunk) = cursor.next_chunk(store, 500).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    let again = import.finish().unwrap();
+    let again = loader.finish().unwrap();
     let mut node = Node { machine: Machine::restore(again, check + 1), index: check + 1 };
     assert!(node.machine.take_hash_check().is_none());
     assert!(report(&mut node, check, 2, 8).is_empty());

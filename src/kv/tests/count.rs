@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{RangeScan, RequestOp, ResponseOp, SnapshotCursor, SnapshotImport, SortOrder};
+use crate::kv::{RangeScan, RequestOp, ResponseOp, SnapshotCursor, SnapshotLoader, SortOrder};
 
 const KEYS: u16 = 1500;
 
@@ -32,11 +32,11 @@ fn steps(node: &Node, request: RangeRequest) -> (usize, RangeResponse) {
 
 fn restored(node: &Node) -> Node {
     let store = node.machine.store();
-    let (mut cursor, mut import) = (SnapshotCursor::new(store), SnapshotImport::new());
+    let (mut cursor, mut loader) = (SnapshotCursor::new(store), SnapshotLoader::new());
     while let Some(chunk) = cursor.next_chunk(store, 1 << 16).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    Node { machine: Machine::restore(import.finish().unwrap(), node.index), index: node.index }
+    Node { machine: Machine::restore(loader.finish().unwrap(), node.index), index: node.index }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest,
-    LeaseState, SnapshotCursor, SnapshotImport, Store,
+    LeaseState, SnapshotCursor, SnapshotLoader, Store,
 };
 
 fn grant(node: &mut Node, id: i64, ttl_s: i64) -> Result<Response, Error> {
@@ -29,11 +29,11 @@ fn attached(node: &Node, id: i64) -> Vec<Bytes> {
 
 fn again(store: &Store) -> Store {
     let mut cursor = SnapshotCursor::new(store);
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     while let Some(chunk) = cursor.next_chunk(store, 30).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
-    import.finish().unwrap()
+    loader.finish().unwrap()
 }
 
 #[test]
@@ -154,14 +154,14 @@ fn snapshot_holds_leases_as_of_its_index() {
     assert_eq!(node.hash(), restored.hash());
     // Later changes are not in the snapshot.
     let mut cursor = SnapshotCursor::new(node.machine.store());
-    let mut import = SnapshotImport::new();
+    let mut loader = SnapshotLoader::new();
     revoke(&mut node, -4, None).unwrap();
     grant(&mut node, 9, 9).unwrap();
     while let Some(chunk) = cursor.next_chunk(node.machine.store(), 30).unwrap() {
-        import.chunk(&chunk).unwrap();
+        loader.chunk(&chunk).unwrap();
     }
     let ids = [i64::MIN, -4, i64::MAX].map(LeaseId);
-    assert!(import.finish().unwrap().leases().map(|lease| lease.id).eq(ids));
+    assert!(loader.finish().unwrap().leases().map(|lease| lease.id).eq(ids));
 }
 
 #[test]

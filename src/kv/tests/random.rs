@@ -9,7 +9,7 @@ use super::model::Model;
 use super::strategy;
 use crate::kv::{
     Answer, AnswerScan, Command, HashScan, Machine, RangeRequest, RangeResponse, RangeScan,
-    Response, SnapshotCursor, SnapshotImport, StoreHash, TxnRequest, TxnResponse, TxnScan,
+    Response, SnapshotCursor, SnapshotLoader, StoreHash, TxnRequest, TxnResponse, TxnScan,
 };
 
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// A snapshot in progress.
 struct Export {
     cursor: SnapshotCursor,
-    import: SnapshotImport,
+    loader: SnapshotLoader,
     /// The state that the snapshot must contain.
     model: Model,
     hash: StoreHash,
@@ -124,7 +124,7 @@ impl Stores {
             }
             Step::BeginSnapshot => self.exports.push(Export {
                 cursor: SnapshotCursor::new(self.machine.store()),
-                import: SnapshotImport::new(),
+                loader: SnapshotLoader::new(),
                 model: self.model.clone(),
                 hash: self.hoarder.store().hash(0).unwrap(),
                 since: Vec::new(),
@@ -197,7 +197,7 @@ impl Stores {
         for mut export in std::mem::take(&mut self.exports) {
             match export.cursor.next_chunk(store, budget * 40).unwrap() {
                 Some(chunk) => {
-                    export.import.chunk(&chunk).unwrap();
+                    export.loader.chunk(&chunk).unwrap();
                     self.exports.push(export);
                 }
                 None => self.restored.push(restore(export)),
@@ -232,7 +232,7 @@ impl Stores {
 }
 
 fn restore(export: Export) -> Machine {
-    let store = export.import.finish().unwrap();
+    let store = export.loader.finish().unwrap();
     assert_eq!(store.hash(0).unwrap(), export.hash);
     let mut machine = Machine::restore(store, export.index);
     compare(&machine, &export.model);

@@ -1,17 +1,17 @@
-//! Export and import of snapshots, including damaged ones.
+//! Export and loading of snapshots, including damaged ones.
 
 use super::*;
-use crate::kv::{DecodeError, SnapshotCursor, SnapshotError, SnapshotImport, Store};
+use crate::kv::{DecodeError, SnapshotCursor, SnapshotError, SnapshotLoader, Store};
 
 fn export(store: &Store, bytes_max: usize) -> Vec<Bytes> {
     let mut cursor = SnapshotCursor::new(store);
     std::iter::from_fn(|| cursor.next_chunk(store, bytes_max).unwrap()).collect()
 }
 
-fn import(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
-    let mut import = SnapshotImport::new();
-    chunks.iter().try_for_each(|chunk| import.chunk(chunk))?;
-    import.finish()
+fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
+    let mut loader = SnapshotLoader::new();
+    chunks.iter().try_for_each(|chunk| loader.chunk(chunk))?;
+    loader.finish()
 }
 
 /// A store with history, tombstones and keys of all lengths, part of which is compacted.
@@ -30,7 +30,7 @@ fn node() -> Node {
 #[test]
 fn a_restored_store_is_equal() {
     let node = node();
-    let restored = import(&export(node.machine.store(), 1000)).unwrap();
+    let restored = load(&export(node.machine.store(), 1000)).unwrap();
     let store = node.machine.store();
     assert_eq!(restored.hash(0), store.hash(0));
     assert_eq!(restored.revision(), store.revision());
@@ -49,7 +49,7 @@ fn an_empty_store_has_a_snapshot_too() {
         if let Some(revision) = compacted {
             node.compact(revision).unwrap();
         }
-        let restored = import(&export(node.machine.store(), 10)).unwrap();
+        let restored = load(&export(node.machine.store(), 10)).unwrap();
         assert_eq!(restored.revision(), 1);
         assert_eq!(restored.compacted_revision(), compacted.unwrap_or(-1));
         let mut machine = Machine::restore(restored, 7);
@@ -65,9 +65,9 @@ fn the_first_release_understands_every_snapshot() {
     let head = export(Node::new().machine.store(), 10)[0].clone();
     assert_eq!(&head[..2], b"\x01\x01", "the kind of the chunk, and the version of the format");
     let is_understood = |kind: &u8| {
-        let mut import = SnapshotImport::new();
-        import.chunk(&head).unwrap();
-        let read = import.chunk(&Bytes::copy_from_slice(&[*kind]));
+        let mut loader = SnapshotLoader::new();
+        loader.chunk(&head).unwrap();
+        let read = loader.chunk(&Bytes::copy_from_slice(&[*kind]));
         !matches!(read, Err(SnapshotError::Decode(DecodeError::Kind { .. })))
     };
     let kinds: Vec<u8> = (0..=u8::MAX).filter(is_understood).collect();
@@ -89,7 +89,7 @@ fn snapshot_ignores_concurrent_writes() {
         node.sweep();
     }
     assert_eq!(chunks, expected);
-    assert_eq!(cursor.revision(), import(&chunks).unwrap().revision());
+    assert_eq!(cursor.revision(), load(&chunks).unwrap().revision());
     drop(cursor);
     node.sweep();
     assert!(!node.machine.store().compaction_pending(), "the history is let go");
@@ -109,14 +109,14 @@ fn chunks_have_the_requested_size() {
     let largest = chunks.iter().map(Bytes::len).max().unwrap();
     assert!((400..600).contains(&largest), "{largest}");
     assert!(chunks.len() > 5, "{}", chunks.len());
-    let restored = import(&export(node.machine.store(), usize::MAX)).unwrap();
+    let restored = load(&export(node.machine.store(), usize::MAX)).unwrap();
     assert_eq!(restored.hash(0), node.machine.store().hash(0));
 }
 
 #[test]
 fn restored_machine_applies_and_compacts() {
     let node = node();
-    let store = import(&export(node.machine.store(), 1000)).unwrap();
+    let store = load(&export(node.machine.store(), 1000)).unwrap();
     let mut restored = Node { machine: Machine::restore(store, node.index), index: node.index };
     let mut node = node;
     for node in [&mut node, &mut restored] {
@@ -151,24 +151,24 @@ fn replacing_the_store_aborts_its_snapshot() {
 #[test]
 fn lost_repeated_swapped_or_truncated_chunk_is_detected() {
     let chunks = export(node().machine.store(), 300);
-    assert!(import(&chunks).is_ok());
+    assert!(load(&chunks).is_ok());
     for place in 0..chunks.len() {
         let mut lost = chunks.clone();
         lost.remove(place);
-        assert!(import(&lost).is_err(), "lost {place}");
+        assert!(load(&lost).is_err(), "lost {place}");
         let mut doubled = chunks.clone();
         doubled.insert(place, chunks[place].clone());
-        assert!(import(&doubled).is_err(), "doubled {place}");
+        assert!(load(&doubled).is_err(), "doubled {place}");
         let mut cut = chunks.clone();
         cut[place].truncate(chunks[place].len() - 1);
-        assert!(import(&cut).is_err(), "cut {place}");
+        assert!(load(&cut).is_err(), "cut {place}");
         if place > 0 {
             let mut swapped = chunks.clone();
             swapped.swap(place, place - 1);
-            assert!(import(&swapped).is_err(), "swapped {place}");
+            assert!(load(&swapped).is_err(), "swapped {place}");
         }
     }
-    assert!(import(&[]).is_err());
+    assert!(load(&[]).is_err());
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn every_flipped_bit_is_detected() {
             flipped[bit / 8] ^= 1 << (bit % 8);
             let mut damaged = chunks.clone();
             damaged[place] = flipped.into();
-            if let Ok(store) = import(&damaged) {
+            if let Ok(store) = load(&damaged) {
                 // Only the file's checksum covers the head.
                 assert_eq!(place, 0);
                 assert_ne!(store.hash(0), node.machine.store().hash(0));

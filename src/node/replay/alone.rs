@@ -7,16 +7,16 @@
 use crate::raft::{DirectoryId, Entry, EntryId, HardState, NodeId, Payload};
 use crate::storage::{self, Disk};
 
-use super::Recovered;
+use super::Replayed;
 
-impl<D: Disk> Recovered<D> {
+impl<D: Disk> Replayed<D> {
     /// The entry with which this member would continue alone: after its last index, in a new term.
     pub fn next_alone(&self) -> EntryId {
         EntryId { index: self.wal.last().index.next(), term: self.wal.hard_state().term.next() }
     }
 
     /// Makes `id` the only voter, and commits all of the log. Durable when this returns. The
-    /// directory is to be restored again afterwards. If it is the member's second `directory`, it
+    /// directory is to be replayed again afterwards. If it is the member's second `directory`, it
     /// may vote from here on, whether the leader had rebuilt it or not.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Restoring a member from its data directory: the newest snapshot, and the log after it.
+//! Reads a member from its data directory: the newest snapshot, and the log after it.
 //!
 //! The log is read as a stream. Committed entries are applied on the way, and only as much log is
 //! kept as the core keeps in memory anyway, so a start needs no more memory than normal operation.
@@ -19,14 +19,18 @@ use crate::storage::{
 use crate::testpoints::mutate;
 
 use super::workers::committed::{command_of, position_of};
-use super::workers::snapshot_stream::{self, Import};
+use super::workers::snapshot_stream::{self, Loader};
 
 mod alone;
 #[cfg(test)]
 mod tests;
 
-/// A member as restored from its data directory.
-pub struct Recovered<D: Disk> {
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Replayed as Recovered, replay as recover};
+
+/// A member as read from its data directory.
+pub struct Replayed<D: Disk> {
     /// The state.
     pub machine: Machine,
     /// The last entry that the state holds.
@@ -47,7 +51,7 @@ pub struct Recovered<D: Disk> {
     pub restarts: u64,
 }
 
-/// Why a member cannot be restored.
+/// Why a member cannot be read from its directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The disk fails, or holds damage, or belongs to another member.
@@ -63,7 +67,7 @@ pub enum Error {
     },
 }
 
-impl<D: Disk> Recovered<D> {
+impl<D: Disk> Replayed<D> {
     /// Whether it is new: no vote, no term, no entry.
     pub fn is_blank(&self) -> bool {
         let Restored { hard_state, base, entries, .. } = &self.restored;
@@ -72,7 +76,7 @@ impl<D: Disk> Recovered<D> {
 
     /// Gives a new member a snapshot to start with, in place of the first entry of its log.
     /// `produce` passes the chunks of the snapshot to the function that it gets. The directory is
-    /// to be restored again afterwards.
+    /// to be replayed again afterwards.
     ///
     /// # Errors
     ///
@@ -105,19 +109,19 @@ impl<D: Disk> Recovered<D> {
     }
 }
 
-/// Opens the data directory and restores the member in it. An empty directory becomes that of
+/// Opens the data directory and replays the member in it. An empty directory becomes that of
 /// `identity`, with `first` as its members. About `cache_bytes_max` of the log stay in memory.
 ///
 /// # Errors
 ///
 /// [`Error`]. The disk still holds everything that a later start needs.
-pub fn recover<D: Disk>(
+pub fn replay<D: Disk>(
     disk: &D,
     options: Options,
     identity: Identity,
     first: &Configuration,
     cache_bytes_max: usize,
-) -> Result<Recovered<D>, Error> {
+) -> Result<Replayed<D>, Error> {
     let opening = storage::open(disk, options, identity, first)?;
     let restarts = opening.restarts();
     let mut hard_state = opening.hard_state();
@@ -143,7 +147,7 @@ pub fn recover<D: Disk>(
         Ok::<_, Error>(())
     })?;
     replay.commit(hard_state.commit);
-    Ok(Recovered {
+    Ok(Replayed {
         log_bytes: wal.bytes_since_snapshot(),
         machine: replay.machine,
         applied: replay.applied,
@@ -170,14 +174,14 @@ pub fn load<D: Disk>(
 ) -> Result<Option<Machine>, Error> {
     let id = reader.info().meta.last;
     let unusable = |source| Error::Snapshot { id, source };
-    let mut import = Import::default();
+    let mut loader = Loader::default();
     while let Some(piece) = reader.next_chunk()? {
-        import.take(&piece).map_err(unusable)?;
+        loader.take(&piece).map_err(unusable)?;
         if !goes_on() {
             return Ok(None);
         }
     }
-    import.finish(id.index.0).map(Some).map_err(unusable)
+    loader.finish(id.index.0).map(Some).map_err(unusable)
 }
 
 /// The state of reading the log.

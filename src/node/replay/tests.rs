@@ -1,4 +1,4 @@
-//! Recovery of unusual logs.
+//! Replay of unusual logs.
 
 use std::sync::RwLock;
 
@@ -18,10 +18,10 @@ fn node_id() -> NodeId {
 }
 
 /// Restores that member.
-fn open(disk: &SimDisk) -> Recovered<SimDisk> {
+fn open(disk: &SimDisk) -> Replayed<SimDisk> {
     let identity = Identity { cluster_id: 7, node_id: node_id() };
     let first = Configuration::of_voters([node_id()]);
-    recover(&disk.for_process(), Options::default(), identity, &first, 0)
+    replay(&disk.for_process(), Options::default(), identity, &first, 0)
         .unwrap_or_else(|error| panic!("the directory opens: {error}"))
 }
 
@@ -123,7 +123,7 @@ fn forced_single_member_keeps_its_whole_log() {
     let identity = Identity { cluster_id: 7, node_id: ids[0] };
     let open = || {
         let first = Configuration::of_voters(ids);
-        recover(&disk.for_process(), Options::default(), identity, &first, 1 << 20)
+        replay(&disk.for_process(), Options::default(), identity, &first, 1 << 20)
             .unwrap_or_else(|error| panic!("the directory opens: {error}"))
     };
     let found = open();

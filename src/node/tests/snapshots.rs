@@ -1,6 +1,6 @@
 //! Snapshots that a follower ignores, and one that its leader cannot read.
 
-use crate::node::replay::recover;
+use crate::node::replay::replay;
 use crate::node::workers::persister::{Job, Persister};
 use crate::raft::Body;
 use crate::storage::testing::SimDisk;
@@ -65,7 +65,7 @@ fn ignored_snapshot_does_not_block_the_next_leaders() {
         ..Options::default()
     };
     let members = Configuration::of_voters([1, 2, 3].map(id));
-    let found = recover(&disk.for_process(), options, identity, &members, 1 << 20);
+    let found = replay(&disk.for_process(), options, identity, &members, 1 << 20);
     let found = found.expect("an empty disk");
     let mut follower = Follower {
         replica: Replica::new(config(id(1)), found.restored, Index(0), 0),

@@ -9,12 +9,12 @@ use crate::raft::{EntryId, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SnapshotWriter};
 use crate::testpoints::mutate;
 
-use super::snapshot_stream::Import;
+use super::snapshot_stream::Loader;
 
 /// The file, and the state decoded from it so far.
 pub struct Receiving<D: Disk> {
     writer: SnapshotWriter<D>,
-    import: Import,
+    loader: Loader,
     last: EntryId,
 }
 
@@ -22,7 +22,7 @@ impl<D: Disk> Receiving<D> {
     /// Begins the file of the snapshot `meta`.
     pub fn begin(store: &SnapshotStore<D>, meta: &SnapshotMeta) -> Result<Self, storage::Error> {
         let writer = store.create(meta)?;
-        Ok(Self { writer, import: Import::default(), last: meta.last })
+        Ok(Self { writer, loader: Loader::default(), last: meta.last })
     }
 
     /// Writes the next piece.
@@ -33,7 +33,7 @@ impl<D: Disk> Receiving<D> {
     pub fn write(&mut self, piece: &[u8]) -> Result<(), Error> {
         mutate!(SnapshotUnread => return Ok(self.writer.write(piece)?));
         let id = self.last;
-        self.import.take(piece).map_err(|source| Error::Snapshot { id, source })?;
+        self.loader.take(piece).map_err(|source| Error::Snapshot { id, source })?;
         Ok(self.writer.write(piece)?)
     }
 
@@ -43,9 +43,9 @@ impl<D: Disk> Receiving<D> {
     ///
     /// If the disk fails, or the content is incomplete.
     pub fn finish(self) -> Result<SnapshotInfo, Error> {
-        let Self { writer, import, last: id } = self;
+        let Self { writer, loader, last: id } = self;
         mutate!(SnapshotUnread => return Ok(writer.finish_received()?));
-        let state = import.finish(id.index.0);
+        let state = loader.finish(id.index.0);
         drop(state.map_err(|source| Error::Snapshot { id, source })?);
         Ok(writer.finish_received()?)
     }

@@ -1,13 +1,17 @@
 //! The state machine as the content of a snapshot: the chunks of `kv`, each with its length in
 //! front (four bytes, little-endian). Storage and transport may split that content anywhere;
-//! [`Import`] joins it again.
+//! [`Loader`] joins it again.
 
 use std::sync::RwLock;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::kv::{self, Machine, SnapshotCursor, SnapshotImport};
+use crate::kv::{self, Machine, SnapshotCursor, SnapshotLoader};
 use crate::sync::RwLockExt;
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use self::Loader as Import;
 
 /// The approximate bytes read under one hold of the store's lock.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -36,12 +40,12 @@ pub fn head(chunk: &Bytes) -> [u8; 4] {
 
 /// Decodes the content of a snapshot, which may come in pieces of any size.
 #[derive(Default)]
-pub struct Import {
+pub struct Loader {
     pending: BytesMut,
-    chunks: SnapshotImport,
+    chunks: SnapshotLoader,
 }
 
-impl Import {
+impl Loader {
     /// Takes the next piece.
     ///
     /// # Errors

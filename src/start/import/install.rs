@@ -12,7 +12,7 @@ use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
 use crate::config::{self, Config};
 use crate::kv::SnapshotCursor;
 use crate::net::address::HostPort;
-use crate::node::replay::{self, Recovered};
+use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, NodeId, Term};
@@ -83,13 +83,13 @@ pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Resul
         return Err(refusal("the term or the index of etcd's log is impossibly high"));
     }
     let disk = RealDisk::open(&config.data_dir)?;
-    let mut recovered = open(config, &disk, record)?;
+    let mut replayed = open(config, &disk, record)?;
     // An interrupted import may have left other members.
-    recovered.config = first_members(&record.outcome);
+    replayed.config = first_members(&record.outcome);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
     let mut cursor = SnapshotCursor::new(store);
-    recovered.begin_at(last, |write| {
+    replayed.begin_at(last, |write| {
         while let Some(chunk) = cursor.next_chunk(store, CHUNK_BYTES).expect("it is not replaced") {
             write(&chunk)?;
         }
@@ -118,9 +118,9 @@ fn open(
     config: &Config,
     disk: &RealDisk,
     record: &Record,
-) -> Result<Recovered<RealDisk>, StartError> {
+) -> Result<Replayed<RealDisk>, StartError> {
     let node_id = NodeId::from(record.own.id);
     let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };
     let (options, first) = (Options::for_disk(disk.total_bytes()?), first_members(&record.outcome));
-    Ok(replay::recover(disk, options, identity, &first, config.log_cache_bytes)?)
+    Ok(replay::replay(disk, options, identity, &first, config.log_cache_bytes)?)
 }

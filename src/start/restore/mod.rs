@@ -14,10 +14,10 @@ use std::path::Path;
 use tracing::{info, warn};
 
 use crate::app::error::{RestoreError, StartError};
-use crate::backup::{self, Import};
+use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::kv::SnapshotError;
-use crate::node::replay::Recovered;
+use crate::node::replay::Replayed;
 use crate::storage::{self, RealDisk};
 
 pub(crate) use crate::backup::OnDisk;
@@ -26,7 +26,7 @@ pub(crate) use crate::backup::OnDisk;
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The content of the file at `path`, with the configured bump.
-fn read(path: &Path, config: &Config) -> Result<Import, RestoreError> {
+fn read(path: &Path, config: &Config) -> Result<Backup, RestoreError> {
     let open = || {
         let source = OnDisk::open(path)?;
         // etcd locks its database. A hash would show that a file changes while it is read.
@@ -36,14 +36,14 @@ fn read(path: &Path, config: &Config) -> Result<Import, RestoreError> {
             let why = "etcd is using it; stop etcd, or use a file of `etcdctl snapshot save`";
             return Err(std::io::Error::other(why).into());
         }
-        Import::read(&source)?.bump(config.restore_bump_revision)
+        Backup::read(&source)?.bump(config.restore_bump_revision)
     };
     open().map_err(|source| RestoreError::File { path: path.to_owned(), source })
 }
 
 /// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
-fn fingerprint(import: &Import, config: &Config) -> u64 {
-    import.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
+fn fingerprint(backup: &Backup, config: &Config) -> u64 {
+    backup.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
 }
 
 /// The file that a member begins with, or has begun with.
@@ -85,9 +85,9 @@ impl Restore {
     pub(crate) fn begin(
         self,
         config: &Config,
-        recovered: &mut Recovered<RealDisk>,
+        replayed: &mut Replayed<RealDisk>,
     ) -> Result<bool, StartError> {
-        if !recovered.is_blank() {
+        if !replayed.is_blank() {
             if config.restore.is_some() {
                 warn_of_no_effect();
             }
@@ -95,19 +95,19 @@ impl Restore {
         }
         let unfinished = RestoreError::Unfinished { hash: self.hash };
         let Some(path) = config.restore.clone() else { return Err(unfinished.into()) };
-        let import = read(&path, config)?;
-        if fingerprint(&import, config) != self.hash {
+        let backup = read(&path, config)?;
+        if fingerprint(&backup, config) != self.hash {
             return Err(unfinished.into());
         }
         info!(
             file = %path.display(),
-            revision = import.revision(),
-            keys = import.keys(),
+            revision = backup.revision(),
+            keys = backup.keys(),
             "beginning with the data of another cluster"
         );
-        warn_of_risks(&path, config, &import);
-        recovered
-            .begin_with(|write| import.write(|chunk| write(&chunk).map_err(Written::Storage)))
+        warn_of_risks(&path, config, &backup);
+        replayed
+            .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(Written::Storage)))
             .map_err(|error| match error {
                 Written::Storage(error) => StartError::Storage(error),
                 Written::Content(source) => RestoreError::Content { path, source }.into(),
@@ -116,7 +116,7 @@ impl Restore {
     }
 }
 
-fn warn_of_risks(path: &Path, config: &Config, import: &Import) {
+fn warn_of_risks(path: &Path, config: &Config, backup: &Backup) {
     if OnDisk::open(path).is_ok_and(|source| !backup::has_hash(&source)) {
         warn!(
             file = %path.display(),
@@ -126,7 +126,7 @@ fn warn_of_risks(path: &Path, config: &Config, import: &Import) {
     }
     if config.restore_bump_revision == 0 {
         warn!(
-            revision = import.revision(),
+            revision = backup.revision(),
             "revisions continue from the backup's. A client that has seen a later one, such as \
              Kubernetes, keeps a wrong cache without an error: restart all clients, or restore \
              again with RAFT_RESTORE_BUMP_REVISION=1000000000"

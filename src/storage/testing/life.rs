@@ -1,11 +1,11 @@
-//! Random operations of a member on its disk, and what must be recovered afterwards.
+//! Random operations of a member on its disk, and what must be replayed afterwards.
 //!
 //! `history` contains every state of the log, including attempted ones; `floor` is the latest that
 //! must survive. After a crash the disk must contain one from `floor` on.
 
 use bytes::Bytes;
 
-use super::model::{Model, command, meta, recover, small, write_snapshot};
+use super::model::{Model, command, meta, reopen, small, write_snapshot};
 use super::rng::Rng;
 use super::sim_disk::SimDisk;
 use crate::raft::types::{Entry, Index, NodeId};
@@ -48,17 +48,17 @@ impl Life {
     ///
     /// If the disk has lost what was durable.
     pub fn start(&mut self) -> Result<(), Error> {
-        let (dir, found) = recover(&self.disk.for_process(), self.options)?;
+        let (dir, found) = reopen(&self.disk.for_process(), self.options)?;
         let written = self.accept(&found).unwrap_or_else(|what| panic!("{what}"));
         assert!(found.hard_state.commit <= written.hard_state.commit);
-        // From now on the member relies on the recovered state.
+        // From now on the member relies on the replayed state.
         self.history = vec![found];
         self.floor = 0;
         self.dir = Some(dir);
         Ok(())
     }
 
-    /// The state that was written, if `found` is one that may be recovered now.
+    /// The state that was written, if `found` is one that may be replayed now.
     pub fn accept(&self, found: &Model) -> Result<&Model, String> {
         let fitting = self.history.iter().rposition(|state| found.matches(state));
         if let Some(at) = fitting.filter(|at| *at >= self.floor) {

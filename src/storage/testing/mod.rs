@@ -8,6 +8,10 @@ pub(in crate::storage) mod rng;
 mod sim_disk;
 
 pub use life::Life;
-pub use model::{Model, command, recover};
+pub use model::{Model, command, reopen};
 pub use rng::Rng;
 pub use sim_disk::{Fault, SimDisk, SimFile, SimLock};
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use model::reopen as recover;

@@ -141,7 +141,7 @@ pub fn open<D: Disk>(disk: &D, options: Options) -> Result<OpenedDataDir<D>, Err
 }
 
 /// Opens the directory and returns its content. Reads the snapshot to its end.
-pub fn recover<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model), Error> {
+pub fn reopen<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model), Error> {
     let opening = open(disk, options)?;
     let mut model = Model { base: opening.base().clone(), ..Model::new() };
     if let Some(mut snapshot) = opening.read_snapshot()? {

@@ -16,7 +16,7 @@ const SNAPSHOT: &str = include_str!("../../../docs/snapshot.md");
 fn example() -> (SimDisk, DataDir<SimDisk>) {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 2048, ..Options::default() };
-    let (mut dir, _) = recover(&disk, options).unwrap();
+    let (mut dir, _) = reopen(&disk, options).unwrap();
     let entries = [
         Entry { id: id(1, 2), payload: Payload::Noop },
         command(2, 2, "hello"),
@@ -65,7 +65,7 @@ fn release_and_received_snapshot_match_their_dump() {
 fn masked_group_matches_its_dump() {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 4096, ..Options::default() };
-    let (mut dir, _) = recover(&disk, options).unwrap();
+    let (mut dir, _) = reopen(&disk, options).unwrap();
     dir.wal.append(hard_state(1, 0, 0), None, &[command(1, 1, vec![0; 1000])]).unwrap();
     let content = disk.content("wal-0000000001").unwrap();
     let shown = dump("wal-0000000001, masked");

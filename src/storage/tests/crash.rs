@@ -1,4 +1,4 @@
-//! Power cuts and kills at every moment: what was synced is recovered, in order, and nothing else.
+//! Power cuts and kills at every moment: what was synced is replayed, in order, and nothing else.
 
 use super::model::*;
 use crate::storage::Error;
@@ -26,7 +26,7 @@ fn a_power_cut_at_any_operation_loses_nothing_that_was_synced() {
             }
             life.disk.power_cut();
             life.start().unwrap();
-            // The recovered state is durable by now, and accepts new writes.
+            // The replayed state is durable by now, and accepts new writes.
             life.stop();
             life.disk.power_cut();
             life.start().unwrap();
@@ -40,7 +40,7 @@ fn a_power_cut_at_any_operation_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn a_power_cut_during_recovery_loses_nothing() {
+fn a_power_cut_during_replay_loses_nothing() {
     for seed in 100..200 {
         let mut life = Life::new(seed);
         let at = 60 + seed * 7 % 90;
@@ -119,10 +119,10 @@ fn crash_test_is_deterministic() {
     assert_ne!(run(5), run(6));
 }
 
-/// Data that a kill leaves in the page cache is recovered. It must then survive a power cut, even
+/// Data that a kill leaves in the page cache is replayed. It must then survive a power cut, even
 /// if the sync before the kill had failed and the pages look clean.
 #[test]
-fn recovery_makes_data_durable_after_a_failed_sync() {
+fn replay_makes_data_durable_after_a_failed_sync() {
     for seed in 0..30 {
         let mut life = Life::new(seed);
         life.start().unwrap();
@@ -138,7 +138,7 @@ fn recovery_makes_data_durable_after_a_failed_sync() {
         let found = life.now().clone();
         life.stop();
         life.disk.power_cut();
-        let (_, after) = recover(&life.disk, small()).unwrap();
+        let (_, after) = reopen(&life.disk, small()).unwrap();
         assert_eq!(found, after);
     }
 }
@@ -148,10 +148,10 @@ fn interrupted_first_start_is_redone() {
     for at in 0.. {
         let disk = SimDisk::new(at);
         disk.fault_at(at, Fault::PowerCut);
-        let done = recover(&disk, small()).is_ok();
+        let done = reopen(&disk, small()).is_ok();
         disk.clear_faults();
         disk.power_cut();
-        let (_, model) = recover(&disk, small()).unwrap();
+        let (_, model) = reopen(&disk, small()).unwrap();
         assert_eq!(model, Model::new());
         if done {
             break;

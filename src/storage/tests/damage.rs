@@ -1,4 +1,4 @@
-//! Corrupted and missing files: acknowledged data is recovered, or the start fails with the reason.
+//! Corrupted and missing files: acknowledged data is replayed, or the start fails with the reason.
 
 use crate::storage::testing::rng::Rng;
 use crate::storage::testing::{Fault, SimDisk};
@@ -13,7 +13,7 @@ const LAST_GROUPS: [usize; 3] = [3, 300, 1100];
 /// without a durability marker. Also returns the log's content before and after that group.
 fn small_log(last_bytes: usize, marked: bool) -> (SimDisk, Model, Model) {
     let disk = SimDisk::new(1);
-    let (mut dir, mut model) = recover(&disk, small()).unwrap();
+    let (mut dir, mut model) = reopen(&disk, small()).unwrap();
     let groups = [(1, 1, 300), (1, 2, 400), (2, 3, 700), (2, 5, 100), (2, 6, last_bytes)];
     let mut before = model.clone();
     for (at, (term, index, bytes)) in groups.into_iter().enumerate() {
@@ -72,9 +72,9 @@ fn flipped_bit_is_detected_or_harmless() {
                     }
                     let damaged = disk.fork();
                     damaged.flip_bit(&name, bit);
-                    match recover(&damaged, small()) {
-                        Ok((_, recovered)) => {
-                            assert_eq!(recovered, model, "bit {bit} of {name}");
+                    match reopen(&damaged, small()) {
+                        Ok((_, replayed)) => {
+                            assert_eq!(replayed, model, "bit {bit} of {name}");
                             assert!(bit >= used * 8, "bit {bit} of {name} went unseen");
                         }
                         Err(error) => {
@@ -101,10 +101,10 @@ fn marker_distinguishes_a_zeroed_sector_from_a_torn_write() {
         let marker = if marked { 128 } else { 0 };
         let sector = (end - marker) / 512 - 1;
         disk.rot(&name, |content| content[sector * 512..(sector + 1) * 512].fill(0));
-        match recover(&disk, small()) {
-            Ok((_, recovered)) => {
+        match reopen(&disk, small()) {
+            Ok((_, replayed)) => {
                 assert!(!found);
-                assert_eq!(recovered, before);
+                assert_eq!(replayed, before);
             }
             Err(error) => assert!(found && is_damage(&error), "{error}"),
         }
@@ -122,7 +122,7 @@ fn lost_acknowledged_write_is_detected() {
     ] {
         let disk = SimDisk::new(3);
         let options = Options { urgent_segment_bytes: 8192, ..small() };
-        let (mut dir, mut model) = recover(&disk, options).unwrap();
+        let (mut dir, mut model) = reopen(&disk, options).unwrap();
         let mut states = vec![model.clone()];
         for index in 1..=4 {
             let entries = [command(index, 1, vec![9; 1100])];
@@ -139,11 +139,11 @@ fn lost_acknowledged_write_is_detected() {
         }
         drop(dir);
         disk.power_cut();
-        match recover(&disk, small()) {
+        match reopen(&disk, small()) {
             Err(error) => assert!(is_damage(&error), "{error}"),
-            Ok((_, recovered)) => {
+            Ok((_, replayed)) => {
                 assert!(!marked, "{lie:?} went unseen");
-                assert_eq!(recovered, states[2]);
+                assert_eq!(replayed, states[2]);
             }
         }
     }
@@ -153,7 +153,7 @@ fn lost_acknowledged_write_is_detected() {
 fn an_old_group_does_not_resurface_behind_new_ones() {
     // Three groups, unsynced; the first one is lost, and with it the two behind it.
     let disk = SimDisk::new(4);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
     dir.wal.sync().unwrap();
     let name = newest(&disk);
@@ -167,7 +167,7 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     let stale = disk.content(&name).unwrap();
     disk.kill();
     disk.rot(&name, |content| content[end..end + 256].fill(0));
-    let (mut dir, model) = recover(&disk, small()).unwrap();
+    let (mut dir, model) = reopen(&disk, small()).unwrap();
     assert!(model.entries.is_empty());
     let rest = &disk.content(&name).unwrap()[end..];
     assert!(frame::is_blank(&rest[128..]), "nothing is left behind the end but the marker");
@@ -176,7 +176,7 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     dir.wal.append(hard_state(2, 2, 0), None, &[command(1, 2, vec![6; 150])]).unwrap();
     dir.wal.sync().unwrap();
     drop(dir);
-    let (_, model) = recover(&disk, small()).unwrap();
+    let (_, model) = reopen(&disk, small()).unwrap();
     assert_eq!(model.last(), id(1, 2));
     // Even if the zeros are lost, the old groups are not accepted as successors of the new one.
     disk.rot(&name, |content| {
@@ -184,8 +184,8 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
         let now = now.next_multiple_of(64);
         content[now..].copy_from_slice(&stale[now..]);
     });
-    match recover(&disk, small()) {
-        Ok((_, recovered)) => assert_eq!(recovered, model),
+    match reopen(&disk, small()) {
+        Ok((_, replayed)) => assert_eq!(replayed, model),
         Err(error) => assert!(is_damage(&error), "{error}"),
     }
 }
@@ -194,13 +194,13 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
 #[test]
 fn groups_of_another_history_are_detected() {
     let base = SimDisk::new(2);
-    let (mut dir, _) = recover(&base, small()).unwrap();
+    let (mut dir, _) = reopen(&base, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
     dir.wal.sync().unwrap();
     drop(dir);
     let histories = [1_u8, 2].map(|fill| {
         let disk = base.fork();
-        let (mut dir, _) = recover(&disk, small()).unwrap();
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
         for index in 1..=8 {
             let entries = [command(index, 1, vec![fill; 400])];
             dir.wal.append(hard_state(1, 1, 0), None, &entries).unwrap();
@@ -341,7 +341,7 @@ fn groups(content: &[u8]) -> impl Iterator<Item = (usize, frame::Header)> + Clon
 }
 
 fn assert_corrupt(disk: &SimDisk, file: &str, what: &str) {
-    let error = recover(disk, small()).err().expect("damage is found");
+    let error = reopen(disk, small()).err().expect("damage is found");
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
     let text = error.to_string();
     assert!(text.contains(file) && text.contains(what), "{text}");

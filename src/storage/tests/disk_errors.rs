@@ -43,7 +43,7 @@ fn every_disk_error_is_reported_and_loses_nothing() {
 fn failed_log_refuses_further_writes() {
     for fail_sync in [true, false] {
         let disk = SimDisk::new(5);
-        let (mut dir, _) = recover(&disk, small()).unwrap();
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
         let entries = [command(1, 1, "one")];
         let hard_state = hard_state(1, 1, 0);
         disk.fault_at(disk.operations() + u64::from(fail_sync), Fault::Fail(ErrorKind::Other));
@@ -96,7 +96,7 @@ fn read_error_is_not_reported_as_corruption() {
     for read in 0.. {
         let disk = life.disk.fork();
         disk.fail_read_at(disk.reads() + read, ErrorKind::Other);
-        match recover(&disk, small()) {
+        match reopen(&disk, small()) {
             Ok(_) => {
                 assert!(read > 5, "a start reads more than that");
                 break;

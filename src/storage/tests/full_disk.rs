@@ -9,7 +9,7 @@ use super::model::*;
 
 /// A log with its next segment and its reserve made.
 fn ready(disk: &SimDisk) -> DataDir<SimDisk> {
-    let (mut dir, _) = recover(disk, small()).unwrap();
+    let (mut dir, _) = reopen(disk, small()).unwrap();
     while let Some(job) = dir.wal.spare_job() {
         let blank = job.run().unwrap();
         dir.wal.add_spare(blank);
@@ -45,7 +45,7 @@ fn full_disk_uses_the_reserve_and_then_waits() {
     let after_cut = disk.fork();
     after_cut.power_cut();
     after_cut.set_capacity(None);
-    let (found, _) = recover(&after_cut, small()).unwrap();
+    let (found, _) = reopen(&after_cut, small()).unwrap();
     assert_eq!(found.wal.last().index.0, count);
     // With free space, the log continues normally.
     disk.set_capacity(Some(disk.used_bytes() + 2 * small().urgent_segment_bytes));
@@ -60,7 +60,7 @@ fn full_disk_uses_the_reserve_and_then_waits() {
 fn spare_segment_never_takes_the_last_free_space() {
     let Options { segment_bytes, .. } = small();
     let disk = SimDisk::new(6);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let used_bytes = disk.used_bytes();
     disk.set_capacity(Some(used_bytes + segment_bytes + small().reserve_bytes() - 1));
     let operations = disk.operations();
@@ -84,7 +84,7 @@ fn reserve_is_reused_after_a_restart() {
     drop(ready(&disk));
     disk.kill();
     disk.set_capacity(Some(disk.used_bytes() + 1024));
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     while let Some(job) = dir.wal.spare_job() {
         match job.run() {
             Ok(blank) => dir.wal.add_spare(blank),
@@ -100,7 +100,7 @@ fn start_on_a_full_disk_uses_the_reserve() {
     drop(ready(&disk));
     disk.kill();
     disk.set_capacity(Some(disk.used_bytes()));
-    let (dir, _) = recover(&disk, small()).unwrap();
+    let (dir, _) = reopen(&disk, small()).unwrap();
     assert!(!dir.wal.has_reserve() && !disk.names().contains(&"reserve".to_owned()));
 }
 

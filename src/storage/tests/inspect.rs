@@ -12,7 +12,7 @@ fn inspected(disk: &SimDisk) -> DirectoryReport {
 /// Some segments, a snapshot, and entries after it.
 fn filled() -> (SimDisk, Model) {
     let disk = SimDisk::new(1);
-    let (mut dir, mut model) = recover(&disk, small()).unwrap();
+    let (mut dir, mut model) = reopen(&disk, small()).unwrap();
     for index in 1..=12 {
         let term = 1 + index / 5;
         let entries = [command(index, term, vec![7; 900])];
@@ -62,7 +62,7 @@ fn inspect_and_startup_find_the_same_damage() {
         damaged.flip_bit(name, rng.below(bits) as usize);
         let report = inspected(&damaged);
         let told: Vec<String> = report.all_damages().map(ToString::to_string).collect();
-        match recover(&damaged, small()) {
+        match reopen(&damaged, small()) {
             Ok(_) => assert_eq!(told, [""; 0], "a start accepts {name}"),
             Err(error) => {
                 assert!(told.contains(&error.to_string()), "{error} is not in {told:?}");
@@ -91,7 +91,7 @@ fn a_missing_file_is_named() {
 #[test]
 fn torn_write_is_not_damage() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     for index in 1..=2 {
         dir.wal.append(hard_state(1, 1, 0), None, &[command(index, 1, vec![7; 100])]).unwrap();
         dir.wal.sync().unwrap();

@@ -89,7 +89,7 @@ fn unknown_layout_is_not_damage() {
     ];
     for (kind, change) in changes {
         let disk = SimDisk::new(1);
-        let (mut dir, _) = recover(&disk, small()).unwrap();
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
         dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "one")]).unwrap();
         take_snapshot(&mut dir.wal, &dir.snapshots, &meta(1, 1)).unwrap();
         drop(dir);
@@ -98,7 +98,7 @@ fn unknown_layout_is_not_damage() {
         let is_unknown = |error: &Error| {
             matches!(error, Error::Version { .. }) && error.to_string().contains("a layout")
         };
-        let error = recover(&disk, small()).err().expect("it cannot be read");
+        let error = reopen(&disk, small()).err().expect("it cannot be read");
         assert!(is_unknown(&error), "{error}");
         assert_eq!(disk.names(), names);
         let report = inspect::directory(&disk).unwrap();

@@ -11,7 +11,7 @@ use super::model::*;
 #[test]
 fn a_conflicting_entry_replaces_the_tail() {
     let disk = SimDisk::new(1);
-    let (mut dir, mut model) = recover(&disk, small()).unwrap();
+    let (mut dir, mut model) = reopen(&disk, small()).unwrap();
     let old: Vec<_> = (1..=5).map(|index| command(index, 1, "old")).collect();
     let new: Vec<_> = (3..=4).map(|index| command(index, 2, "new")).collect();
     for (term, entries) in [(1, &old), (2, &new)] {
@@ -21,13 +21,13 @@ fn a_conflicting_entry_replaces_the_tail() {
     dir.wal.sync().unwrap();
     assert_eq!(dir.wal.last(), id(4, 2));
     drop(dir);
-    assert_eq!(recover(&disk, small()).unwrap().1, model);
+    assert_eq!(reopen(&disk, small()).unwrap().1, model);
 }
 
 #[test]
 fn received_snapshot_resets_the_log_and_frees_old_segments() {
     let disk = SimDisk::new(1);
-    let (mut dir, mut model) = recover(&disk, small()).unwrap();
+    let (mut dir, mut model) = reopen(&disk, small()).unwrap();
     for index in 1..=20 {
         let entries = [command(index, 1, vec![1; 900])];
         dir.wal.append(hard_state(1, 0, 3), None, &entries).unwrap();
@@ -46,15 +46,15 @@ fn received_snapshot_resets_the_log_and_frees_old_segments() {
     assert!(segments(&disk) <= 2, "the segment being written, or the one before it as well");
     assert!(dir.wal.bytes_since_snapshot() < 1000);
     drop(dir);
-    let (dir, recovered) = recover(&disk, small()).unwrap();
-    assert_eq!(recovered, model);
+    let (dir, replayed) = reopen(&disk, small()).unwrap();
+    assert_eq!(replayed, model);
     assert_eq!(dir.wal.base(), &snapshot);
 }
 
 #[test]
 fn log_keeps_the_membership_of_the_first_start() {
     let disk = SimDisk::new(1);
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
     let others = Configuration::of_voters([node(5)]);
     let opening = crate::storage::open(&disk, small(), identity(), &others).unwrap();
     assert_eq!(opening.base().config, members());
@@ -67,7 +67,7 @@ fn vote_and_first_entry_do_not_count_as_data() {
     let disk = SimDisk::new(1);
     let has_data = || crate::storage::has_data(&disk);
     assert!(!has_data(), "it is empty");
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     assert!(!has_data(), "it was formed");
     let first = Entry { id: id(1, 1), payload: Payload::Noop };
     dir.wal.append(hard_state(1, 2, 0), None, &[first]).unwrap();
@@ -86,7 +86,7 @@ fn vote_and_first_entry_do_not_count_as_data() {
 #[test]
 fn every_kind_of_entry_round_trips() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let joint = Configuration {
         voters: [node(1), node(2)].into(),
         outgoing: [node(1), node(3)].into(),
@@ -102,7 +102,7 @@ fn every_kind_of_entry_round_trips() {
     dir.wal.append(hard_state(u64::MAX, u64::MAX, 2), None, &entries).unwrap();
     dir.wal.sync().unwrap();
     drop(dir);
-    let (_, model) = recover(&disk, small()).unwrap();
+    let (_, model) = reopen(&disk, small()).unwrap();
     assert_eq!(model.entries, entries);
     assert_eq!(model.hard_state, hard_state(u64::MAX, u64::MAX, 2));
 }
@@ -110,7 +110,7 @@ fn every_kind_of_entry_round_trips() {
 #[test]
 fn commit_index_alone_causes_no_write() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[command(1, 1, "a")]).unwrap();
     dir.wal.sync().unwrap();
     let before = disk.operations();
@@ -124,13 +124,13 @@ fn commit_index_alone_causes_no_write() {
     dir.wal.write_durability_marker().unwrap();
     assert_eq!(disk.operations(), before + 3, "one marker is enough");
     drop(dir);
-    assert_eq!(recover(&disk, small()).unwrap().1.hard_state, hard_state(1, 1, 1));
+    assert_eq!(reopen(&disk, small()).unwrap().1.hard_state, hard_state(1, 1, 1));
 }
 
 #[test]
 fn segments_are_recycled_and_bounded_in_number() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let mut created = 0;
     for index in 1..=400 {
         dir.wal.append(hard_state(1, 1, index), None, &[command(index, 1, vec![3; 700])]).unwrap();
@@ -153,7 +153,7 @@ fn segments_are_recycled_and_bounded_in_number() {
 
 #[test]
 fn zeros_are_written_for_small_syncs_and_allocated_for_large_ones() {
-    let (mut dir, _) = recover(&SimDisk::new(1), small()).unwrap();
+    let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     let mut indexes = 1..;
     for (value_bytes, expected) in [(700, Zeros::Allocated), (1, Zeros::Written)] {
         let mut latest = None;
@@ -178,13 +178,13 @@ fn a_recycled_segment_is_blank_before_it_is_written() {
     file.sync_data().unwrap();
     disk.sync_dir().unwrap();
     drop(file);
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
     assert!(!disk.names().contains(&"spare-0000000042".to_owned()), "a first start takes no gifts");
 
     let file = disk.open("spare-0000000042", Access::Create).unwrap();
     file.write_at(&[0xaa; 4096], 0).unwrap();
     drop(file);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let spare = dir.wal.spare_job().unwrap().run().unwrap();
     dir.wal.add_spare(spare);
     let reserve = dir.wal.spare_job().unwrap().run().unwrap();
@@ -210,7 +210,7 @@ fn replay_stops_at_the_visitors_first_error() {
         }
     }
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "x")).collect();
     dir.wal.append(hard_state(1, 1, 0), None, &entries).unwrap();
     dir.wal.sync().unwrap();
@@ -231,7 +231,7 @@ fn replay_stops_at_the_visitors_first_error() {
 fn bytes_since_the_snapshot_survive_a_restart() {
     let disk = SimDisk::new(1);
     let options = Options { segment_bytes: 1 << 20, urgent_segment_bytes: 1 << 19, ..small() };
-    let (mut dir, _) = recover(&disk, options).unwrap();
+    let (mut dir, _) = reopen(&disk, options).unwrap();
     for index in 1..=100 {
         dir.wal
             .append(hard_state(1, 1, index), None, &[command(index, 1, vec![3; 60_000])])
@@ -244,7 +244,7 @@ fn bytes_since_the_snapshot_survive_a_restart() {
     let half = dir.wal.bytes_since_snapshot();
     assert!((3_000_000..4_100_000).contains(&half), "{half}");
     drop(dir);
-    let (dir, _) = recover(&disk, options).unwrap();
+    let (dir, _) = reopen(&disk, options).unwrap();
     let again = dir.wal.bytes_since_snapshot();
     assert!((3_000_000..5_200_000).contains(&again), "{again}");
 }
@@ -252,7 +252,7 @@ fn bytes_since_the_snapshot_survive_a_restart() {
 #[test]
 #[should_panic(expected = "one vote in a term")]
 fn a_second_vote_in_a_term_is_a_bug() {
-    let (mut dir, _) = recover(&SimDisk::new(1), small()).unwrap();
+    let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     dir.wal.append(hard_state(4, 1, 0), None, &[]).unwrap();
     dir.wal.append(hard_state(4, 2, 0), None, &[]).ok();
 }
@@ -260,7 +260,7 @@ fn a_second_vote_in_a_term_is_a_bug() {
 #[test]
 #[should_panic(expected = "entries continue the log")]
 fn a_gap_in_the_log_is_a_bug() {
-    let (mut dir, _) = recover(&SimDisk::new(1), small()).unwrap();
+    let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[command(2, 1, "")]).ok();
 }
 

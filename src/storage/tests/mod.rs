@@ -1,4 +1,4 @@
-//! Tests of this module: writing and reading, detection of damage, and recovery from crashes.
+//! Tests of this module: writing and reading, detection of damage, and starts after crashes.
 
 mod bytes;
 mod crash;

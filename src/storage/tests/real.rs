@@ -20,7 +20,7 @@ fn log_survives_a_restart() {
         recycled_max: 1,
         ..Options::default()
     };
-    let (mut data, mut model) = recover(&disk, options).unwrap();
+    let (mut data, mut model) = reopen(&disk, options).unwrap();
     assert_eq!(model, Model::new());
     for round in 0..40_u64 {
         let term = 1 + round / 10;
@@ -42,9 +42,9 @@ fn log_survives_a_restart() {
         }
         if round % 7 == 6 {
             drop(data);
-            let recovered;
-            (data, recovered) = recover(&disk, options).unwrap();
-            assert_eq!(recovered, model);
+            let replayed;
+            (data, replayed) = reopen(&disk, options).unwrap();
+            assert_eq!(replayed, model);
         }
     }
 }
@@ -71,7 +71,7 @@ fn a_spare_with_allocated_zeros_is_blank_on_every_file_system() {
 fn a_directory_in_use_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
-    let (data, _) = recover(&disk, small()).unwrap();
+    let (data, _) = reopen(&disk, small()).unwrap();
     // One part of the open directory is enough to keep it locked.
     let snapshots = data.snapshots.clone();
     drop(data);
@@ -86,7 +86,7 @@ fn a_directory_in_use_is_refused() {
 fn directory_of_another_member_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
     for foreign in
         [Identity { node_id: node(2), ..identity() }, Identity { cluster_id: 7, ..identity() }]
     {
@@ -96,7 +96,7 @@ fn directory_of_another_member_is_refused() {
         assert!(text.contains(&identity().to_string()), "{text}");
         assert!(text.contains(&foreign.to_string()), "{text}");
     }
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
 }
 
 /// It would count as damaged, and its data would be removed.
@@ -106,7 +106,7 @@ fn replacement_directory_of_another_member_is_refused() {
     let disk = RealDisk::open(dir.path()).unwrap();
     let rejoined = Rejoined { cluster_id: identity().cluster_id, term: Term(7) };
     storage::begin_again(&disk, DirectoryId(8), rejoined).unwrap();
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
     let foreign = Identity { node_id: node(2), ..identity() };
     let error = storage::open(&disk, small(), foreign, &members()).err().unwrap();
     assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
@@ -116,7 +116,7 @@ fn replacement_directory_of_another_member_is_refused() {
 fn permission_error_names_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
     fs::set_permissions(dir.path().join("identity"), fs::Permissions::from_mode(0o000)).unwrap();
     // Root can read it regardless.
     if let Err(error) = open(&disk, small()) {
@@ -135,7 +135,7 @@ fn damaged_identity_is_read_from_other_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     assert_eq!(storage::cluster(&disk).unwrap(), None, "it is empty");
-    let (mut data, _) = recover(&disk, small()).unwrap();
+    let (mut data, _) = reopen(&disk, small()).unwrap();
     data.wal.append(hard_state(1, 1, 0), None, &[command(1, 1, vec![7; 500])]).unwrap();
     data.wal.sync().unwrap();
     take_snapshot(&mut data.wal, &data.snapshots, &meta(1, 1)).unwrap();
@@ -153,7 +153,7 @@ fn damaged_identity_is_read_from_other_files() {
 fn reset_keeps_foreign_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
-    let (mut data, _) = recover(&disk, small()).unwrap();
+    let (mut data, _) = reopen(&disk, small()).unwrap();
     data.wal.append(hard_state(1, 1, 0), None, &[command(1, 1, vec![7; 500])]).unwrap();
     data.wal.sync().unwrap();
     take_snapshot(&mut data.wal, &data.snapshots, &meta(1, 1)).unwrap();
@@ -169,7 +169,7 @@ fn reset_keeps_foreign_files() {
         .collect();
     names.sort();
     assert_eq!(names, ["backups", "instances", "lock", "lost+found", "old.db"]);
-    recover(&disk, small()).unwrap();
+    reopen(&disk, small()).unwrap();
 }
 
 #[test]

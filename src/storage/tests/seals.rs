@@ -17,7 +17,7 @@ fn segments(disk: &SimDisk) -> Vec<String> {
 
 fn log_of(entries: u64) -> SimDisk {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     (1..=entries).try_for_each(|index| append(&mut dir, index)).unwrap();
     drop(dir);
     disk.power_cut();
@@ -29,7 +29,7 @@ fn assert_damaged(disk: &SimDisk, file: &str) {
     let report = inspect::directory(disk).unwrap();
     assert!(report.all_damages().any(|error| error.to_string().contains(file)), "{report:?}");
     let names = disk.names();
-    let error = recover(disk, small()).err().expect("acknowledged entries are gone");
+    let error = reopen(disk, small()).err().expect("acknowledged entries are gone");
     assert!(matches!(error, Error::Corrupt { .. }) && error.to_string().contains(file), "{error}");
     assert_eq!(disk.names(), names);
 }
@@ -65,7 +65,7 @@ fn start_seals_segments_without_a_seal() {
     for name in &names {
         disk.rot(name, |content| content.rchunks_mut(SEAL_BYTES).next().unwrap().fill(0));
     }
-    assert_eq!(recover(&disk, small()).unwrap().1.last(), id(7, 1));
+    assert_eq!(reopen(&disk, small()).unwrap().1.last(), id(7, 1));
     disk.power_cut();
     for name in names[1..].iter().rev() {
         disk.lose_file(name);
@@ -77,12 +77,12 @@ fn start_seals_segments_without_a_seal() {
 fn crash_during_a_segment_switch_is_not_damage() {
     for (at, seed) in (0..40).flat_map(|at| (0..8).map(move |seed| (at, seed))) {
         let disk = SimDisk::new(seed);
-        let (mut dir, _) = recover(&disk, small()).unwrap();
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
         disk.fault_at(disk.operations() + at, Fault::PowerCut);
         let acknowledged = (1..99).take_while(|index| append(&mut dir, *index).is_ok()).count();
         drop(dir);
         disk.power_cut();
         assert_eq!(inspect::directory(&disk).unwrap().all_damages().count(), 0, "at {at}");
-        assert!(recover(&disk, small()).unwrap().1.entries.len() >= acknowledged, "at {at}");
+        assert!(reopen(&disk, small()).unwrap().1.entries.len() >= acknowledged, "at {at}");
     }
 }

@@ -8,7 +8,7 @@ use crate::storage::{CHUNK_BYTES, Error};
 #[test]
 fn snapshot_of_any_length_round_trips() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
     dir.wal.append(hard_state(1, 1, 9), None, &entries).unwrap();
     let lengths = [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES + 7];
@@ -38,7 +38,7 @@ fn snapshot_of_any_length_round_trips() {
 #[test]
 fn abandoned_snapshot_leaves_no_file() {
     let disk = SimDisk::new(1);
-    let (dir, _) = recover(&disk, small()).unwrap();
+    let (dir, _) = reopen(&disk, small()).unwrap();
     let names = disk.names();
     let mut writer = dir.snapshots.create(&meta(3, 1)).unwrap();
     writer.write(&[1; 1000]).unwrap();
@@ -51,7 +51,7 @@ fn abandoned_snapshot_leaves_no_file() {
 #[test]
 fn full_disk_during_a_snapshot_leaves_the_log_intact() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     disk.set_capacity(Some(20_000));
     let mut writer = dir.snapshots.create(&meta(3, 1)).unwrap();
     let error = writer.write(&vec![1; CHUNK_BYTES]).unwrap_err();
@@ -64,7 +64,7 @@ fn full_disk_during_a_snapshot_leaves_the_log_intact() {
 #[test]
 fn snapshot_unknown_to_the_log_is_removed() {
     let disk = SimDisk::new(1);
-    let (mut dir, mut model) = recover(&disk.for_process(), small()).unwrap();
+    let (mut dir, mut model) = reopen(&disk.for_process(), small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
     dir.wal.append(hard_state(1, 1, 9), None, &entries).unwrap();
     model.append(hard_state(1, 1, 9), None, &entries);
@@ -78,8 +78,8 @@ fn snapshot_unknown_to_the_log_is_removed() {
     disk.kill();
     drop(half);
     assert_eq!(disk.names().iter().filter(|name| name.starts_with("snapshot")).count(), 3);
-    let (dir, recovered) = recover(&disk, small()).unwrap();
-    assert_eq!(recovered, model);
+    let (dir, replayed) = reopen(&disk, small()).unwrap();
+    assert_eq!(replayed, model);
     assert_eq!(dir.snapshots.latest().unwrap().meta, meta(4, 1));
     assert_eq!(disk.names().iter().filter(|name| name.starts_with("snapshot")).count(), 1);
 }
@@ -87,7 +87,7 @@ fn snapshot_unknown_to_the_log_is_removed() {
 #[test]
 fn replaced_snapshot_stays_readable_while_open() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     let entries: Vec<_> = (1..=9).map(|index| command(index, 1, "")).collect();
     dir.wal.append(hard_state(1, 1, 9), None, &entries).unwrap();
     take_snapshot(&mut dir.wal, &dir.snapshots, &meta(4, 1)).unwrap();
@@ -105,7 +105,7 @@ fn replaced_snapshot_stays_readable_while_open() {
 fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
     let disk = SimDisk::new(1);
     let files = || disk.names().iter().filter(|name| name.starts_with("snapshot")).count();
-    let (mut dir, _) = recover(&disk.for_process(), small()).unwrap();
+    let (mut dir, _) = reopen(&disk.for_process(), small()).unwrap();
     let entries: Vec<_> = (1..=6).map(|index| command(index, 1, "")).collect();
     dir.wal.append(hard_state(1, 1, 6), None, &entries).unwrap();
     for index in [5, 8, 8, 12] {
@@ -128,7 +128,7 @@ fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
     dir.snapshots.adopt_received(info).unwrap();
     drop(dir);
     disk.kill();
-    let (dir, _) = recover(&disk, small()).unwrap();
+    let (dir, _) = reopen(&disk, small()).unwrap();
     assert_eq!(dir.snapshots.latest().unwrap().meta, claimed);
     assert_eq!(files(), 1, "a start removes the last");
 }
@@ -136,7 +136,7 @@ fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
 #[test]
 fn misplaced_chunks_are_detected() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
     let mut writer = dir.snapshots.create(&meta(1, 1)).unwrap();
     for fill in 1..=3 {
@@ -177,7 +177,7 @@ fn misplaced_chunks_are_detected() {
 #[test]
 fn snapshot_of_another_member_is_refused() {
     let disk = SimDisk::new(1);
-    let (mut dir, _) = recover(&disk, small()).unwrap();
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
     take_snapshot(&mut dir.wal, &dir.snapshots, &meta(1, 1)).unwrap();
     drop(dir);
@@ -197,7 +197,7 @@ fn snapshot_of_another_member_is_refused() {
 fn a_finished_snapshot_survives_a_power_cut() {
     for seed in 0..40 {
         let disk = SimDisk::new(seed);
-        let (mut dir, _) = recover(&disk, small()).unwrap();
+        let (mut dir, _) = reopen(&disk, small()).unwrap();
         dir.wal.append(hard_state(1, 1, 1), None, &[command(1, 1, "")]).unwrap();
         let info = write_snapshot(&dir.snapshots, &meta(1, 1)).unwrap();
         dir.wal.release(&meta(1, 1)).unwrap();
@@ -205,7 +205,7 @@ fn a_finished_snapshot_survives_a_power_cut() {
         dir.snapshots.adopt(info).ok();
         drop(dir);
         disk.power_cut();
-        let (_, model) = recover(&disk, small()).unwrap();
+        let (_, model) = reopen(&disk, small()).unwrap();
         assert_eq!(model.base, meta(1, 1));
     }
 }

@@ -9,15 +9,15 @@
 //! votes and everything that frees space still work. When that is full too, an append fails with
 //! [`Error::NoRoom`] before anything is written, and may be repeated.
 //!
-//! Deliberately absent: reading. The log is read once, by [`Recovery`](super::Recovery), and the
+//! Deliberately absent: reading. The log is read once, by [`WalReader`](super::WalReader), and the
 //! core keeps in memory what it needs later. Also absent: a retry after any other error. After a
 //! failed write or sync the content of the disk is unknown, so the log is *poisoned* and the
 //! process must end.
 
 pub(crate) mod frame;
 pub(crate) mod options;
+pub(crate) mod reader;
 pub(crate) mod record;
-pub(crate) mod recovery;
 pub(crate) mod segment;
 pub(crate) mod spare;
 pub(crate) mod state;

@@ -3,7 +3,7 @@
 //! A [`GroupReader`] verifies everything that it returns, and holds one block of the file at a
 //! time. At the end of the groups it distinguishes space that was never written from a torn write,
 //! and reports everything that no crash explains as damage. Whether the log may end here is checked
-//! by recovery, which sees the other segments.
+//! by the reader, which sees the other segments.
 //!
 //! A full segment ends with a *seal*, which is written once the next segment is durable. So a log
 //! whose newest segment is sealed has lost a file (`docs/adr/0030-sealed-segments.md`).
@@ -21,7 +21,7 @@ const NAME_PREFIX: &str = "wal-";
 const SPARE_PREFIX: &str = "spare-";
 /// The file that becomes a segment when the disk has no space for another.
 pub(crate) const RESERVE: &str = "reserve";
-/// The size of one read. Recovery needs no more memory, unless a group is larger.
+/// The size of one read. A replay needs no more memory, unless a group is larger.
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// The end of a segment that is kept for its seal.

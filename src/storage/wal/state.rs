@@ -1,6 +1,6 @@
 //! The state of the log after each group, which every further record must fit.
 //!
-//! The writer and recovery use the same code, so recovery rejects what the writer would never
+//! The writer and reader use the same code, so the reader rejects what the writer would never
 //! write.
 
 use std::collections::VecDeque;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::kv::{Command, Envelope, LogPosition, SnapshotCursor};
-use raft_node::node::persister::{Job, Persister};
-use raft_node::node::replay::{self, Recovered};
-use raft_node::node::snapshotter::{self, Saving};
+use raft_node::node::replay::{self, Replayed};
+use raft_node::node::workers::persister::{Job, Persister};
+use raft_node::node::workers::snapshotter::{self, Saving};
 use raft_node::raft::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, Persist, PersistSeq,
     Proposal, RequestId, SnapshotMeta,
@@ -25,7 +25,7 @@ use crate::storage::snapshots::{FAR_BEHIND_BYTES, churn};
 
 /// The directory of a member that does not run.
 pub(crate) struct Directory {
-    recovered: Recovered<RealDisk>,
+    replayed: Replayed<RealDisk>,
     unknown: EntryId,
 }
 
@@ -36,15 +36,15 @@ impl Directory {
         let total_bytes = disk.total_bytes().expect("a file system has a size");
         let options = LogOptions::for_disk(total_bytes);
         let first = Configuration::of_voters([]);
-        let recovered = replay::recover(&disk, options, identity, &first, 1 << 30)
+        let replayed = replay::replay(&disk, options, identity, &first, 1 << 30)
             .unwrap_or_else(|error| panic!("member {id}: {error}"));
-        let last = recovered.wal.last();
+        let last = replayed.wal.last();
         let unknown = EntryId { index: last.index.next(), ..last };
-        Self { recovered, unknown }
+        Self { replayed, unknown }
     }
 
     fn batch(&self, commit: Index) -> Persist {
-        let HardState { term, vote, .. } = self.recovered.restored.hard_state;
+        let HardState { term, vote, .. } = self.replayed.restored.hard_state;
         Persist {
             seq: PersistSeq(1),
             hard_state: HardState { term, vote, commit },
@@ -61,7 +61,7 @@ impl Directory {
         let proposal = Proposal { id, data: Bytes::from_static(&[200, 1, 2, 3]) };
         let entry = Entry { id: self.unknown, payload: Payload::Command(proposal) };
         let batch = Persist { entries: vec![entry], ..self.batch(self.unknown.index) };
-        let mut log = Persister::new(self.recovered.wal, self.recovered.snapshots);
+        let mut log = Persister::new(self.replayed.wal, self.replayed.snapshots);
         log.take(Job::Write(batch)).expect("room");
         log.sync().expect("a sound disk");
     }
@@ -77,15 +77,15 @@ impl Directory {
     /// applied.
     pub(crate) fn save_altered(mut self, command: Command) {
         self.apply_whole_log();
-        let last = self.recovered.wal.last();
+        let last = self.replayed.wal.last();
         let at = LogPosition { term: last.term.0, index: last.index.next().0 };
-        self.recovered.machine.apply(at, command).expect("it has an effect");
+        self.replayed.machine.apply(at, command).expect("it has an effect");
         self.save(last);
     }
 
-    /// Recovery stops at the durable commit index, which differs between members with equal logs.
+    /// A replay stops at the durable commit index, which differs between members with equal logs.
     fn apply_whole_log(&mut self) {
-        let Recovered { machine, restored, .. } = &mut self.recovered;
+        let Replayed { machine, restored, .. } = &mut self.replayed;
         let applied = Index(machine.applied());
         for Entry { id, payload } in
             restored.entries.iter().filter(|entry| entry.id.index > applied)
@@ -101,7 +101,7 @@ impl Directory {
     /// A snapshot of the machine, as the state after the entry `last`.
     fn save(self, last: EntryId) {
         let batch = self.batch(last.index);
-        let Recovered { machine, snapshots, wal, restored, .. } = self.recovered;
+        let Replayed { machine, snapshots, wal, restored, .. } = self.replayed;
         let config = restored.entries.iter().rev().find_map(|entry| match &entry.payload {
             Payload::Config(config) => Some(Configuration::clone(config)),
             Payload::Noop | Payload::Command(_) => None,
@@ -143,7 +143,7 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
         let mut ends = Vec::new();
         for id in cluster.ids() {
             let directory = Directory::open(&cluster.member(id).data_dir, header.cluster_id, id);
-            ends.push(directory.recovered.wal.last());
+            ends.push(directory.replayed.wal.last());
         }
         if ends.iter().all(|end| *end == ends[0]) {
             return (cluster, header.cluster_id);

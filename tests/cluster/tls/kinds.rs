@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use raft_node::dial::Dialer;
-use raft_node::tls::{
+use raft_node::net::dial::Dialer;
+use raft_node::net::tls::{
     ClientAuth, Dialling, MinVersion, PeerIdentity, Port, PresentedCertificate, Role, Settings,
     client_config, explain,
 };

@@ -8,12 +8,12 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use raft_node::config::Config;
-use raft_node::dial::Dialer;
+use raft_node::net::dial::Dialer;
+use raft_node::net::tls::{Dialling, client_config};
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::leader_client::LeaderClient;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::proto::raft::raft_client::RaftClient;
-use raft_node::tls::{Dialling, client_config};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;

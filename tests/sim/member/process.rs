@@ -5,20 +5,20 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use raft_node::kv::Machine;
-use raft_node::metrics::Metrics;
-use raft_node::node::applier::{Applier, Batch};
 use raft_node::node::clock::Watchdog;
-use raft_node::node::persister::{self, Persister};
-use raft_node::node::replay::Recovered;
-use raft_node::node::snapshotter::{self, Saving};
+use raft_node::node::replay::Replayed;
+use raft_node::node::workers::applier::{Applier, Batch};
+use raft_node::node::workers::persister::{self, Persister};
+use raft_node::node::workers::snapshotter::{self, Saving};
 use raft_node::node::{
     Event, Handle, Limits, PeerTable, Replica, ReplicaConfig, Replies, ReplyChannels, Status,
 };
-use raft_node::peer_claim::{Claim, ClaimCheck};
+use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{DirectoryId, Index, NodeId, SnapshotMeta};
 use raft_node::server::{Hub, WatchLimits};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, PeerDirectories, SnapshotStore, SpareJob};
+use raft_node::telemetry::metrics::Metrics;
 use raft_node::transport::{AddressToken, TokenHash};
 use tokio::sync::mpsc;
 
@@ -133,35 +133,31 @@ impl Process {
         self.applier.lock().applied.index
     }
 
-    /// Builds a member from its recovered disk.
+    /// Builds a member from its replayed disk.
     pub fn new(
-        recovered: Recovered<SimDisk>,
+        replayed: Replayed<SimDisk>,
         directories: PeerDirectories<SimDisk>,
         config: ReplicaConfig,
         watch_limits: WatchLimits,
     ) -> Self {
         let (id, seed) = (config.raft.id, config.raft.seed);
-        let leases = recovered.machine.store().leases().collect();
-        let machine = Arc::new(RwLock::new(recovered.machine));
-        let replica = Replica::new(
-            config,
-            recovered.restored,
-            recovered.latest_snapshot,
-            recovered.log_bytes,
-        )
-        .with_leases(leases);
+        let leases = replayed.machine.store().leases().collect();
+        let machine = Arc::new(RwLock::new(replayed.machine));
+        let replica =
+            Replica::new(config, replayed.restored, replayed.latest_snapshot, replayed.log_bytes)
+                .with_leases(leases);
         let metrics = Arc::new(Metrics::new());
         let applier = Applier {
             machine: Arc::clone(&machine),
-            applied: recovered.applied,
-            config: recovered.config,
-            snapshots: recovered.snapshots.clone(),
+            applied: replayed.applied,
+            config: replayed.config,
+            snapshots: replayed.snapshots.clone(),
             metrics: Arc::clone(&metrics),
             revisions: tokio::sync::watch::Sender::default(),
             halted: None,
             leases: Vec::new(),
         };
-        let persister = Persister::new(recovered.wal, recovered.snapshots.clone());
+        let persister = Persister::new(replayed.wal, replayed.snapshots.clone());
         // Each operation requests one thing at a time.
         let (requests, inbox) = mpsc::channel(1);
         let handle = handle_of(id, Arc::clone(&machine), requests);
@@ -175,7 +171,7 @@ impl Process {
             announced: false,
             machine,
             persister: LogWriter::new(persister, metrics),
-            snapshots: recovered.snapshots,
+            snapshots: replayed.snapshots,
             writes: VecDeque::new(),
             syncing: false,
             checking_space: false,

@@ -6,10 +6,11 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use raft_node::node::applier::{self, Slice};
-use raft_node::node::replay::{self, Recovered};
-use raft_node::node::snapshotter::Saving;
-use raft_node::node::{Event, RequestError, persister};
+use raft_node::node::replay::{self, Replayed};
+use raft_node::node::workers::applier::{self, Slice};
+use raft_node::node::workers::persister;
+use raft_node::node::workers::snapshotter::Saving;
+use raft_node::node::{Event, RequestError};
 use raft_node::raft::{Configuration, Index, Persist, Role};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, PeerDirectories};
@@ -46,58 +47,58 @@ impl Simulator {
         // Whatever held the directory before is dead.
         member.disk.kill();
         let disk = member.disk.for_process();
-        match self.recover(at, &disk) {
-            Ok((recovered, directories)) => self.begin_life(at, recovered, directories),
+        match self.replay(at, &disk) {
+            Ok((replayed, directories)) => self.begin_life(at, replayed, directories),
             Err(error) => self.refuse_start(at, &error),
         }
     }
 
-    fn recover(
+    fn replay(
         &self,
         at: usize,
         disk: &SimDisk,
-    ) -> Result<(Recovered<SimDisk>, PeerDirectories<SimDisk>), replay::Error> {
+    ) -> Result<(Replayed<SimDisk>, PeerDirectories<SimDisk>), replay::Error> {
         let rejoined = storage::rejoined(disk)?;
         let first = match rejoined {
             Some(_) => Configuration::default(),
             None => self.first_members(at),
         };
         let (identity, sizes) = (self.identity(at), self.plan.sizes);
-        let mut recovered =
-            replay::recover(disk, sizes.options, identity, &first, sizes.cache_bytes)?;
-        recovered.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
+        let mut replayed =
+            replay::replay(disk, sizes.options, identity, &first, sizes.cache_bytes)?;
+        replayed.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
         let directories = PeerDirectories::open(disk, self.next_directory(at))?;
-        Ok((recovered, directories))
+        Ok((replayed, directories))
     }
 
     fn begin_life(
         &mut self,
         at: usize,
-        recovered: Recovered<SimDisk>,
+        replayed: Replayed<SimDisk>,
         directories: PeerDirectories<SimDisk>,
     ) {
         let acknowledged = self.checker.acknowledged(at);
-        let memory = self.checker.recovered(at, &recovered);
+        let memory = self.checker.replayed(at, &replayed);
         if memory == Memory::Short {
-            self.check_short_memory(at, &acknowledged, &recovered);
+            self.check_short_memory(at, &acknowledged, &replayed);
             return;
         }
         self.stats.starts += 1;
-        self.trace(4, at, recovered.applied.index.0);
+        self.trace(4, at, replayed.applied.index.0);
         self.tell(|| {
-            let last = recovered.restored.entries.last().map(|entry| entry.id);
-            format!("member {at} starts: applied {}, last {last:?}", recovered.applied)
+            let last = replayed.restored.entries.last().map(|entry| entry.id);
+            format!("member {at} starts: applied {}, last {last:?}", replayed.applied)
         });
         let seed = self.rng.next();
-        let is_empty = recovered.applied.index.0 == 0 && recovered.restored.entries.is_empty();
-        let rejoins = recovered.restored.rejoined_in.is_some() && is_empty;
+        let is_empty = replayed.applied.index.0 == 0 && replayed.restored.entries.is_empty();
+        let rejoins = replayed.restored.rejoined_in.is_some() && is_empty;
         let addresses = self.told_addresses(at, rejoins);
         let whose = (self.members[at].id, directories.own());
-        let config = self.plan.replica(whose, recovered.restarts, seed, addresses);
+        let config = self.plan.replica(whose, replayed.restarts, seed, addresses);
         let member = &mut self.members[at];
         member.life += 1;
         member.process =
-            Some(Process::new(recovered, directories, config, self.plan.watching.limits));
+            Some(Process::new(replayed, directories, config, self.plan.watching.limits));
         let life = member.life;
         let at_us = self.now_us + self.rng.below(self.plan.tick_us) + 1;
         self.queue.push(at_us, SimEvent::Tick { at, life });
@@ -126,12 +127,7 @@ impl Simulator {
 
     /// The member has lost writes that its disk had confirmed. A log cannot detect the loss of its
     /// very last group, but must detect any earlier loss.
-    fn check_short_memory(
-        &mut self,
-        at: usize,
-        acknowledged: &str,
-        recovered: &Recovered<SimDisk>,
-    ) {
+    fn check_short_memory(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
         let member = &self.members[at];
         let unnoticeable = member.damage.is_some_and(|damage| {
             // Perhaps it happened since the last group, as the member started.
@@ -143,10 +139,10 @@ impl Simulator {
             unnoticeable,
             "member {at} forgot what was durable: it had {acknowledged}, and remembers {:?} \
              with a log of {} entries from {} and a snapshot of {}",
-            recovered.restored.hard_state,
-            recovered.restored.entries.len(),
-            recovered.restored.base.last,
-            recovered.latest_snapshot,
+            replayed.restored.hard_state,
+            replayed.restored.entries.len(),
+            replayed.restored.base.last,
+            replayed.latest_snapshot,
         );
         self.stats.tails_lost += 1;
         self.lose_directory(at);

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use raft_node::node::Event;
-use raft_node::peer_claim::{Claim, ClaimCheck};
+use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{Change, DirectoryId, Term};
 use raft_node::storage::{self, Rejoined};
 

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use raft_node::node::received::Receiving;
+use raft_node::node::workers::received::Receiving;
 use raft_node::node::{Event, replay};
 use raft_node::raft::{Body, Index, Message, SnapshotMeta, Term};
 use raft_node::storage::testing::SimDisk;

@@ -7,13 +7,13 @@ use std::sync::mpsc::{self as thread_channel, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use raft_node::metrics::Metrics;
 use raft_node::node::Event;
-use raft_node::node::applier::{self, Applier, ApplierHandle};
-use raft_node::node::persister::{self, Persister, WalHandle};
-use raft_node::node::reply_batcher::ReplyBatch;
+use raft_node::node::client::reply_batcher::ReplyBatch;
+use raft_node::node::workers::applier::{self, Applier, ApplierHandle};
+use raft_node::node::workers::persister::{self, Persister, WalHandle};
 use raft_node::raft::{Persist, PersistSeq};
 use raft_node::storage::testing::SimDisk;
+use raft_node::telemetry::metrics::Metrics;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use crate::member::process::CallId;

@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use raft_node::raft::state_encoding::{Permutation, Ticks};
+use raft_node::raft::testing::state_encoding::{Permutation, Ticks};
 use raft_node::raft::{Change, Config, Configuration, DirectoryId, Entry, NodeId, TargetRole};
 
 /// Ticks without an answer after which a leader steps down, where single ticks are not searched.

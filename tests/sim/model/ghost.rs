@@ -1,11 +1,11 @@
 //! The invariants of the whole cluster, and the history that they need: who led, what was committed
 //! by any server, and what its clients were told.
 
-use raft_node::raft::invariants::{
+use raft_node::raft::testing::invariants::{
     Checked, Committed, Leaders, Requests, check, configuration_follows, configuration_in,
     is_quorum, logs_match,
 };
-use raft_node::raft::state_encoding::StateEncoder;
+use raft_node::raft::testing::state_encoding::StateEncoder;
 use raft_node::raft::{Configuration, EntryId, Index, NodeId, Role, Term};
 
 use crate::model::server::{Event, Server};

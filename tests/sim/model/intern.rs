@@ -8,8 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, Once};
 
-use raft_node::raft::invariants::{Checked, Violation};
-use raft_node::raft::state_encoding::StateEncoder;
+use raft_node::raft::testing::invariants::{Checked, Violation};
+use raft_node::raft::testing::state_encoding::StateEncoder;
 use raft_node::raft::{DirectoryId, Message};
 
 use crate::model::bounds::{RequestedChange, Rules};

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use raft_node::raft::invariants::Violation;
+use raft_node::raft::testing::invariants::Violation;
 use raft_node::testpoints::{self, Mark, Mutant};
 
 use crate::model::bounds::Rules;

@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 
-use raft_node::raft::durable::Durable;
-use raft_node::raft::invariants::Checked;
-use raft_node::raft::state_encoding::{Permutation, StateEncoder};
+use raft_node::raft::testing::durable::Durable;
+use raft_node::raft::testing::invariants::Checked;
+use raft_node::raft::testing::state_encoding::{Permutation, StateEncoder};
 use raft_node::raft::{
     Body, Configuration, DirectoryId, EntryId, Index, Message, NodeId, Persist, Proposal, RaftNode,
     ReadState, Ready, Refusal, RequestId, Restored, Role, SnapshotMeta, Term,

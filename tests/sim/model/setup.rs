@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use raft_node::raft::invariants::Checked;
+use raft_node::raft::testing::invariants::Checked;
 
 use crate::model::bounds::{SetupStep, id};
 use crate::model::intern::Interner;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_node::raft::state_encoding::Ticks;
+use raft_node::raft::testing::state_encoding::Ticks;
 use raft_node::raft::{Configuration, Entry, EntryId, Index, NodeId, Payload, Term};
 use raft_node::testpoints::Mark;
 

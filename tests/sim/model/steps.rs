@@ -1,8 +1,8 @@
 //! What one step of a server must and must not do (figure 2, §5.1). The invariants of the whole
 //! cluster are checked in `ghost`.
 
-use raft_node::raft::durable::Durable;
-use raft_node::raft::invariants::{
+use raft_node::raft::testing::durable::Durable;
+use raft_node::raft::testing::invariants::{
     Checked, Watermarks, check, hard_state_advances, revealed_is_durable,
 };
 use raft_node::raft::{Body, Entry, Message, Payload, Role};

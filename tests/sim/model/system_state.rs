@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use raft_node::raft::durable::Durable;
-use raft_node::raft::invariants::{Checked, check};
-use raft_node::raft::state_encoding::{StateEncoder, Ticks};
+use raft_node::raft::testing::durable::Durable;
+use raft_node::raft::testing::invariants::{Checked, check};
+use raft_node::raft::testing::state_encoding::{StateEncoder, Ticks};
 use raft_node::raft::{Body, Configuration, Role, Term, is_current};
 
 use crate::model::bounds::{BUDGETS, Budget, Budgets, Elections, Rules};

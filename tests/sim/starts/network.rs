@@ -2,7 +2,7 @@
 
 use raft_node::node::Event;
 use raft_node::node::survey::{Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
-use raft_node::peer_claim::{Claim, ClaimCheck, PeerRejection};
+use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Message, NodeId};
 
 use super::process::{LATEST, TICK_MS};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use raft_node::node::replay::{self, Recovered};
+use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Local, Participation, Settings, Survey};
 use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
 use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, PersistSeq};
@@ -44,17 +44,17 @@ pub struct Process {
 }
 
 /// Opens `disk` as production does.
-pub fn recover(
+pub fn replay(
     disk: &SimDisk,
     identity: Identity,
     options: Options,
     first: &raft_node::raft::Configuration,
-) -> Recovered<SimDisk> {
-    let mut recovered =
-        replay::recover(disk, options, identity, first, 1 << 30).expect("a sound disk");
+) -> Replayed<SimDisk> {
+    let mut replayed =
+        replay::replay(disk, options, identity, first, 1 << 30).expect("a sound disk");
     let rejoined = storage::rejoined(disk).expect("a sound disk");
-    recovered.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
-    recovered
+    replayed.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
+    replayed
 }
 
 fn summary(entry: &Entry) -> (EntryId, Option<Bytes>) {
@@ -66,13 +66,13 @@ fn summary(entry: &Entry) -> (EntryId, Option<Bytes>) {
 
 impl Process {
     pub fn new(
-        recovered: Recovered<SimDisk>,
+        replayed: Replayed<SimDisk>,
         directories: PeerDirectories<SimDisk>,
         config: ReplicaConfig,
         settings: Settings,
         now: u64,
     ) -> Self {
-        let Recovered { restored, wal, applied, .. } = recovered;
+        let Replayed { restored, wal, applied, .. } = replayed;
         let history = restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
         let replica = Replica::new(config, restored, Index(0), 0).waiting();
         Self {

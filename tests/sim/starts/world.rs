@@ -418,7 +418,7 @@ impl World {
         let (id, disk, fresh) =
             (self.hosts[at].id, self.hosts[at].disk.clone(), self.next_directory());
         let identity = Identity { cluster_id: CLUSTER, node_id: id };
-        let recovered = process::recover(&disk, identity, self.plan.sizes.options, first);
+        let replayed = process::replay(&disk, identity, self.plan.sizes.options, first);
         let directories = PeerDirectories::open(&disk, fresh).expect("a sound disk");
         if !storage::has_data(&disk) {
             storage::ORIGIN.write(&disk, self.now * TICK_MS).expect("a sound disk");
@@ -438,8 +438,8 @@ impl World {
             forms_at_once: false,
         };
         let whose = (id, directories.own());
-        let config = self.plan.replica(whose, recovered.restarts, self.rng.next(), addresses);
-        let process = Process::new(recovered, directories, config, settings, self.now);
+        let config = self.plan.replica(whose, replayed.restarts, self.rng.next(), addresses);
+        let process = Process::new(replayed, directories, config, settings, self.now);
         self.hosts[at].process = Some(process);
     }
 }

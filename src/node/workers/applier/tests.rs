@@ -12,7 +12,7 @@ use crate::kv::{
 };
 use crate::node::RequestError;
 use crate::node::client::reply_batcher;
-use crate::node::replay::recover;
+use crate::node::replay::replay;
 use crate::node::workers::persister::{self, Persister};
 use crate::node::workers::snapshotter::Saving;
 use crate::raft::{HardState, Index, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};
@@ -40,14 +40,14 @@ impl Desk {
         let first = Configuration::of_voters([me]);
         let options =
             Options { segment_bytes: 4096, urgent_segment_bytes: 4096, ..Options::default() };
-        let recovered = recover(&SimDisk::new(1), options, identity, &first, 0)
+        let replayed = replay(&SimDisk::new(1), options, identity, &first, 0)
             .unwrap_or_else(|error| panic!("an empty disk opens: {error}"));
-        let machine = Arc::new(RwLock::new(recovered.machine));
+        let machine = Arc::new(RwLock::new(replayed.machine));
         let applier = Arc::new(Mutex::new(Applier {
             machine: Arc::clone(&machine),
-            applied: recovered.applied,
-            config: recovered.config,
-            snapshots: recovered.snapshots,
+            applied: replayed.applied,
+            config: replayed.config,
+            snapshots: replayed.snapshots,
             metrics: Arc::new(Metrics::new()),
             revisions: watch::Sender::default(),
             halted: None,
@@ -223,7 +223,7 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
     let config = Configuration::of_voters([node_id]);
     let identity = Identity { cluster_id: 7, node_id };
     let found =
-        recover(&disk, Options::default(), identity, &config, 1 << 20).expect("an empty disk");
+        replay(&disk, Options::default(), identity, &config, 1 << 20).expect("an empty disk");
     let applier = Applier {
         machine: Arc::new(RwLock::new(found.machine)),
         applied: found.applied,

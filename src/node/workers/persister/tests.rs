@@ -3,7 +3,7 @@
 use std::sync::mpsc as thread_channel;
 
 use super::*;
-use crate::node::replay::{Recovered, recover};
+use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, HardState, Index, NodeId, Payload, Term};
 use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::{Identity, Options, SnapshotWriter};
@@ -16,7 +16,7 @@ struct Desk {
     batches: u64,
 }
 
-fn open(disk: &SimDisk) -> Recovered<SimDisk> {
+fn open(disk: &SimDisk) -> Replayed<SimDisk> {
     let me = NodeId::new(1).expect("not zero");
     let identity = Identity { cluster_id: 7, node_id: me };
     let options = Options {
@@ -25,15 +25,15 @@ fn open(disk: &SimDisk) -> Recovered<SimDisk> {
         recycled_max: 0,
         ..Options::default()
     };
-    recover(&disk.for_process(), options, identity, &Configuration::of_voters([me]), 1 << 20)
+    replay(&disk.for_process(), options, identity, &Configuration::of_voters([me]), 1 << 20)
         .unwrap_or_else(|error| panic!("the directory opens: {error}"))
 }
 
 impl Desk {
     fn new() -> Self {
         let disk = SimDisk::new(1);
-        let recovered = open(&disk);
-        let persister = Persister::new(recovered.wal, recovered.snapshots);
+        let replayed = open(&disk);
+        let persister = Persister::new(replayed.wal, replayed.snapshots);
         let persister = Arc::new(Mutex::new(persister));
         let (to_thread, jobs) = thread_channel::channel();
         let wal_handle =

@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::kv::{
     Auth, KeyValue, LEASE_TTL_MAX_S, LeaseId, LeaseState, LiveKeys, LiveSnapshot, SnapshotError,
-    SnapshotImport,
+    SnapshotLoader,
 };
 use crate::proto::mvccpb;
 
@@ -23,7 +23,7 @@ const REVISION_MAX: i64 = 1 << 62;
 
 /// The content of a file.
 #[derive(Debug)]
-pub struct Import {
+pub struct Backup {
     revision: i64,
     keys: LiveKeys,
     leases: BTreeMap<LeaseId, LeaseState>,
@@ -31,7 +31,7 @@ pub struct Import {
     auth: Auth,
 }
 
-impl Import {
+impl Backup {
     /// Checks the hash of a file if it has one, and then reads all of it.
     ///
     /// # Errors
@@ -89,7 +89,7 @@ impl Import {
         mut write: impl FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut snapshot = LiveSnapshot::new(self.revision, self.keys, &self.leases, &self.auth)?;
-        let mut check = SnapshotImport::new();
+        let mut check = SnapshotLoader::new();
         while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
             check.chunk(&chunk)?;
             write(chunk)?;

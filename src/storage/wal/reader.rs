@@ -1,7 +1,7 @@
 //! Reading the log at start: finding its end, detecting damage, and returning its records.
 //!
 //! There are two passes. Opening reads the first group of each segment and all of the last segment,
-//! which gives the base, the hard state and the end. [`Recovery::replay`] then streams the needed
+//! which gives the base, the hard state and the end. [`WalReader::replay`] then streams the needed
 //! segments, in order, through one block of memory, and cuts a torn tail.
 //!
 //! Only data that was never acknowledged is cut: the end of the last segment, if a sector is blank
@@ -37,7 +37,7 @@ pub enum Record {
 }
 
 /// A log that was found and checked, and is not replayed yet.
-pub struct Recovery<D: Disk> {
+pub struct WalReader<D: Disk> {
     disk: D,
     options: Options,
     identity: Identity,
@@ -58,7 +58,7 @@ pub struct Recovery<D: Disk> {
     reserve_exists: bool,
 }
 
-impl<D: Disk> Recovery<D> {
+impl<D: Disk> WalReader<D> {
     /// Finds the log of `identity`; `None` if the directory holds no segment at all.
     pub(crate) fn open(
         disk: &D,
