@@ -268,7 +268,7 @@ fn form<D: Disk>(
         keep_from: 1,
     };
     let name = segment::spare_name(1);
-    let bytes = options.urgent_segment_bytes;
+    let bytes = options.first_segment_bytes();
     let spare = SpareJob::new(disk, name, bytes).run()?;
     let place = Place { segment: 1, offset_bytes: 0, previous: 0 };
     let active = wal::begin_segment(disk, spare, place, state.start(identity, 0))?;

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod disk_errors;
 mod full_disk;
+mod growth;
 mod inspect;
 mod layouts;
 mod log;

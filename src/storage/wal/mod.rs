@@ -102,13 +102,15 @@ pub(super) struct SpareSegments<D: Disk> {
     pub reserve: Option<SpareSegment<D>>,
     /// The file of the reserve exists.
     pub reserve_exists: bool,
+    /// The log has outgrown the reserve, which stays in use until a job extends it.
+    pub reserve_is_short: bool,
     /// A job that makes one of them is in progress.
     pub awaited: Option<SpareKind>,
     /// Which is made first, if both are missing.
     pub preferred: SpareKind,
     /// How the next segment is zeroed.
     pub zeros: Zeros,
-    /// Files of segment length to be zeroed again.
+    /// Files to be zeroed again.
     pub recyclable: Vec<String>,
     /// A counter for file names.
     pub counter: u64,
@@ -237,7 +239,8 @@ impl<D: Disk> Wal<D> {
         if spares.awaited.is_some() || self.poisoned {
             return None;
         }
-        let wanted = match (spares.ready.is_none(), spares.reserve.is_none()) {
+        let lacks_reserve = spares.reserve.is_none() || spares.reserve_is_short;
+        let wanted = match (spares.ready.is_none(), lacks_reserve) {
             (false, false) => return None,
             (true, true) => spares.preferred,
             (true, false) => SpareKind::Next,
@@ -245,8 +248,8 @@ impl<D: Disk> Wal<D> {
         };
         self.spares.awaited = Some(wanted);
         if wanted == SpareKind::Reserve {
-            let job =
-                SpareJob::new(&self.disk, segment::RESERVE.into(), self.options.reserve_bytes());
+            (self.spares.reserve, self.spares.reserve_is_short) = (None, false);
+            let job = SpareJob::new(&self.disk, segment::RESERVE.into(), self.reserve_bytes());
             return Some(SpareJob { reuse: self.spares.reserve_exists, ..job });
         }
         let recycled = self.spares.recyclable.pop();
@@ -259,7 +262,7 @@ impl<D: Disk> Wal<D> {
             disk: self.disk.clone(),
             name,
             reuse,
-            bytes: self.options.segment_bytes,
+            bytes: self.options.spare_bytes(self.active.place.segment),
             zeros: self.spares.zeros,
             left_bytes: self.options.reserve_bytes(),
             sealed: self.sealed.back().map(|sealed| segment::name(sealed.number)),
@@ -356,6 +359,7 @@ impl<D: Disk> Wal<D> {
         if let Some(base) = snapshot {
             self.follow(&LogRecord::Snapshot(base.clone()));
             self.volume.restart();
+            self.renew_short_spares();
         }
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.state.last = last.id;
@@ -443,7 +447,23 @@ impl<D: Disk> Wal<D> {
         let next = begin_segment(&self.disk, blank, place, start)?;
         let Active { file, file_bytes, place, .. } = std::mem::replace(&mut self.active, next);
         self.active.predecessor = Some(Unsealed { number: place.segment, file, file_bytes });
+        self.renew_short_spares();
         Ok(())
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        let has_snapshot = self.state.base.last.index > Index(0);
+        self.options.reserve_bytes_at(self.active.place.segment, has_snapshot)
+    }
+
+    /// Leaves the blank files that the log has outgrown to the next jobs, which extend them. A
+    /// spare that is too short for the usual group would otherwise never be replaced.
+    fn renew_short_spares(&mut self) {
+        let spare_bytes = self.options.spare_bytes(self.active.place.segment);
+        let short = self.spares.ready.take_if(|spare| spare.bytes < spare_bytes);
+        self.spares.recyclable.extend(short.map(|spare| spare.name));
+        self.spares.reserve_is_short =
+            self.spares.reserve.as_ref().is_none_or(|reserve| reserve.bytes < self.reserve_bytes());
     }
 
     fn next_segment(&mut self, room_bytes: u64) -> Result<SpareSegment<D>, Error> {
@@ -498,7 +518,7 @@ impl<D: Disk> Wal<D> {
             .drain(..count)
             .map(|sealed| (segment::name(sealed.number), sealed.file_bytes))
             .collect();
-        recycle_files(&self.disk, &self.options, &mut self.spares, files)
+        recycle_files(&self.disk, &self.options, self.active.place.segment, &mut self.spares, files)
     }
 
     fn path(&self) -> PathBuf {
@@ -510,11 +530,12 @@ impl<D: Disk> Wal<D> {
 pub(super) fn recycle_files<D: Disk>(
     disk: &D,
     options: &Options,
+    active: u64,
     spares: &mut SpareSegments<D>,
     files: Vec<(String, u64)>,
 ) -> Result<(), Error> {
     for (name, file_bytes) in files {
-        let fits = file_bytes == options.segment_bytes;
+        let fits = (options.spare_bytes(active)..=options.segment_bytes).contains(&file_bytes);
         if fits && spares.recyclable.len() < options.recycled_max {
             let spare = spares.next_name();
             disk.rename(&name, &spare).context("rename", || disk.path(&name))?;

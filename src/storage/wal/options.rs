@@ -1,17 +1,24 @@
 //! The sizes of the log's files. Tests choose small ones, so that few writes fill a segment.
+//!
+//! Segments and the reserve begin small and double with each segment, so a member takes space in
+//! proportion to what it has written. The lengths follow from the segment's number alone, so a
+//! restart changes none of them.
 
 use super::frame::SECTOR_BYTES;
 
-/// The length of the reserve, as a multiple of the shortest segment.
+/// The full length of the reserve, as a multiple of an urgent segment.
 const RESERVE_URGENT_SEGMENTS: u64 = 4;
+
+/// The length of the first segment, unless urgent ones are shorter.
+const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
 /// Sizes of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The length of a preallocated segment. A multiple of 512.
+    /// The length to which preallocated segments grow. A multiple of 512.
     pub segment_bytes: u64,
-    /// The shortest segment made by an append: the first, and any that is needed before a spare is
-    /// ready. Small, since the append waits for it. A multiple of 512.
+    /// The shortest segment made by an append, when no spare is ready. Small, since the append
+    /// waits for it. A multiple of 512.
     pub urgent_segment_bytes: u64,
     /// Released segments that are kept for reuse.
     pub recycled_max: usize,
@@ -41,9 +48,30 @@ impl Options {
         Self { segment_bytes, ..sizes }
     }
 
-    /// The length of the reserve.
+    /// The length to which the reserve grows.
     pub fn reserve_bytes(&self) -> u64 {
         RESERVE_URGENT_SEGMENTS * self.urgent_segment_bytes
+    }
+
+    /// The length of the first segment.
+    pub(crate) fn first_segment_bytes(&self) -> u64 {
+        self.urgent_segment_bytes.min(FIRST_SEGMENT_BYTES)
+    }
+
+    /// The length of the spare that follows segment `active`.
+    pub(super) fn spare_bytes(&self, active: u64) -> u64 {
+        self.doubled_bytes(active).min(self.segment_bytes)
+    }
+
+    /// The length of the reserve while segment `active` is written. Deletions need space in
+    /// proportion to the data, and a snapshot may hold any amount of that.
+    pub(super) fn reserve_bytes_at(&self, active: u64, has_snapshot: bool) -> u64 {
+        let needed_bytes = if has_snapshot { u64::MAX } else { self.doubled_bytes(active) };
+        needed_bytes.min(self.reserve_bytes())
+    }
+
+    fn doubled_bytes(&self, doublings: u64) -> u64 {
+        self.first_segment_bytes() << doublings.min(32)
     }
 
     pub(crate) fn check(&self) {

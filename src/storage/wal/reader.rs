@@ -198,6 +198,7 @@ impl<D: Disk> WalReader<D> {
             ready: None,
             reserve: None,
             reserve_exists: self.reserve_exists,
+            reserve_is_short: false,
             awaited: None,
             preferred: SpareKind::Next,
             zeros: Zeros::Written,
@@ -217,7 +218,7 @@ impl<D: Disk> WalReader<D> {
             let file_bytes = file.len_bytes().context("read", path)?;
             files.push((name, file_bytes));
         }
-        super::recycle_files(&self.disk, &self.options, &mut spares, files)?;
+        super::recycle_files(&self.disk, &self.options, self.end.segment, &mut spares, files)?;
 
         let mut wal = Wal {
             active: Active {

@@ -11,6 +11,8 @@ use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error, is_full};
 use crate::testpoints::{Mark, mark, mutate};
 
+use super::frame::SECTOR_BYTES;
+
 /// The size of one write of zeros. Linux caches a file in pieces as large as the writes that made
 /// them, and every later write and sync walks through all blocks of its piece.
 const STEP_BYTES: u64 = 32 << 10;
@@ -39,7 +41,8 @@ pub(crate) enum Zeros {
 pub struct SpareJob<D: Disk> {
     pub(crate) disk: D,
     pub(crate) name: String,
-    /// Whether the file exists, to be written over.
+    /// Whether the file exists, to be written over. It never shrinks, and keeps its length if
+    /// there is no space for `bytes`.
     pub(crate) reuse: bool,
     pub(crate) bytes: u64,
     pub(crate) zeros: Zeros,
@@ -77,15 +80,21 @@ impl<D: Disk> SpareJob<D> {
             disk.forget_cached(&sealed);
         }
         let path = || disk.path(&name);
-        if !reuse {
+        let has_room = |more_bytes: u64| {
             let free_bytes = disk.free_bytes().context("get the free space for", path)?;
-            if free_bytes < bytes + left_bytes {
-                let source = std::io::ErrorKind::StorageFull.into();
-                return Err(Error::Io { path: path(), op: "make", source });
-            }
+            Ok::<_, Error>(free_bytes >= more_bytes + left_bytes)
+        };
+        if !reuse && !has_room(bytes)? {
+            let source = std::io::ErrorKind::StorageFull.into();
+            return Err(Error::Io { path: path(), op: "make", source });
         }
         let access = if reuse { Access::Write } else { Access::Create };
         let file = disk.open(&name, access).context("open", path)?;
+        // A crash may have left the file at any length.
+        let held_bytes = file.len_bytes().context("read", path)?;
+        let held_bytes = held_bytes.next_multiple_of(SECTOR_BYTES as u64);
+        let grows = held_bytes == 0 || (held_bytes < bytes && has_room(bytes - held_bytes)?);
+        let bytes = if grows { bytes } else { held_bytes };
         mutate!(SpareNotZeroed if reuse => return Ok(SpareSegment { name, file, bytes }));
         let zeroed = match zeros {
             Zeros::Written => blank(&file, 0, bytes),

@@ -110,10 +110,8 @@ async fn a_log_damaged_in_the_middle_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_newest_segment_is_refused() {
     let mut cluster = Cluster::start(Options::single()).await;
-    // The first segment has 4 MiB.
-    for _ in 0..5 {
-        cluster.client(1).surely_put("large", vec![7; 1 << 20]).await;
-    }
+    // More than the first segment holds.
+    cluster.client(1).surely_put("large", vec![7; 1 << 20]).await;
     cluster.kill(1);
     let member = cluster.member(1);
     let newest = member.data_dir.join("wal-0000000002");

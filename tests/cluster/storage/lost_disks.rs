@@ -177,9 +177,9 @@ async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     let options = Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let client = cluster.client(1).clone();
-    // The first segment has 4 MiB.
+    // The first segment has 1 MiB.
     for count in 0..6 {
-        client.surely_put(&format!("large {count}"), vec![b'x'; 1 << 20]).await;
+        client.surely_put(&format!("large {count}"), vec![b'x'; 256 << 10]).await;
     }
     flip(&cluster.member(1).data_dir.join("wal-0000000001"), 100_000);
     cluster.member(1).logged("the data directory is sound again").await;

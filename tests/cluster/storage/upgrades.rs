@@ -244,7 +244,7 @@ async fn log_segments_are_compatible_with_earlier_release() {
         cluster.member(1).program.clone_from(writer);
         cluster.restart(1);
         cluster.settled().await;
-        // The first segment has 4 MiB.
+        // More than the first segment holds, in either release.
         for key in 0..5 {
             cluster.client(1).surely_put(&key.to_string(), vec![key; 1 << 20]).await;
         }
