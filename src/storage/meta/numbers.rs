@@ -22,6 +22,9 @@ pub const ORIGIN: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 /// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
+/// How often a preferred leader has lost leadership by a fault, if its process ends by one now.
+pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
+
 impl NumberFile {
     /// The number.
     pub fn read<D: Disk>(self, disk: &D) -> Result<u64, Error> {

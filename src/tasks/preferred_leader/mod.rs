@@ -11,8 +11,10 @@ use crate::config::Config;
 use crate::node::Handle;
 use crate::transport::PeerCalls;
 
+mod fault_count;
 mod preference;
 
+use fault_count::FaultCount;
 use preference::{Observation, Preference};
 
 /// The maximum interval between status checks.
@@ -27,14 +29,16 @@ pub(crate) fn run(
     handle: Handle,
     calls: Arc<OnceLock<PeerCalls>>,
 ) -> impl Future<Output = ()> + use<> {
-    let mut preference = Preference::new(Duration::from_millis(config.election_timeout_max_ms));
+    let mut faults = FaultCount::open(&config.data_dir);
+    let election_timeout_max = Duration::from_millis(config.election_timeout_max_ms);
+    let mut preference = Preference::new(election_timeout_max, faults.get());
     async move {
         let mut changes = handle.watch_status();
         let mut looked = Instant::now();
         loop {
             let (status, now) = (handle.status(), Instant::now());
             if status.shutting_down || status.removed {
-                return;
+                return faults.clear();
             }
             let observation = Observation {
                 elapsed: now - std::mem::replace(&mut looked, now),
@@ -45,6 +49,7 @@ pub(crate) fn run(
             };
             let asks = preference.observe(observation);
             handle.leadership().set_awaited(preference.is_waiting());
+            faults.set(preference.faults_after_crash()).await;
             if let (true, Some(leader), Some(calls)) = (asks, status.leader, calls.get()) {
                 let outcome = timeout(REQUEST_TIMEOUT, calls.request_leadership(leader)).await;
                 let leader = leader.get();
@@ -56,7 +61,9 @@ pub(crate) fn run(
                 // The wait for the reply must not count as a pause of the process.
                 looked = Instant::now();
             }
-            if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await {
+            if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await
+                && !handle.status().shutting_down
+            {
                 return;
             }
         }

@@ -4,6 +4,9 @@
 //! being asked to transfer it. It does not ask after an operator has moved leadership elsewhere. It
 //! asks only once it has been ready in one term for [`STABLE`], so a member that fails again and
 //! again, or a cluster that is electing, is left alone.
+//!
+//! Each fault of a leader is an outage for all clients. So the wait also grows with the faults that
+//! ended this member's leadership, and neither an absence nor a crash resets that count.
 
 use std::time::Duration;
 
@@ -12,6 +15,16 @@ use crate::raft::Term;
 /// The minimum time of readiness before the first request. Doubles with each further one.
 const STABLE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 8;
+
+/// A wait of up to this many doublings counts as short.
+const SOON_DOUBLINGS: u32 = 2;
+
+/// So many faults cost nothing, since a drill injects several in a row. Each further one quadruples
+/// the wait, which soon exceeds the time for which a flapping link is up.
+const FAULTS_FREE: u32 = 3;
+
+/// Leadership for this long clears the count of faults.
+const PROVEN: Duration = Duration::from_mins(5);
 
 /// An election, or a stall of a busy host, is shorter than both this and two election timeouts.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
@@ -52,11 +65,15 @@ pub(super) struct Preference {
     transfers: u64,
     absent: Duration,
     stable: Duration,
+    /// The term in which it last led, until it has lost or yielded that leadership.
+    led_in: Option<Term>,
+    /// How often it has lost leadership without being asked to transfer it.
+    faults: u32,
 }
 
 impl Preference {
-    /// The preference of a member that has just started.
-    pub(super) fn new(election_timeout_max: Duration) -> Self {
+    /// The preference of a member that has just started, with the `faults` of its earlier runs.
+    pub(super) fn new(election_timeout_max: Duration, faults: u32) -> Self {
         Self {
             absence_max: (2 * election_timeout_max).max(ABSENCE_MIN),
             state: State::Wanting { requests: 0 },
@@ -64,6 +81,8 @@ impl Preference {
             transfers: 0,
             absent: Duration::ZERO,
             stable: Duration::ZERO,
+            led_in: None,
+            faults,
         }
     }
 
@@ -84,19 +103,51 @@ impl Preference {
         if !seen.leads || seen.transfers < self.transfers {
             self.transfers = seen.transfers;
         }
-        let State::Wanting { requests } = &mut self.state else { return false };
-        let is_due = self.stable >= STABLE * (1 << DOUBLINGS_MAX.min(*requests));
+        self.count_faults(seen.term);
+        let State::Wanting { requests } = self.state else { return false };
+        let is_due = self.stable >= STABLE * (1 << self.doublings(requests));
         if is_due {
-            *requests = requests.saturating_add(1);
+            self.state = State::Wanting { requests: requests.saturating_add(1) };
             self.stable = Duration::ZERO;
         }
         is_due
     }
 
+    fn count_faults(&mut self, term: Term) {
+        match self.state {
+            State::Leading => {
+                self.led_in = Some(term);
+                if self.stable >= PROVEN {
+                    self.faults = 0;
+                }
+            }
+            State::Yielded => self.led_in = None,
+            // Within its term, a leader may only have missed a confirmation by its quorum.
+            State::Wanting { .. } => {
+                if self.led_in.take_if(|led_in| *led_in < term).is_some() {
+                    self.faults = self.faults.saturating_add(1);
+                }
+            }
+        }
+    }
+
+    fn doublings(&self, requests: u32) -> u32 {
+        let for_faults = self.faults.saturating_sub(FAULTS_FREE).saturating_mul(2);
+        for_faults.saturating_add(requests).min(DOUBLINGS_MAX)
+    }
+
+    /// The count of faults with which the next run begins, if this process crashes now. A request
+    /// counts like leadership, which may be what crashes the member.
+    pub(super) fn faults_after_crash(&self) -> u32 {
+        let has_asked = matches!(self.state, State::Wanting { requests: 1.. });
+        self.faults.saturating_add(u32::from(has_asked || self.led_in.is_some()))
+    }
+
     /// Whether a transfer to this member is expected soon. False from the third request on: the
     /// leader's version may not support these requests.
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.state, State::Wanting { requests: 0..=2 })
+        let State::Wanting { requests } = self.state else { return false };
+        requests <= SOON_DOUBLINGS && self.doublings(0) <= SOON_DOUBLINGS
     }
 }
 
@@ -118,7 +169,7 @@ mod tests {
     }
 
     fn started() -> Preference {
-        Preference::new(Duration::from_millis(300))
+        Preference::new(Duration::from_millis(300), 0)
     }
 
     fn leading() -> Preference {
@@ -160,6 +211,62 @@ mod tests {
     fn deposed_leader_asks_again() {
         let mut preference = leading();
         assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
+    }
+
+    /// Leads for `steps` in `term`, and is then cut off for 2 s. Returns the seconds of readiness
+    /// after which it asks again.
+    fn wait_after_fault(preference: &mut Preference, term: u64, steps: u32) -> u32 {
+        requests(preference, Observation { term: Term(term), ..LEADS }, steps);
+        requests(preference, Observation { term: Term(term), ..UNREADY }, 20);
+        requests(preference, Observation { term: Term(term + 1), ..FOLLOWS }, 6000)[0] / 10
+    }
+
+    #[test]
+    fn wait_grows_with_faults_until_leadership_has_lasted() {
+        let mut preference = started();
+        let waits = [1, 3, 5, 7, 9, 11, 13, 15].map(|at| wait_after_fault(&mut preference, at, 20));
+        assert_eq!(waits, [2, 2, 2, 8, 32, 128, 512, 512]);
+        assert_eq!(wait_after_fault(&mut preference, 17, 2900), 512);
+        assert_eq!(wait_after_fault(&mut preference, 19, 3100), 2);
+    }
+
+    #[test]
+    fn backoff_outlasts_absences() {
+        let mut preference = Preference::new(Duration::from_millis(300), FAULTS_FREE + 1);
+        for _ in 0..20 {
+            assert_eq!(requests(&mut preference, FOLLOWS, 70), [0; 0]);
+            requests(&mut preference, UNREADY, 20);
+        }
+        assert_eq!(requests(&mut preference, FOLLOWS, 100), [79]);
+    }
+
+    #[test]
+    fn backoff_outlasts_crashes() {
+        let mut faults = 0;
+        let runs = [(); 6].map(|()| {
+            let mut preference = Preference::new(Duration::from_millis(300), faults);
+            let asked = requests(&mut preference, FOLLOWS, 30).len();
+            faults = preference.faults_after_crash();
+            asked
+        });
+        assert_eq!(runs, [1, 1, 1, 1, 0, 0]);
+    }
+
+    #[test]
+    fn transfers_and_missed_confirmations_are_no_faults() {
+        assert_eq!(yielded().faults_after_crash(), 0);
+        let mut preference = leading();
+        for _ in 0..10 {
+            preference.observe(UNREADY);
+            preference.observe(LEADS);
+        }
+        assert_eq!(preference.faults, 0);
+    }
+
+    #[test]
+    fn long_wait_is_not_reported_as_an_expected_transfer() {
+        let waits = |faults| Preference::new(Duration::from_millis(300), faults).is_waiting();
+        assert!(waits(FAULTS_FREE + 1) && !waits(FAULTS_FREE + 2));
     }
 
     #[test]
