@@ -1,4 +1,4 @@
-//! Events of elections, for the log. No decision of the core depends on a notice.
+//! Events of elections and replication, for the log. No decision of the core depends on a notice.
 //!
 //! The core does no I/O, so it returns these events as data, with [`Ready`](super::ready::Ready).
 //! After a failover they show why there was an election, which votes were granted, and which
@@ -10,7 +10,7 @@ use super::types::{EntryId, NodeId, Term};
 /// bounded.
 pub const NOTICES_MAX: usize = 64;
 
-/// One event of an election.
+/// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Notice {
     /// This member requests pre-votes for `term` (thesis §9.6).
@@ -89,6 +89,18 @@ pub enum Notice {
         entry: EntryId,
         /// The last entry that is committed here.
         committed: EntryId,
+    },
+    /// A follower needs another snapshot before it has caught up from the last one.
+    SnapshotRepeated {
+        /// The follower.
+        follower: NodeId,
+        /// How many it has received in a row.
+        received: usize,
+    },
+    /// This leader slows writers down, so that a follower can catch up.
+    WritesPaced {
+        /// The follower.
+        follower: NodeId,
     },
 }
 

@@ -18,6 +18,7 @@ use libtest_mimic::Arguments;
 
 use crate::runner::{cli, trials};
 
+mod catch_up;
 mod checks;
 mod configurations;
 mod faults;
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
         return command.run();
     }
     let mut all = trials::all();
+    all.extend(catch_up::trials());
     all.extend(model::trials::all());
     all.extend(linearizability::trials());
     libtest_mimic::run(&Arguments::from_args(), all).exit_code()

@@ -13,7 +13,8 @@ impl<T: Replies> Replica<T> {
             + self.reads.count()
             + self.transfers.count()
             + self.leases.awaiting_checkpoint.count();
-        let works = !self.in_flight.is_empty() || self.snapshots.is_retrying();
+        let paces = !self.laggards.is_empty() || !self.pacer.is_empty();
+        let works = !self.in_flight.is_empty() || self.snapshots.is_retrying() || paces;
         let settled = self.seen.leader.is_some()
             && self.catch_up == CatchUp::Done
             && self.membership.is_settled(self.raft.is_removed())

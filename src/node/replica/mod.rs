@@ -8,6 +8,8 @@
 //! Pass any number of events to [`Replica::handle`], then call [`Replica::flush`] once: requests
 //! that arrived together are proposed, written and sent together.
 
+use std::collections::BTreeMap;
+
 use crate::raft::{
     self, Entry, Index, LogCacheLimits, NodeId, Notice, Payload, Persist, PersistSeq, RaftNode,
     Ready, Refusal, RequestId, Restored, Role, SoftState, Term,
@@ -24,9 +26,11 @@ mod halt;
 mod idle;
 mod in_flight;
 pub mod intake;
+mod laggards;
 mod leases;
 pub mod lessor;
 mod membership;
+mod pacer;
 mod participation;
 pub mod pending;
 pub mod pending_proposals;
@@ -38,8 +42,10 @@ mod snapshots;
 mod transfers;
 
 use in_flight::{AfterSync, InFlightBatches};
+use laggards::Laggard;
 use leases::LeaseWork;
 use membership::MembershipWork;
+use pacer::Pacer;
 use participation::Gate;
 use reads::ReadWaiter;
 use snapshots::SnapshotWork;
@@ -120,6 +126,8 @@ pub struct Replica<T: Replies> {
     in_flight: InFlightBatches,
     transfers: Pending<(), T::Done>,
     snapshots: SnapshotWork,
+    laggards: BTreeMap<NodeId, Laggard>,
+    pacer: Pacer,
     membership: MembershipWork<T::Done>,
     /// See `rebuild`.
     rebuilding: bool,
@@ -168,6 +176,8 @@ impl<T: Replies> Replica<T> {
                 latest: latest_snapshot,
                 ..SnapshotWork::default()
             },
+            laggards: BTreeMap::new(),
+            pacer: Pacer::default(),
             membership: MembershipWork::new(),
             raft,
             rebuilding,
@@ -243,7 +253,7 @@ impl<T: Replies> Replica<T> {
             Event::Message(message) => {
                 if let Some(message) = intake::admitted(message) {
                     self.snapshots.note_received(&message);
-                    self.raft.step(message);
+                    self.step(message);
                 }
             }
             Event::PeerReached { peer, address } => self.raft.peer_reached(peer, Some(address)),
@@ -268,7 +278,7 @@ impl<T: Replies> Replica<T> {
             Event::SaveSnapshot => self.save_snapshot(),
             Event::SnapshotUnreadable { upto } => self.snapshot_unreadable(upto),
             Event::SnapshotFailed => self.snapshot_failed(),
-            Event::SnapshotSent { to, upto, ok } => self.raft.snapshot_sent(to, ok, upto),
+            Event::SnapshotSent { to, upto, ok } => self.snapshot_sent(to, upto, ok),
             Event::Transfer { to, reply } => self.transfer(to, reply),
             Event::Change { changes, reply } => self.change(changes, reply),
             Event::Stop => self.stop(),
@@ -307,6 +317,7 @@ impl<T: Replies> Replica<T> {
         // Deadlines are coarse: checking all requests every few ticks is enough.
         if self.now.is_multiple_of(8) {
             self.expire();
+            self.tick_laggards();
             self.tick_snapshots();
         }
         if self.seen.leader.is_none() && self.leaderless_too_long() {
@@ -348,6 +359,7 @@ impl<T: Replies> Replica<T> {
 
     /// Submits waiting requests to the core, if there is a leader.
     fn submit(&mut self) {
+        self.release_forwarded();
         if self.seen.leader.is_none() || self.now < self.retry_at || self.holds_requests() {
             return;
         }
@@ -411,6 +423,7 @@ impl<T: Replies> Replica<T> {
             return;
         }
         self.retry_at = 0;
+        self.laggards.clear();
         mutate!(ResubmitEarly => self.pending_proposals.on_new_term(soft_state.term));
         self.pending_proposals.shorten_deadlines(self.now + 2 * u64::from(self.config.queue_ticks));
         self.reads.requeue();

@@ -8,15 +8,23 @@
 use bytes::Bytes;
 
 use crate::node::client::reply::{Replies, Reply};
+use crate::raft::{Body, Message};
 use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::Replica;
+use super::pacer::{self, Pace, Turn};
 use super::pending::Tick;
 use super::pending_proposals::SubmitLimits;
 
 /// The maximum delay before retrying a proposal that a busy leader refused.
 const BUSY_TICKS: Tick = 2;
+
+/// While writes are paced, the next one waits for at most this fraction of a request timeout.
+const PAUSE_PART: u32 = 8;
+
+/// While writes are paced, a turn of this member's clients is this fraction of a message.
+const TURN_PART: usize = 16;
 
 impl<T: Replies> Replica<T> {
     pub(super) fn propose(&mut self, data: Bytes, reply: T::Proposal) {
@@ -32,28 +40,90 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    /// Submits as many of the queued proposals as this member's share allows.
-    pub(super) fn submit_proposals(&mut self) {
-        if self.now < self.busy_until || !self.pending_proposals.has_queued() {
+    /// Passes a message to the core. While writes are paced, forwarded proposals wait.
+    pub(super) fn step(&mut self, message: Message) {
+        let is_proposal = matches!(message.body, Body::Propose { .. });
+        if is_proposal && (!self.pacer.is_empty() || self.pace().is_some()) {
+            self.pacer.hold(message);
+            self.release_forwarded();
+        } else {
+            self.raft.step(message);
+        }
+    }
+
+    /// Passes waiting proposals to the core if pacing has ended, or if too many of them wait.
+    pub(super) fn release_forwarded(&mut self) {
+        if self.pacer.is_empty() {
             return;
+        }
+        let is_paced = self.pace().is_some();
+        while (!is_paced || self.pacer.held_bytes() > self.config.raft.uncommitted_bytes_max)
+            && let Some(turn) = self.pacer.pop()
+        {
+            if let Turn::Forwarded(message) = turn {
+                self.step_held(message);
+            }
+        }
+    }
+
+    /// This member may have stopped taking part while the message waited.
+    fn step_held(&mut self, message: Message) {
+        if self.passes(&message) {
+            self.raft.step(message);
+        }
+    }
+
+    /// Submits as many of the queued proposals as this member's share and the pace allow.
+    pub(super) fn submit_proposals(&mut self) {
+        let message_bytes = self.config.raft.append_bytes_max;
+        let Some(pace) = self.pace() else {
+            while self.submit_message(message_bytes) > 0 {}
+            return;
+        };
+        if self.pending_proposals.has_queued() {
+            self.pacer.request_own_turn();
+        }
+        while self.pacer.is_due(self.now, pace)
+            && let Some(turn) = self.pacer.pop()
+        {
+            let bytes = match turn {
+                Turn::Own => self.submit_message(message_bytes / TURN_PART),
+                Turn::Forwarded(message) => {
+                    let bytes = pacer::forwarded_bytes(&message);
+                    self.step_held(message);
+                    bytes
+                }
+            };
+            self.pacer.charge(bytes, self.now, pace);
+        }
+    }
+
+    fn pace(&mut self) -> Option<Pace> {
+        Some(Pace {
+            ticks: self.pace_ticks()?,
+            bytes: (self.config.log_cache_limits.lagging_bytes_max / 2).max(1) as u64,
+            pause_ticks_max: u64::from(self.config.request_ticks / PAUSE_PART),
+        })
+    }
+
+    /// Submits the next queued proposals, up to `message_bytes`. Returns the size of their entries.
+    fn submit_message(&mut self, message_bytes: usize) -> usize {
+        if self.now < self.busy_until || !self.pending_proposals.has_queued() {
+            return 0;
         }
         let config = self.raft.membership();
         let members = config.voters.len() + config.outgoing.len() + config.learners.len();
-        let raft = &self.config.raft;
-        let limits = SubmitLimits {
-            window_bytes: raft.uncommitted_bytes_max / members.max(1),
-            message_bytes: raft.append_bytes_max,
-        };
+        let window_bytes = self.config.raft.uncommitted_bytes_max / members.max(1);
         // The messages carry the core's term. That of `seen` may be older.
         let term = self.raft.term();
         mutate!(SubmitStale => let term = self.seen.term);
-        while self.pending_proposals.has_queued() {
-            let proposals = self.pending_proposals.submit(term, limits);
-            if proposals.is_empty() {
-                return;
-            }
+        let limits = SubmitLimits { window_bytes, message_bytes };
+        let proposals = self.pending_proposals.submit(term, limits);
+        let bytes = pacer::entry_bytes(&proposals);
+        if bytes > 0 {
             self.raft.propose(proposals);
         }
+        bytes
     }
 
     /// The leader refused a proposal as busy. It has capacity again once an entry is applied.

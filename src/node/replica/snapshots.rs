@@ -1,5 +1,7 @@
 //! When a snapshot is due, which followers wait for one, and which received ones are removed.
 
+use std::collections::BTreeMap;
+
 use crate::node::client::reply::Replies;
 use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, SnapshotMeta};
 use crate::testpoints::{Mark, mark};
@@ -19,7 +21,10 @@ pub(super) struct SnapshotWork {
     pub(super) saving: Option<u64>,
     /// The last index of the latest one; 0 if there is none that can be read.
     pub(super) latest: Index,
-    pub(super) wanted_by: Vec<NodeId>,
+    /// The snapshot in progress reaches at least this index.
+    pub(super) saving_upto: Index,
+    /// The followers that wait for a snapshot, each with the index that it must reach.
+    pub(super) wanted_by: BTreeMap<NodeId, Index>,
     /// The disk is almost full: snapshots are made earlier, so that the log is shorter.
     pub(super) disk_space_short: bool,
     /// Failed snapshots since the last successful one.
@@ -37,6 +42,10 @@ const SHORT_PART: u64 = 16;
 /// While no member is known to need old entries, the log in memory is this fraction of the data. It
 /// serves followers that are a little behind when this member becomes their leader.
 const UNNEEDED_PART: usize = 32;
+
+/// A follower gets the latest snapshot if the log after it takes at most this fraction of the limit
+/// in memory. The rest is for the writes during the transfer.
+const RECENT_PART: usize = 4;
 
 /// Maximum number of doublings of the retry delay, which starts from an election timeout.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -69,14 +78,30 @@ impl<T: Replies> Replica<T> {
     }
 
     pub(super) fn snapshot_wanted(&mut self, peer: NodeId) {
-        if self.snapshots.latest.next() >= self.raft.first_index() {
+        let SnapshotWork { latest, log_bytes, saving, saving_upto, .. } = self.snapshots;
+        // The core repeats its request during a long transfer.
+        let is_sending = latest > Index(0) && !self.snapshots.wanted_by.contains_key(&peer);
+        if is_sending && self.is_snapshot_pending(peer) {
+            self.effects.push(Effect::SendSnapshot { to: peer });
+            return;
+        }
+        let recent_bytes = self.config.log_cache_limits.lagging_bytes_max / RECENT_PART;
+        // With a halted state machine or a full disk, no later one may come.
+        let is_recent = log_bytes <= recent_bytes as u64 || latest >= self.applied;
+        let is_best = is_recent || self.snapshots.is_retrying();
+        if self.log_continues(latest) && is_best {
+            self.snapshots.wanted_by.remove(&peer);
+            self.laggard_awaits(peer, latest);
             self.effects.push(Effect::SendSnapshot { to: peer });
             return;
         }
         mark(Mark::SnapshotAwaited);
-        if !self.snapshots.wanted_by.contains(&peer) {
-            self.snapshots.wanted_by.push(peer);
-        }
+        // A snapshot that began while the follower was away may end before the log begins.
+        let is_in_progress = saving.is_some() && self.log_continues(saving_upto);
+        let upto = if is_in_progress { saving_upto } else { self.applied };
+        // A repeated request must not put the goal beyond the snapshot that is being written.
+        let upto = *self.snapshots.wanted_by.entry(peer).or_insert(upto);
+        self.laggard_awaits(peer, upto);
         self.save_snapshot();
     }
 
@@ -121,7 +146,8 @@ impl<T: Replies> Replica<T> {
             bytes_max =
                 bytes_max.min((enough_bytes / UNNEEDED_PART).max(self.config.raft.ready_bytes_max));
         }
-        self.raft.shrink_log(LogCacheLimits { bytes_max, lagging_bytes_max });
+        let needs = self.log_needs();
+        self.raft.shrink_log_for(LogCacheLimits { bytes_max, lagging_bytes_max }, &needs);
     }
 
     /// A member that joined has an empty configuration before the first one in its log: a snapshot
@@ -133,6 +159,7 @@ impl<T: Replies> Replica<T> {
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
         if known && rested && !same && self.snapshots.saving.is_none() {
             self.snapshots.saving = Some(self.snapshots.log_bytes);
+            self.snapshots.saving_upto = self.applied;
             self.effects.push(Effect::SaveSnapshot);
         }
     }
@@ -161,8 +188,13 @@ impl<T: Replies> Replica<T> {
             self.snapshots.log_bytes = self.snapshots.log_bytes.saturating_sub(covered);
         }
         self.snapshots.latest = self.snapshots.latest.max(meta.last.index);
-        for to in std::mem::take(&mut self.snapshots.wanted_by) {
-            self.effects.push(Effect::SendSnapshot { to });
+        let latest = self.snapshots.latest;
+        let is_continued = self.log_continues(latest);
+        let served =
+            self.snapshots.wanted_by.extract_if(.., |_, upto| is_continued || *upto <= latest);
+        self.effects.extend(served.map(|(to, _)| Effect::SendSnapshot { to }));
+        if !self.snapshots.wanted_by.is_empty() {
+            self.save_snapshot();
         }
     }
 }

@@ -126,6 +126,17 @@ impl Reporter {
                 let leader = leader.get();
                 warn!(target: RAFT, leader, %entry, %committed, "committed entry contradicted");
             }
+            Notice::SnapshotRepeated { follower, received } => warn!(
+                target: RAFT,
+                peer = follower.get(),
+                received,
+                "a follower needs another snapshot in a row, because writes outran it: check its \
+                 disk and network, or raise RAFT_LOG_CACHE_BYTES"
+            ),
+            Notice::WritesPaced { follower } => {
+                let peer = follower.get();
+                info!(target: RAFT, peer, "writes are slowed down while a follower catches up");
+            }
             Notice::QuorumLost { silent, ticks } => {
                 let silent = ids(&silent);
                 if let Some(suppressed) = self.limit.admit(Line::QuorumLost, now) {

@@ -114,6 +114,11 @@ impl Log {
         self.applied
     }
 
+    /// Bytes of all entries in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Bytes of entries that are not yet applied.
     pub fn unapplied_bytes(&self) -> usize {
         self.unapplied_bytes

@@ -106,8 +106,14 @@ impl RaftNode {
     /// the time it had that, the log might begin later: while writes continue, it would never catch
     /// up. Each call discards a bounded number.
     pub fn shrink_log(&mut self, limits: LogCacheLimits) {
+        self.shrink_log_for(limits, &[]);
+    }
+
+    /// Like [`shrink_log`](Self::shrink_log). Each follower in `needs` has or gets a snapshot up to
+    /// its index there, so it lacks only later entries. These are kept even if it is silent.
+    pub(crate) fn shrink_log_for(&mut self, limits: LogCacheLimits, needs: &[(NodeId, Index)]) {
         let base = self.log.base().index;
-        let held = self.least_matched_in_touch();
+        let held = self.least_held(needs);
         let lacking = held.is_some_and(|held| held <= base);
         let bytes_max = if lacking { limits.lagging_bytes_max } else { limits.bytes_max };
         let Some(compactable) = self.log.compactable_to(bytes_max) else {
@@ -130,12 +136,25 @@ impl RaftNode {
         followers.any(|progress| progress.ticks_since_contact >= self.config.election_ticks_max)
     }
 
-    /// The lowest match index of the reachable followers.
-    fn least_matched_in_touch(&self) -> Option<Index> {
-        let leader = self.role.leader()?;
-        let in_touch =
-            |progress: &&Progress| progress.ticks_since_contact < self.config.election_ticks_max;
-        leader.peers.values().filter(in_touch).map(Progress::matched).min()
+    /// Bytes of the log in memory.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.log.bytes()
+    }
+
+    /// Whether this member leads, and has heard from `peer` within an election timeout.
+    pub(crate) fn is_in_touch(&self, peer: NodeId) -> bool {
+        let silent_ticks = self.role.progress(peer).map(|progress| progress.ticks_since_contact);
+        silent_ticks.is_some_and(|ticks| ticks < self.config.election_ticks_max)
+    }
+
+    /// The lowest index after which a follower needs the log.
+    fn least_held(&self, needs: &[(NodeId, Index)]) -> Option<Index> {
+        let held = |(peer, progress): (&NodeId, &Progress)| {
+            let matched = progress.matched();
+            let need = needs.iter().find(|(id, _)| id == peer).map(|(_, upto)| matched.max(*upto));
+            need.or_else(|| self.is_in_touch(*peer).then_some(matched))
+        };
+        self.role.leader()?.peers.iter().filter_map(held).min()
     }
 
     /// Discards entries up to `upto`, all of them applied. A follower that lacks one of them will

@@ -8,11 +8,11 @@ use libtest_mimic::Failed;
 use raft_node::testpoints::{self, Mutant};
 
 use crate::starts::scenarios;
-use crate::{hostile, versions};
+use crate::{catch_up, hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 33] = [
+const TRIALS: [(Mutant, Trial); 36] = [
     (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_stable_leader),
@@ -46,6 +46,9 @@ const TRIALS: [(Mutant, Trial); 33] = [
     (Mutant::UnknownSkipped, versions::unknown_command_halts_apply_on_outdated_members),
     (Mutant::HaltedLeads, versions::unknown_command_halts_apply_on_outdated_members),
     (Mutant::HaltedTakesAll, versions::outdated_member_bounds_its_log_and_resumes_after_snapshot),
+    (Mutant::WritersUnpaced, catch_up::one_snapshot),
+    (Mutant::LaggardLogDropped, catch_up::silent_laggard),
+    (Mutant::StuckLaggardAwaited, catch_up::stuck_laggard),
 ];
 
 /// How the trial for `mutant` fails with it. None if there is no such trial, or if it passes.

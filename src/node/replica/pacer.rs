@@ -1,0 +1,92 @@
+//! The queue in which writes wait while a leader paces them (see `laggards`).
+//!
+//! Forwarded proposals wait here too. A refusal would make their member send them again and again,
+//! and the leader's own clients would always come first. To the core, the wait is a slow network.
+
+use std::collections::VecDeque;
+
+use crate::raft::{Body, Message, Proposal};
+
+/// The size of an entry without its command.
+const OVERHEAD_BYTES: usize = 64;
+
+/// Whose proposals go to the core next.
+#[derive(Debug)]
+pub(super) enum Turn {
+    /// Those of this member's clients.
+    Own,
+    /// Those in this message.
+    Forwarded(Message),
+}
+
+/// A rate: `bytes` in `ticks`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pace {
+    pub(super) bytes: u64,
+    pub(super) ticks: u64,
+    /// The longest pause after one turn, however large its proposals are.
+    pub(super) pause_ticks_max: u64,
+}
+
+/// Turns in order of arrival, and the time of the next.
+#[derive(Debug, Default)]
+pub(super) struct Pacer {
+    turns: VecDeque<Turn>,
+    has_own_turn: bool,
+    held_bytes: usize,
+    /// When the next turn is due, in ticks multiplied by [`Pace::bytes`].
+    due: u128,
+}
+
+impl Pacer {
+    pub(super) fn is_empty(&self) -> bool {
+        self.turns.is_empty()
+    }
+
+    /// The size of the forwarded proposals that wait.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(super) fn hold(&mut self, message: Message) {
+        self.held_bytes += forwarded_bytes(&message);
+        self.turns.push_back(Turn::Forwarded(message));
+    }
+
+    /// This member's clients wait. They have one place in the queue.
+    pub(super) fn request_own_turn(&mut self) {
+        if !std::mem::replace(&mut self.has_own_turn, true) {
+            self.turns.push_back(Turn::Own);
+        }
+    }
+
+    pub(super) fn is_due(&self, now: u64, pace: Pace) -> bool {
+        self.due < u128::from(now + 1) * u128::from(pace.bytes)
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Turn> {
+        let turn = self.turns.pop_front()?;
+        match &turn {
+            Turn::Own => self.has_own_turn = false,
+            Turn::Forwarded(message) => self.held_bytes -= forwarded_bytes(message),
+        }
+        Some(turn)
+    }
+
+    /// Delays the next turn by the time that `bytes` take at this pace.
+    pub(super) fn charge(&mut self, bytes: usize, now: u64, pace: Pace) {
+        let at = |tick: u64| u128::from(tick) * u128::from(pace.bytes);
+        let due = self.due.max(at(now)) + bytes as u128 * u128::from(pace.ticks);
+        self.due = due.min(at(now + pace.pause_ticks_max));
+    }
+}
+
+/// The size of the entries of these proposals.
+pub(super) fn entry_bytes(proposals: &[Proposal]) -> usize {
+    proposals.iter().map(|proposal| proposal.data.len() + OVERHEAD_BYTES).sum()
+}
+
+/// The size of the entries that `message` proposes.
+pub(super) fn forwarded_bytes(message: &Message) -> usize {
+    if let Body::Propose { proposals } = &message.body { entry_bytes(proposals) } else { 0 }
+}

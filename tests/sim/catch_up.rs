@@ -1,0 +1,331 @@
+//! A follower that needs a snapshot while clients write as fast as they can, and the leader's log
+//! in memory is small. Three replicas with instant disks; only the way to member 3 is slow.
+
+use std::collections::VecDeque;
+
+use libtest_mimic::{Failed, Trial};
+use raft_node::kv::{Command, PutRequest};
+use raft_node::node::{Effect, Event, LessorConfig, Replica, ReplicaConfig};
+use raft_node::raft::{
+    self, Body, Configuration, DirectoryId, EntryId, HardState, Index, LogCacheLimits, Message,
+    NodeId, Notice, Restored, SnapshotMeta,
+};
+
+/// In ticks of 10 ms.
+const SECOND: u64 = 100;
+const LOG_BYTES_MAX: usize = 256 << 10;
+const VALUE_BYTES: usize = 1000;
+
+/// The scenarios.
+pub fn trials() -> Vec<Trial> {
+    vec![
+        Trial::test("laggard_catches_up_with_one_snapshot", one_snapshot),
+        Trial::test("quick_snapshot_slows_no_writer", quick_snapshot),
+        Trial::test("second_snapshot_is_reported_and_gets_more_time", second_snapshot),
+        Trial::test("briefly_silent_laggard_keeps_its_log", silent_laggard),
+        Trial::test("outdated_snapshot_in_progress_is_not_sent", outdated_snapshot),
+        Trial::test("stuck_laggard_releases_writers", stuck_laggard),
+        Trial::test("dead_laggard_releases_writers", dead_laggard),
+        Trial::test("hopeless_laggard_releases_writers", hopeless_laggard),
+    ]
+}
+
+/// What reaches member 3.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Link {
+    Everything,
+    /// As with a disk that hangs: it answers heartbeats, and acknowledges no entry.
+    NoEntries,
+    Nothing,
+}
+
+struct World {
+    members: Vec<Replica<u32>>,
+    network: VecDeque<Message>,
+    now: u64,
+    link: Link,
+    save_ticks: u64,
+    transfer_ticks: u64,
+    /// The leader's latest snapshot.
+    latest: Option<SnapshotMeta>,
+    saving: Option<(u64, SnapshotMeta)>,
+    sending: Option<(u64, SnapshotMeta)>,
+    snapshots_sent: usize,
+    warnings: usize,
+    /// Members 1 and 2 have one client each, which begins at most one write in a tick.
+    is_writing: [bool; 2],
+    written: [u64; 2],
+}
+
+fn id(raw: u64) -> NodeId {
+    NodeId::new(raw).expect("positive")
+}
+
+fn voters() -> Configuration {
+    Configuration::of_voters([1, 2, 3].map(id))
+}
+
+fn replica(member: u64) -> Replica<u32> {
+    // Member 1 is the first to campaign, and the others never do.
+    let election_ticks_min = if member == 1 { 30 } else { 100_000 };
+    let config = ReplicaConfig {
+        raft: raft::Config {
+            id: id(member),
+            directory_id: DirectoryId::default(),
+            heartbeat_ticks: 5,
+            election_ticks_min,
+            election_ticks_max: election_ticks_min + 5,
+            leader_lost_delay_ticks_max: 2,
+            append_bytes_max: 16 << 10,
+            inflight_messages_max: 64,
+            inflight_bytes_max: 64 << 10,
+            uncommitted_bytes_max: 1 << 20,
+            reads_pending_max: 8,
+            ready_bytes_max: 16 << 10,
+            addresses: [1, 2, 3].map(|raw| (id(raw), format!("node{raw}:5001"))).into(),
+            address_overrides: [].into(),
+            seed: member,
+        },
+        first_sequence: 1,
+        request_ticks: 700,
+        queue_ticks: 120,
+        disk_stall_ticks: 120,
+        proposals_max: 8,
+        proposal_bytes_max: 1 << 20,
+        reads_max: 8,
+        log_cache_limits: LogCacheLimits {
+            bytes_max: LOG_BYTES_MAX / 8,
+            lagging_bytes_max: LOG_BYTES_MAX,
+        },
+        lessor: LessorConfig { tick_us: 10_000, extension_ticks: 60, checkpoint_interval_s: 300 },
+        snapshot_log_bytes_min: u64::MAX,
+    };
+    let restored = Restored {
+        hard_state: HardState::default(),
+        base: SnapshotMeta { last: EntryId::default(), config: voters() },
+        entries: Vec::new(),
+        applied: Index(0),
+        rejoined_in: None,
+    };
+    Replica::new(config, restored, Index(0), 0)
+}
+
+impl World {
+    /// Member 3 was away for longer than the log reaches, and returns. Unpaced writers fill the log
+    /// in 1.2 s.
+    fn with_transfers_of(transfer_ticks: u64) -> Self {
+        let mut world = Self {
+            members: [1, 2, 3].map(replica).into(),
+            network: VecDeque::new(),
+            now: 0,
+            link: Link::Nothing,
+            save_ticks: 5,
+            transfer_ticks,
+            latest: None,
+            saving: None,
+            sending: None,
+            snapshots_sent: 0,
+            warnings: 0,
+            is_writing: [false; 2],
+            written: [0; 2],
+        };
+        world.pass(2 * SECOND);
+        world.link = Link::Everything;
+        world
+    }
+
+    /// Returns the writes that each client completed meanwhile.
+    fn pass(&mut self, ticks: u64) -> [u64; 2] {
+        self.written = [0; 2];
+        for _ in 0..ticks {
+            self.tick();
+        }
+        self.written
+    }
+
+    fn tick(&mut self) {
+        self.now += 1;
+        for (member, is_writing) in self.members.iter_mut().zip(&mut self.is_writing) {
+            if !std::mem::replace(is_writing, true) {
+                let (key, value) = ("key".into(), vec![0; VALUE_BYTES].into());
+                let data =
+                    Command::Put(PutRequest { key, value, ..PutRequest::default() }).encode();
+                member.handle(Event::Propose { data, reply: 0 });
+            }
+        }
+        if let Some((_, meta)) = self.saving.take_if(|(at, _)| *at <= self.now) {
+            self.latest = Some(meta.clone());
+            self.members[0].handle(Event::SnapshotSaved { meta });
+        }
+        if let Some((_, meta)) = self.sending.take_if(|(at, _)| *at <= self.now) {
+            let (upto, term, ok) = (meta.last.index, meta.last.term, self.link != Link::Nothing);
+            let body = Body::InstallSnapshot { meta: Box::new(meta) };
+            self.network.push_back(Message { from: id(1), to: id(3), term, body });
+            self.members[0].handle(Event::SnapshotSent { to: id(3), upto, ok });
+            self.snapshots_sent += 1;
+        }
+        for at in 0..3 {
+            self.members[at].handle(Event::Tick);
+            self.perform(at);
+        }
+        while let Some(message) = self.network.pop_front() {
+            let is_lost = match self.link {
+                Link::Everything => false,
+                Link::NoEntries => {
+                    matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty())
+                }
+                Link::Nothing => true,
+            };
+            if !is_lost || message.to != id(3) {
+                let at = message.to.get() as usize - 1;
+                self.members[at].handle(Event::Message(message));
+                self.perform(at);
+            }
+        }
+        let leader = self.members[0].raft();
+        let entries = leader.last_index().next().0 - leader.first_index().0;
+        assert!(entries as usize * VALUE_BYTES <= LOG_BYTES_MAX, "{entries} entries in memory");
+    }
+
+    fn perform(&mut self, at: usize) {
+        let applied = |index| Event::Applied { index, data_bytes: 0, leases: Vec::new() };
+        loop {
+            let member = &mut self.members[at];
+            let effects = member.flush();
+            if effects.is_empty() {
+                return;
+            }
+            for effect in effects {
+                match effect {
+                    Effect::Send(message) => self.network.push_back(message),
+                    Effect::Persist(batch) => member.handle(Event::Persisted { seq: batch.seq }),
+                    Effect::Restore(meta) => member.handle(applied(meta.last.index)),
+                    Effect::Apply(entries) => {
+                        for (entry, reply) in entries {
+                            member.handle(applied(entry.id.index));
+                            if reply.is_some() {
+                                self.is_writing[at] = false;
+                                self.written[at] += 1;
+                            }
+                        }
+                    }
+                    Effect::SaveSnapshot => {
+                        let last = EntryId { index: member.applied(), term: member.seen().term };
+                        let meta = SnapshotMeta { last, config: voters() };
+                        self.saving = Some((self.now + self.save_ticks, meta));
+                    }
+                    Effect::SendSnapshot { .. } if self.sending.is_none() => {
+                        let meta = self.latest.clone().expect("a snapshot was saved");
+                        self.sending = Some((self.now + self.transfer_ticks, meta));
+                    }
+                    Effect::Notice(Notice::SnapshotRepeated { .. }) => self.warnings += 1,
+                    Effect::Fail(_, why) => panic!("a write failed at tick {}: {why}", self.now),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn pass_until_sent(&mut self, snapshots: usize) {
+        let deadline = self.now + 300 * SECOND;
+        while self.snapshots_sent < snapshots {
+            assert!(self.now < deadline, "only {} snapshots were sent", self.snapshots_sent);
+            self.tick();
+        }
+    }
+
+    /// In the next second, both clients complete a write in every tick.
+    fn expect_full_speed(&mut self) -> Result<(), Failed> {
+        let written = self.pass(SECOND);
+        let is_full = written == [SECOND; 2];
+        is_full.then_some(()).ok_or_else(|| format!("{written:?} writes in a second").into())
+    }
+
+    fn expect_caught_up(&mut self, snapshots: usize) -> Result<(), Failed> {
+        self.pass(SECOND);
+        let behind = self.members[0].applied().0 - self.members[2].applied().0;
+        let found = (behind, self.snapshots_sent, self.warnings);
+        if found != (0, snapshots, snapshots - 1) {
+            return Err(format!("entries behind, snapshots and warnings: {found:?}").into());
+        }
+        self.expect_full_speed()
+    }
+}
+
+/// The clients of the leader and of the other follower share the pace.
+pub fn one_snapshot() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(10 * SECOND);
+    world.pass(2 * SECOND);
+    let [own, forwarded] = world.pass(7 * SECOND);
+    world.pass_until_sent(1);
+    world.expect_caught_up(1)?;
+    let is_fair = own >= 25 && own.abs_diff(forwarded) <= 1;
+    is_fair.then_some(()).ok_or_else(|| format!("{own} and {forwarded} paced writes").into())
+}
+
+fn quick_snapshot() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(SECOND / 4);
+    world.expect_full_speed()?;
+    world.expect_caught_up(1)
+}
+
+fn second_snapshot() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(40 * SECOND);
+    world.pass_until_sent(2);
+    world.expect_caught_up(2)
+}
+
+/// The follower is silent for longer than an election timeout, as when it loads the snapshot.
+pub fn silent_laggard() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(SECOND / 10);
+    world.pass_until_sent(1);
+    world.pass(SECOND);
+    world.link = Link::Nothing;
+    world.pass(2 * SECOND);
+    // It returns a second time, after it had caught up: that is no snapshot in a row.
+    (world.link, world.transfer_ticks, world.snapshots_sent) = (Link::Everything, SECOND, 0);
+    while world.sending.is_none() {
+        world.tick();
+    }
+    world.link = Link::Nothing;
+    world.pass(3 * SECOND / 4);
+    world.link = Link::Everything;
+    world.pass_until_sent(1);
+    world.expect_caught_up(1)
+}
+
+/// The leader began a snapshot while the follower was away, and has discarded the log after it.
+fn outdated_snapshot() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(SECOND / 10);
+    (world.link, world.save_ticks) = (Link::Nothing, SECOND);
+    world.members[0].handle(Event::SaveSnapshot);
+    world.pass(SECOND / 2);
+    world.link = Link::Everything;
+    world.pass_until_sent(1);
+    world.expect_caught_up(1)
+}
+
+/// The follower stores the snapshot, and then no entry.
+pub fn stuck_laggard() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(2 * SECOND);
+    world.link = Link::NoEntries;
+    world.pass_until_sent(1);
+    world.pass(4 * SECOND);
+    world.expect_full_speed()
+}
+
+fn dead_laggard() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(10 * SECOND);
+    world.pass(2 * SECOND);
+    world.link = Link::Nothing;
+    world.pass(SECOND / 2);
+    world.expect_full_speed()
+}
+
+/// No pace makes up for transfers this slow.
+fn hopeless_laggard() -> Result<(), Failed> {
+    let mut world = World::with_transfers_of(60 * SECOND);
+    world.pass_until_sent(2);
+    world.pass(SECOND);
+    (0..5).try_for_each(|_| world.expect_full_speed())
+}
