@@ -6,9 +6,14 @@
 # Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
 # top-level `name`, nor a health check's `start_interval`.
 
-x-node: &node
-  build: .
+# No registry has an image of this project under the name `raft-node`: never pull a stranger's.
+x-image: &image
   image: ${NODE_IMAGE:-raft-node}
+  pull_policy: never
+
+x-node: &node
+  <<: *image
+  depends_on: [image]
   # docker tells code 0 (stopped as asked, or removed from the cluster) from all others, but not
   # those from each other (70, 74, 78): they are tried again so often and no more, see
   # deploy/README.md.
@@ -55,6 +60,15 @@ x-environment: &environment
 # member, belong into the file `.env` beside this one, where compose finds them each time
 # (docs/membership.md).
 services:
+  # Builds the image, and has no container. Without buildx, Compose compiles once for each service
+  # that has `build`, all at the same time.
+  image:
+    <<: *image
+    build: .
+    deploy:
+      replicas: 0
+    network_mode: none
+
   node1:
     <<: *node
     container_name: node1
