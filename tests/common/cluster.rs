@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use raft_node::net::dial::Dialer;
 use raft_node::proto::etcdserverpb as pb;
+use raft_node::testpoints::FORM_AT_ONCE;
 use tempfile::TempDir;
 
 use super::history::Recorder;
 use super::link::Net;
 use super::member::Site;
-use super::{Client, Member, eventually, within};
+use super::{Client, Member, eventually, stalls, within};
 
 /// How the processes are set up.
 #[derive(Clone, Debug)]
@@ -92,13 +93,34 @@ pub struct Lead {
 
 impl Cluster {
     /// Starts the processes and waits until all are ready under one leader.
+    ///
+    /// Only this first start skips the waiting that protects an emptied member. A restart, and a
+    /// start after [`Self::prepare`], are those of production.
     pub async fn start(options: Options) -> Self {
         let mut cluster = Self::prepare(options).await;
-        for member in &mut cluster.members {
+        for id in cluster.ids().into_iter().rev() {
+            // Member 1 campaigns at once, and would wait for a timeout if nobody heard that.
+            if id == 1 {
+                cluster.until_alive(&cluster.others(id)).await;
+            }
+            let member = cluster.member(id);
+            member.set(FORM_AT_ONCE, "1");
             member.start();
+            member.unset(FORM_AT_ONCE);
         }
         cluster.settled().await;
+        stalls::disregard_earlier();
         cluster
+    }
+
+    async fn until_alive(&mut self, ids: &[u64]) {
+        for id in ids {
+            eventually(&format!("member {id} to be alive"), async || {
+                self.member(*id).assert_runs();
+                self.client(*id).serves("").await.then_some(()).ok_or_else(String::new)
+            })
+            .await;
+        }
     }
 
     /// Sets up the cluster without starting the processes.
