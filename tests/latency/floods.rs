@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use libtest_mimic::Trial;
 use tokio::sync::oneshot;
 
 use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT, WITH_TLS};
 use crate::common::http::gauge;
 use crate::common::latency::{self, LatencyProbe};
 use crate::common::tls::Files;
+use crate::common::trials::{block_on, unless};
 use crate::common::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
 use crate::frames::Attack;
 use crate::loads::{cluster_that_ships, started_as_it_ships};
@@ -29,28 +31,53 @@ const DESCRIPTORS_LEFT: usize = 8;
 /// A member first reads what a flood has left in the sockets, at the rate that it allows.
 const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 
-pub async fn at_the_client_port() {
+/// Whether `FLOOD_ONLY` selects `attack`: `FLOOD_ONLY=pings` those with that word in their names.
+fn is_selected(attack: &Attack) -> bool {
+    attack.name.contains(&std::env::var("FLOOD_ONLY").unwrap_or_default())
+}
+
+/// The tests, one for each group of floods. Fails if `FLOOD_ONLY` selects no flood at all.
+pub fn trials() -> [Trial; 3] {
+    let all = || AT_CLIENT_PORT.iter().chain(&AT_PEER_PORT).chain(&WITH_TLS);
+    let names: Vec<&str> = all().map(|attack| attack.name).collect();
+    assert!(all().any(is_selected), "FLOOD_ONLY matches none of {names:?}");
+    let trial = |name, attacks: &[Attack], test: fn()| {
+        let left_out = !attacks.iter().any(is_selected);
+        unless(left_out.then(|| "FLOOD_ONLY selects none of these".to_owned()), name, move || {
+            test();
+            Ok(())
+        })
+    };
+    [
+        trial("client_port_floods_spare_other_clients", &AT_CLIENT_PORT, || {
+            block_on(at_the_client_port());
+        }),
+        trial("peer_port_floods_spare_clients", &AT_PEER_PORT, || block_on(at_the_peer_port())),
+        trial("tls_handshake_floods_spare_other_clients", &WITH_TLS, || block_on(of_handshakes())),
+    ]
+}
+
+async fn at_the_client_port() {
     // A member begins only some thousands of streams in a second, so it would take long to reach
     // the default limit.
     let options = Options::default().env("RAFT_REQUEST_MEMORY_BYTES", "64MiB");
     flood(&AT_CLIENT_PORT, &mut cluster_that_ships(options).await).await;
 }
 
-pub async fn at_the_peer_port() {
+async fn at_the_peer_port() {
     flood(&AT_PEER_PORT, &mut cluster_that_ships(Options::default()).await).await;
 }
 
-pub async fn of_handshakes() {
+async fn of_handshakes() {
     let files = Files::new();
     flood(&WITH_TLS, &mut started_as_it_ships(files.cluster(Options::default()).await).await).await;
 }
 
-/// Sends each flood to the leader; with `FLOOD_ONLY=pings`, those with that word in their names.
+/// Sends each selected flood to the leader.
 async fn flood(attacks: &[Attack], cluster: &mut Cluster) {
     let lead = cluster.settled().await;
     attacks::prepare(cluster.client(lead.id)).await;
-    let only = std::env::var("FLOOD_ONLY").unwrap_or_default();
-    for attack in attacks.iter().filter(|attack| attack.name.contains(&only)) {
+    for attack in attacks.iter().filter(|attack| is_selected(attack)) {
         despite_stalls(async || withstands(*attack, cluster).await).await;
     }
 }

@@ -22,13 +22,10 @@ use libtest_mimic::Trial;
 
 use common::trials::{block_on, serial_arguments};
 
-const TESTS: [(&str, fn()); 6] = [
+const TESTS: [(&str, fn()); 3] = [
     ("large_values_are_accepted_without_election", || block_on(loads::large_values())),
     ("small_reads_are_served_beside_large_responses", || block_on(loads::large_responses())),
     ("writes_are_served_beside_silent_connections", || block_on(loads::silent_connections())),
-    ("client_port_floods_spare_other_clients", || block_on(floods::at_the_client_port())),
-    ("peer_port_floods_spare_clients", || block_on(floods::at_the_peer_port())),
-    ("tls_handshake_floods_spare_other_clients", || block_on(floods::of_handshakes())),
 ];
 
 fn main() -> ExitCode {
@@ -43,5 +40,6 @@ fn main() -> ExitCode {
             Ok(())
         })
     });
-    libtest_mimic::run(&serial_arguments(), trials.into()).exit_code()
+    let trials = trials.into_iter().chain(floods::trials()).collect();
+    libtest_mimic::run(&serial_arguments(), trials).exit_code()
 }

@@ -53,11 +53,14 @@ pub async fn print(arguments: &Arguments) {
     let wanted = |attack: &&Attack| {
         arguments.only.is_empty() || arguments.only.iter().any(|text| attack.name.contains(text))
     };
+    let none = [attacks::NONE];
+    let attacks = none.iter().chain(&AT_CLIENT_PORT).chain(&AT_PEER_PORT);
+    let attacks: Vec<&Attack> = attacks.filter(wanted).collect();
+    assert!(!attacks.is_empty(), "no flood has any of {:?} in its name", arguments.only);
     let duration = Duration::from_secs(arguments.seconds);
     println!("| flood | server | put p50, p99, ms | get p50, p99, ms | errors | elections | MiB |");
     println!("|---|---|--:|--:|--:|--:|--:|");
-    for attack in [attacks::NONE].iter().chain(&AT_CLIENT_PORT).chain(&AT_PEER_PORT).filter(wanted)
-    {
+    for attack in attacks {
         for node in &nodes {
             let (_cluster, leader) = start_nodes(node.clone()).await;
             let figures = measure(&leader, *attack, duration).await;

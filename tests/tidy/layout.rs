@@ -55,6 +55,23 @@ pub fn ignored_tests(file: &File) -> Vec<Finding> {
     lines.map(|(at, _)| file.finding(at + 1, "the reason does not begin with `needs`")).collect()
 }
 
+/// Without libtest, the compiler drops a function with the attribute `test`, and says nothing.
+pub fn tests_without_harness(tree: &Tree) -> Vec<Finding> {
+    let manifest = tree.get("Cargo.toml").map_or("", |file| &file.text);
+    let targets = manifest.split("\n[").filter(|target| target.contains("\nharness = false"));
+    let folders: Vec<&str> = targets
+        .filter_map(|target| target.split_once("\npath = \"")?.1.split_once("main.rs"))
+        .map(|(folder, _)| folder)
+        .collect();
+    let is_test = |line: &str| line == "#[test]" || line.starts_with("#[tokio::test");
+    let mut findings = Vec::new();
+    for file in tree.files().filter(|file| folders.iter().any(|one| file.path.starts_with(one))) {
+        let tests = file.text.lines().enumerate().filter(|(_, line)| is_test(line.trim()));
+        findings.extend(tests.map(|(at, _)| file.finding(at + 1, "make it a trial")));
+    }
+    findings
+}
+
 pub fn head(file: &File) -> Vec<Finding> {
     let first = file.text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let says = first.strip_prefix("//!").is_some_and(|words| !words.trim().is_empty());
@@ -129,6 +146,16 @@ mod tests {
     fn ignored_tests_without_a_tool_are_found() {
         assert_eq!(count(ignored_tests, "  #[ignore = \"needs etcd\"]"), 0);
         assert_eq!(count(ignored_tests, "#[ignore]\n  #[ignore = \"slow\"]"), 2);
+    }
+
+    #[test]
+    fn tests_that_no_harness_runs_are_found() {
+        let manifest = "[[test]]\npath = \"a/main.rs\"\nharness = false\n\
+                        [[test]]\npath = \"b/main.rs\"";
+        let count = |path| {
+            tests_without_harness(&Tree::of(&[("Cargo.toml", manifest), (path, "#[test]")])).len()
+        };
+        assert_eq!(["a/one.rs", "b/one.rs"].map(count), [1, 0]);
     }
 
     #[test]

@@ -119,3 +119,8 @@ fn ignored_tests_name_the_tool_that_they_need() {
     let findings = for_each(&Tree::read(), File::is_rust, layout::ignored_tests);
     report("ignored tests", &findings);
 }
+
+#[test]
+fn suites_with_their_own_harness_have_no_test_attributes() {
+    report("tests that never run", &layout::tests_without_harness(&Tree::read()));
+}

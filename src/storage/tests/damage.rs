@@ -258,9 +258,26 @@ fn missing_or_foreign_file_is_detected() {
     assert_corrupt(&short, newest, "the file was");
 }
 
-/// The last segment lost: an entry in a blank next one must not make the loss look like an end.
+/// A crash can leave a blank newest segment, so the loss must not pass for the end of the log.
 #[test]
-fn gap_before_a_blank_segment_is_detected() {
+fn lost_segment_before_a_blank_one_is_detected() {
+    let disk = SimDisk::new(1);
+    let (mut dir, _) = reopen(&disk, small()).unwrap();
+    for index in 1..=12 {
+        dir.wal.append(hard_state(1, 1, 0), None, &[command(index, 1, vec![7; 700])]).unwrap();
+        dir.wal.sync().unwrap();
+    }
+    drop(dir);
+    let segments: Vec<_> =
+        disk.names().into_iter().filter(|name| name.starts_with("wal-")).collect();
+    let [.., _, lost, blank] = &segments[..] else { panic!("too few segments: {segments:?}") };
+    disk.lose_file(lost);
+    disk.rot(blank, |content| content.fill(0));
+    assert_corrupt(&disk, blank, "the one before is gone");
+}
+
+#[test]
+fn zeroed_start_of_the_newest_segment_is_detected() {
     let (disk, ..) = small_log(500, true);
     let last = newest(&disk);
     let blank = disk.fork();

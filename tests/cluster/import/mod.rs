@@ -1,5 +1,6 @@
 //! A real etcd cluster is stopped or killed, and the same command lines start this program.
 
+mod fixture;
 mod host;
 
 use std::fs;

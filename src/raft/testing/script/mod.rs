@@ -541,11 +541,11 @@ fn golden_scripts() {
     paths.sort();
     assert!(paths.len() >= 25, "the scripts are all there: {}", paths.len());
     let only = std::env::var("RAFT_STORY").unwrap_or_default();
+    let name = |path: &std::path::Path| path.file_stem().expect("a file").display().to_string();
+    paths.retain(|path| name(path).contains(&only));
+    assert!(!paths.is_empty(), "RAFT_STORY={only} matches no script in {folder}");
     for path in paths {
-        let name = path.file_stem().expect("a file").to_string_lossy().into_owned();
-        if name.contains(&only) {
-            println!("story {name}");
-            goldenscript::run(&mut Script::default(), &path).expect("the script runs");
-        }
+        println!("story {}", name(&path));
+        goldenscript::run(&mut Script::default(), &path).expect("the script runs");
     }
 }
