@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::cluster::Containers;
-use crate::common::despite_stalls;
+use crate::common::stalls::{self, despite_stalls};
 use crate::common::trials::all_are_required;
 use crate::docker::{PROJECT, typed};
 
@@ -36,8 +36,8 @@ pub async fn every_step(containers: &mut Containers) {
     despite_stalls(async || day(containers).await).await;
 }
 
-/// One game day. A step that fails is an error, since a busy host may explain a gap or an election.
-/// It explains no lost write.
+/// One game day. A step that fails or is void is an error, since a busy host may explain a gap or
+/// an election. It explains no lost write.
 async fn day(containers: &mut Containers) -> Result<(), String> {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
@@ -49,6 +49,7 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
     typed(up, &directory, &[("COMPOSE_PROJECT_NAME", PROJECT)])
         .unwrap_or_else(|error| panic!("{error}"));
     containers.settled().await;
+    stalls::disregard_earlier();
 
     let reports = root.path().join("report");
     let day = Command::new("timeout")
@@ -71,10 +72,6 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
     if let Some(step) = steps.iter().find(|step| !may_be(&result(step))) {
         return Err(step.to_string());
     }
-    let passed = steps.iter().filter(|step| result(step) == "passed").count();
-    if passed <= STEPS.len() / 2 {
-        return Err(format!("only {passed} steps passed"));
-    }
     assert!(report["read_back"]["checked"].as_u64() > Some(1000), "{report}");
     let page = std::fs::read_to_string(reports.join("report.html")).expect("a page");
     assert!(page.contains("0 lost writes"), "{page}");
@@ -86,5 +83,5 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
 
 /// Two of the faults need root. Where everything is required, nothing is skipped.
 fn may_be(result: &str) -> bool {
-    ["passed", "void"].contains(&result) || (result == "skipped" && !all_are_required())
+    result == "passed" || (result == "skipped" && !all_are_required())
 }

@@ -1,12 +1,12 @@
 //! The result of a game day: one entry for each step, and whether all passed.
 
 use super::health::Health;
-use super::runner::Done;
+use super::runner::{Done, TRUTH_PATIENCE};
 use super::step::Step;
 use crate::drill::round::ms;
 use crate::output;
 use crate::probe::{self, Ack, Findings, Violations};
-use crate::verdict::{self, Failure, LAG_OF_AN_ELECTION_MS};
+use crate::verdict::{self, Failure};
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -152,9 +152,9 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     let outcome = if !impact.read_back.clean() || impact.stale > 0 {
         Outcome::Failed("the cluster broke its promises".to_owned())
     } else if let Err(lie) = &done.health {
-        // This host's lag may have caused an election just at the time of the check.
+        // The health was wrong until the timeout. An election that a short lag causes ends sooner.
         let lag_ms = figures.own_lag_ms;
-        if lag_ms < LAG_OF_AN_ELECTION_MS {
+        if impact.own_lag < TRUTH_PATIENCE / 2 {
             Outcome::Failed(lie.clone())
         } else {
             Outcome::Void(format!("{lie}, and this tool itself was late by {lag_ms:.1} ms"))

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Timeout for a change to show in every member's health, even on a busy machine.
-const TRUTH_PATIENCE: Duration = Duration::from_secs(10);
+pub const TRUTH_PATIENCE: Duration = Duration::from_secs(10);
 /// The peer port inside every container.
 const PEER_PORT: u16 = 5001;
 /// gRPC's code for a member that is removed already.

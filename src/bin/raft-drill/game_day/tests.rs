@@ -63,11 +63,14 @@ fn step_fails_on_lost_write_stale_read_wrong_health_or_long_gap() {
         let outcome = judged(flaw).outcome;
         assert!(matches!(&outcome, Outcome::Failed(why) if why.contains(words)), "{outcome:?}");
     }
-    let busy = judged(|done| {
-        done.impact.own_lag = Duration::from_millis(200);
-        done.health = Err("node1 was wrong".to_owned());
-    });
-    assert!(matches!(busy.outcome, Outcome::Void(_)), "{:?}", busy.outcome);
+    let wrong_health_with_lag = |lag_ms| {
+        let judged = judged(|done| {
+            done.impact.own_lag = Duration::from_millis(lag_ms);
+            done.health = Err("node1 was wrong".to_owned());
+        });
+        judged.outcome.parts().0
+    };
+    assert_eq!([200, 6000].map(wrong_health_with_lag), ["failed", "void"]);
 }
 
 #[test]
