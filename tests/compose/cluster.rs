@@ -8,9 +8,9 @@ use crate::common::cluster::Lead;
 use crate::common::{Client, eventually, within};
 use crate::docker::{MOVED, built_before, compose, compose_in, docker};
 
-/// The published ports of members 1 to 6: for clients, for peers.
-const PORTS: [(u16, u16); 6] =
-    [(2379, 5001), (22379, 5002), (32379, 5003), (42379, 5004), (52379, 5005), (62379, 5006)];
+/// The published ports of members 1 to 5: for clients, for peers.
+const PORTS: [(u16, u16); 5] =
+    [(2379, 5001), (22379, 5002), (32379, 5003), (42379, 5004), (52379, 5005)];
 
 /// The members that a new cluster has.
 const FIRST: [u64; 3] = [1, 2, 3];
@@ -109,22 +109,6 @@ impl Containers {
         self.ids.iter().copied().filter(|other| *other != id).collect()
     }
 
-    /// Starts a machine of the profile, replacing `replaces` if given, and waits until it votes.
-    pub async fn grow(&mut self, id: u64, replaces: Option<u64>) {
-        let variables: Vec<String> =
-            replaces.iter().map(|old| format!("NODE{id}_REPLACES={old}")).collect();
-        compose_in(&variables, &["--profile", "grow", "up", "-d", "--no-build", &name(id)])
-            .unwrap_or_else(|error| panic!("{error}"));
-        self.ids.push(id);
-        self.ids.retain(|member| Some(*member) != replaces);
-        self.votes(id).await;
-    }
-
-    /// Waits until `by` lists exactly the current members as voters.
-    pub async fn votes(&self, by: u64) {
-        self.voters(&self.ids, by).await;
-    }
-
     /// Waits until the member on machine `by` lists `ids` as voters.
     pub async fn voters(&self, ids: &[u64], by: u64) {
         let client = self.client(by);
@@ -137,30 +121,6 @@ impl Containers {
             if seen == wanted { Ok(()) } else { Err(format!("(id, learner): {seen:?}")) }
         })
         .await;
-    }
-
-    /// Removes member `id` through another member, waits for its exit, and removes its container.
-    pub async fn remove(&mut self, id: u64) {
-        self.ids.retain(|member| *member != id);
-        let client = self.client(self.ids[0]);
-        eventually(&format!("{id} to be removed"), async || {
-            let request = pb::MemberRemoveRequest { id };
-            match client.timely(client.members().member_remove(request)).await {
-                // An earlier attempt may have succeeded.
-                Err(status) if status.code() != tonic::Code::NotFound => Err(status.to_string()),
-                Ok(_) | Err(_) => Ok(()),
-            }
-        })
-        .await;
-        self.votes(self.ids[0]).await;
-        eventually(&format!("{id} to learn of it"), async || {
-            let log = docker(&["logs", &name(id)])?;
-            let ended = log.contains("removed from the cluster");
-            if ended { Ok(()) } else { Err(log) }
-        })
-        .await;
-        self.stays_down(id).await;
-        self.discard(id);
     }
 
     /// A member that was removed ends with code 0, and docker does not start it again.

@@ -19,11 +19,8 @@ pub fn docker(words: &[&str]) -> Result<String, String> {
     run(&[&["docker"], words].concat(), LIMIT)
 }
 
-/// The users' own file, and what is added to it: one more machine.
-const FILES: [&str; 2] = [
-    concat!(env!("CARGO_MANIFEST_DIR"), "/docker-compose.yml"),
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compose/more.yml"),
-];
+/// The users' own file.
+const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docker-compose.yml");
 
 /// Other addresses for the first three.
 pub const MOVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compose/moved.yml");
@@ -41,7 +38,7 @@ pub fn compose_in(variables: &[String], words: &[&str]) -> Result<String, String
     let variables: Vec<String> = ids.chain(variables.iter().cloned()).collect();
     let shell: Vec<&str> = ["env"].into_iter().chain(variables.iter().map(|v| &v[..])).collect();
     let tool = compose_tool()?;
-    let files = ["-f", FILES[0], "-f", FILES[1], "-p", PROJECT];
+    let files = ["-f", FILE, "-p", PROJECT];
     run(&[&shell, tool, &files, words].concat(), limit)
 }
 
@@ -75,7 +72,7 @@ pub fn obstacle() -> Option<String> {
     if let Err(missing) = compose_tool() {
         return Some(missing);
     }
-    for name in ["node1", "node2", "node3", "node4", "node5", "node6"] {
+    for name in ["node1", "node2", "node3", "node4", "node5"] {
         let label = "{{index .Config.Labels \"com.docker.compose.project\"}}";
         match docker(&["container", "inspect", "--format", label, name]) {
             Ok(project) if project != PROJECT => {

@@ -1,5 +1,5 @@
 //! Members that exit with a code for which a restart does not help: docker gives up, and works
-//! again after the cause is corrected. `Containers::remove` tests code 0.
+//! again after the cause is corrected. `manual` tests code 0.
 
 use crate::cluster::{Containers, name};
 use crate::docker::{compose, docker};

@@ -33,14 +33,6 @@ pub const STOP: Fault = Fault {
     reachable: false,
 };
 
-/// `docker kill`, and `docker start`.
-pub const KILL: Fault = Fault {
-    hit: |containers, id| containers.docker("kill", id),
-    undo: |containers, id| containers.docker("start", id),
-    state: ("exited", "137"),
-    reachable: false,
-};
-
 /// `docker pause`, and `docker unpause`.
 pub const PAUSE: Fault = Fault {
     hit: |containers, id| containers.docker("pause", id),
@@ -138,21 +130,4 @@ async fn is_cut_off(containers: &Containers, id: u64) {
     assert!(!beat.expect("an answer").flag, "member {id} is in touch with no leader");
     let nodes = client.timely(client.registration().get_nodes(Empty {})).await;
     assert_eq!(nodes.expect("an answer").nodes.len(), 3);
-}
-
-/// Acknowledged writes survive even if all members are killed.
-pub async fn kill_all(containers: &Containers) {
-    let lead = containers.settled().await;
-    let traffic = Traffic::start(containers).await;
-    traffic.acknowledged(200).await;
-    for id in containers.ids() {
-        containers.docker("kill", id);
-    }
-    for id in containers.ids() {
-        containers.docker("start", id);
-    }
-    let new = containers.settled().await;
-    assert!(new.term > lead.term, "terms survive: {lead:?}, then {new:?}");
-    traffic.acknowledged(100).await;
-    traffic.judge(containers).await;
 }

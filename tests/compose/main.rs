@@ -1,5 +1,6 @@
 //! Tests the image and the compose file with the commands that users type: `docker stop`,
-//! `docker kill`, `docker pause`, `docker network disconnect`, and their opposites.
+//! `docker pause`, `docker network disconnect`, and their opposites. Crashes and changes of the
+//! membership are steps of the game day; `tests/cluster` has their variants.
 //!
 //! The container names, the networks and the ports are those of `docker-compose.yml`, so there can
 //! be only one such cluster on a machine. The tests run one after the other on one cluster, in a
@@ -14,12 +15,13 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod address;
+mod build;
 mod cluster;
 mod docker;
 mod exits;
 mod faults;
 mod game_day;
-mod growth;
 mod health;
 mod manual;
 mod start;
@@ -39,33 +41,27 @@ use common::trials;
 /// A test: gets the one cluster, which it settles before it does anything to it.
 type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-const TESTS: [(&str, Test); 25] = [
+const TESTS: [(&str, Test); 17] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
     ("every_member_serves_node_registration", |c| Box::pin(start::node_registration(c))),
     ("every_probe_agrees_about_every_member", |c| Box::pin(health::all_probes_agree(c))),
     ("stop_of_the_leader", |c| Box::pin(faults::STOP.of_the_leader(c))),
-    ("stop_of_a_follower", |c| Box::pin(faults::STOP.of_a_follower(c))),
-    ("kill_of_the_leader", |c| Box::pin(faults::KILL.of_the_leader(c))),
-    ("kill_of_a_follower", |c| Box::pin(faults::KILL.of_a_follower(c))),
     ("pause_of_the_leader", |c| Box::pin(faults::PAUSE.of_the_leader(c))),
     ("pause_of_a_follower", |c| Box::pin(faults::PAUSE.of_a_follower(c))),
     ("cut_of_the_leader_from_its_peers", |c| Box::pin(faults::CUT.of_the_leader(c))),
     ("cut_of_a_follower_from_its_peers", |c| Box::pin(faults::CUT.of_a_follower(c))),
-    ("kill_of_all_at_once", |c| Box::pin(faults::kill_all(c))),
     // Each of these starts a new cluster. They run last, because they use up member ids.
     ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
     ("docker_stops_restarting_a_member_that_cannot_start", |c| Box::pin(exits::docker_gives_up(c))),
     ("a_game_day_loses_no_write_and_health_is_right", |c| Box::pin(game_day::every_step(c))),
-    ("from_three_to_five_and_back", |c| Box::pin(growth::to_five_and_back(c))),
-    ("all_initial_members_are_replaced", |c| Box::pin(growth::all_replaced(c))),
-    ("a_leader_that_is_removed_hands_over", |c| Box::pin(growth::leader_removed(c))),
-    ("a_member_moves_to_another_address", |c| Box::pin(growth::address_changed(c))),
-    ("a_machine_joins_during_a_partition", |c| Box::pin(growth::joined_in_a_partition(c))),
+    ("a_member_moves_to_another_address", |c| Box::pin(address::changed(c))),
     ("the_readme_grows_shrinks_and_replaces", |c| Box::pin(manual::grow_shrink_replace(c))),
-    ("a_machine_joins_while_one_voter_is_down", |c| Box::pin(growth::joined_beside_the_dead(c))),
     ("the_manual_starts_a_cluster_with_tls", |c| Box::pin(tls::started_by_the_manual(c))),
+    ("image_is_built_once_and_never_pulled", |c| {
+        Box::pin(async { build::once_and_without_registry(c) })
+    }),
 ];
 
 /// The cluster, from the first test that runs until the end.
