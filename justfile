@@ -3,9 +3,10 @@
 _default:
     @just --list
 
-# What CI holds before the tests: format, lints, documentation
+# What CI holds beside the tests: format, lints, documentation
 check: fmt-check docs
     cargo clippy --all-targets -- -D warnings
+    cargo clippy --test '*' -- -D warnings
 
 # Format everything
 fmt:
@@ -28,6 +29,26 @@ quick:
 # Run the tests; those that need a tool are ignored
 test *ARGS:
     cargo test {{ARGS}}
+
+# The image and the compose file, on real containers (needs docker)
+test-compose *ARGS:
+    cargo test --test compose -- --include-ignored {{ARGS}}
+
+# Members on slow, lossy and one-way networks (needs network namespaces)
+test-network *ARGS:
+    cargo test --test network -- --include-ignored {{ARGS}}
+
+# Floods and heavy loads beside ordinary clients
+test-floods *ARGS:
+    cargo test --test latency -- {{ARGS}}
+
+# Count the instructions per operation of the hot paths (needs valgrind): `just instructions kv_`
+instructions WORKLOAD="":
+    CARGO_INCREMENTAL=0 cargo test --quiet --test instructions -- {{WORKLOAD}}
+
+# Check that the fuzz targets compile
+fuzz-check:
+    cargo check --locked --manifest-path fuzz/.crate/Cargo.toml
 
 # Everything that must hold before a change lands (needs docker, and root on Debian)
 ci:
@@ -60,6 +81,7 @@ model *ARGS="check":
 
 # Turn every deliberate bug on, and see what finds it
 mutants:
+    cargo test --test verification
     .ci/proof mutants
 
 # Mutants, a long simulation and a long search; the report is target/proof/report.md
@@ -74,7 +96,7 @@ compare ROUNDS="5":
     benches/compare/join.sh >> target/compare.txt
     cat target/compare.txt
 
-# Compare the public Rust items with those of release 0.1.0 (needs cargo-semver-checks)
+# Compare the public Rust items with those of earlier versions (needs cargo-semver-checks)
 public-api:
     .ci/public-api
 

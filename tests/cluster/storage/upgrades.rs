@@ -2,7 +2,7 @@
 //! release and of an earlier one, during an upgrade and a downgrade.
 //!
 //! `EARLIER_NODE` names the earlier binary, which `.ci/earlier-release` builds. The tests that
-//! need it have `earlier_release` in their names, by which `.ci/run` skips them in a shallow clone.
+//! need it have `earlier_release` in their names, by which `.ci/run` skips them without history.
 
 use std::fs;
 use std::path::{Path, PathBuf};
