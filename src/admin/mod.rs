@@ -4,8 +4,7 @@
 //! `/livez`, `/readyz` and `/version` have the paths and texts of etcd, so probes and dashboards
 //! for etcd work unchanged. `/`, `/console/`, `/status` and `/cluster` exist only here.
 //!
-//! All routes accept only GET, as in etcd; HEAD is rejected too. No route changes anything, and
-//! none authenticates its caller.
+//! No route changes anything, and none authenticates its caller.
 
 mod cluster;
 mod console;
@@ -22,7 +21,7 @@ use axum::extract::State;
 use axum::handler::Handler;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get};
+use axum::routing::{MethodFilter, MethodRouter, get, on};
 use serde::Serialize;
 
 use crate::server::{Overview, Server};
@@ -74,32 +73,39 @@ pub(crate) fn counting_router(
     checks: HealthChecks,
 ) -> Router {
     Router::new()
-        .route("/", get_only(console::page))
-        .route("/console/{*file}", get_only(console::file))
-        .route("/status", get_only(status::show))
-        .route("/cluster", get_only(cluster::show))
-        .route("/health", get_only(health::show))
-        .route("/livez", get_only(probes::livez))
-        .route("/livez/{check}", get_only(probes::livez_one))
-        .route("/readyz", get_only(probes::readyz))
-        .route("/readyz/{check}", get_only(probes::readyz_one))
-        .route("/version", get_only(version))
-        .route("/metrics", get_only(metrics_text))
+        .route("/", readable(console::page))
+        .route("/console/{*file}", readable(console::file))
+        .route("/status", readable(status::show))
+        .route("/cluster", get(cluster::show).head(refuse_stream).fallback(refuse_stream))
+        .route("/health", readable(health::show))
+        .route("/livez", readable(probes::livez))
+        .route("/livez/{check}", readable(probes::livez_one))
+        .route("/readyz", readable(probes::readyz))
+        .route("/readyz/{check}", readable(probes::readyz_one))
+        .route("/version", readable(version))
+        .route("/metrics", readable(metrics_text))
         .with_state(Admin { server, overview, versions, metrics: Arc::new(metrics), checks })
 }
 
-/// A route for GET only. Axum would call the handler of GET for HEAD too.
-fn get_only<H, T>(handler: H) -> MethodRouter<Admin>
+/// A route that answers HEAD and OPTIONS like GET: load balancers check with all three. The response
+/// has no CORS headers, so a browser's preflight permits nothing.
+fn readable<H, T>(handler: H) -> MethodRouter<Admin>
 where
     H: Handler<T, Admin>,
     T: 'static,
 {
-    get(handler).head(method_not_allowed).fallback(method_not_allowed)
+    let methods = MethodFilter::GET.or(MethodFilter::HEAD).or(MethodFilter::OPTIONS);
+    on(methods, handler).fallback(async || method_not_allowed("GET, HEAD, OPTIONS"))
 }
 
-async fn method_not_allowed() -> Response {
+/// An endless response is for GET only.
+async fn refuse_stream() -> Response {
+    method_not_allowed("GET")
+}
+
+fn method_not_allowed(allowed: &'static str) -> Response {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
-    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
     response
 }
 

@@ -207,7 +207,7 @@ async fn unknown_checks_are_not_found() {
 }
 
 #[tokio::test]
-async fn every_path_accepts_only_get() {
+async fn every_path_accepts_only_methods_that_read() {
     let routes = routes(|_| {});
     let paths = [
         "/",
@@ -223,10 +223,24 @@ async fn every_path_accepts_only_get() {
     ];
     for path in paths {
         assert_eq!(get(&routes, path).await.0, StatusCode::OK, "GET {path}");
-        for method in [Method::HEAD, Method::POST, Method::DELETE] {
+        assert_eq!(ask(&routes, Method::HEAD, path).await, ok(""), "HEAD {path}");
+        assert_eq!(ask(&routes, Method::OPTIONS, path).await.0, StatusCode::OK, "OPTIONS {path}");
+        for method in [Method::POST, Method::DELETE] {
             let answer = ask(&routes, method.clone(), path).await;
             assert_eq!(answer.0, StatusCode::METHOD_NOT_ALLOWED, "{method} {path}");
         }
+    }
+}
+
+#[tokio::test]
+async fn failed_probe_fails_for_every_method() {
+    let routes = routes(|status| status.halted_before = Some(Index(7)));
+    for method in [Method::HEAD, Method::OPTIONS] {
+        for path in ["/health?serializable=true", "/readyz/apply"] {
+            let status = ask(&routes, method.clone(), path).await.0;
+            assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{method} {path}");
+        }
+        assert_eq!(ask(&routes, method, "/cluster").await.0, StatusCode::METHOD_NOT_ALLOWED);
     }
 }
 
