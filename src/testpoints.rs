@@ -214,6 +214,8 @@ instruments! {
         WatchRewound = "a watch starts again when a snapshot replaces the store (etcd#15271)",
         FullQueueSkips = "events are dropped when a slow client's queue is full (etcd#17529)",
         ProgressEarly = "a progress notification overtakes earlier events (etcd#15220)",
+        WatchHeaderAhead = "a watch that reads history gets the store's revision in its headers",
+        EndedWatchAhead = "the end of a watch names a revision whose events it did not get",
         TombstoneCompacted = "a compaction removes the tombstones at its own revision (etcd#19179)",
         CompactedWatchSilent = "a watch silently skips compacted history (etcd#18089)",
         FutureWatchTold = "a watch from a future revision gets earlier events (etcd#20221)",

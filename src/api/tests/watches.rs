@@ -107,7 +107,7 @@ async fn watches_are_created_refused_and_cancelled_as_in_etcd() {
     assert!(watches.ask(RequestUnion::CreateRequest(create("k", 2))).await.created);
     let compacted = watches.next().await;
     let revision = compacted.header.map(|header| header.revision);
-    assert_eq!((compacted.canceled, compacted.compact_revision, revision), (true, 3, Some(0)));
+    assert_eq!((compacted.canceled, compacted.compact_revision, revision), (true, 3, Some(1)));
     let cancel = pb::WatchCancelRequest { watch_id: compacted.watch_id };
     let ended = watches.ask(RequestUnion::CancelRequest(cancel)).await;
     let expected = (compacted.watch_id, true, 0);

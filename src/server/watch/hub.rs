@@ -179,7 +179,8 @@ impl Hub {
             }
         };
         let mut state = self.shared.state.locked();
-        state.synced.end_denied(self.handle());
+        let told = state.synced.revision();
+        state.synced.end_denied(self.handle(), told);
         state.stopped |= status.shutting_down;
         if !(status.shutting_down || status.halted_before.is_some() || leaderless) {
             // Skips the scan: there may be very many streams, and none has to end.
@@ -232,7 +233,8 @@ impl Hub {
 
     /// Removes a watch, if it is synced.
     pub(super) fn leave(&self, watcher: &Arc<Watcher>) {
-        self.shared.state.locked().synced.leave(watcher);
+        let synced = &mut self.shared.state.locked().synced;
+        synced.leave(watcher, synced.revision());
     }
 
     /// See [`Synced::notify_progress`].

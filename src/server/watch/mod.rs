@@ -18,6 +18,10 @@
 //! response is in memory as a whole, however much one command deletes. All queues together have a
 //! limit, of which each connection has a share (`memory`).
 //!
+//! Clients resume a watch after the revision in the header of its last response. So that revision
+//! is one up to which the watch has received all events, and it never decreases. This holds for
+//! each watch by itself, since the watches of a stream are at different revisions.
+//!
 //! A watch needs the permission to read its keys, when it is created and as long as it exists. If
 //! the permission is revoked, the watch ends before it receives any later event. etcd checks only
 //! at the creation.
@@ -138,7 +142,7 @@ impl Server {
         };
         match owner {
             Ok(owner) => stream.create_for(caller.connection, owner, &request),
-            Err(why) => stream.deny(why),
+            Err(why) => stream.deny(&request, why),
         }
     }
 }
@@ -150,12 +154,12 @@ pub enum WatchResponse {
     Created {
         /// Its id.
         id: i64,
-        /// The revision of the store.
+        /// The revision before the watch's first, or that of the store if it is lower.
         revision: i64,
     },
     /// A request to create a watch was invalid.
     Rejected {
-        /// The revision of the store.
+        /// As in [`Self::Created`].
         revision: i64,
         /// The reason.
         reason: &'static str,
@@ -164,7 +168,7 @@ pub enum WatchResponse {
     Denied {
         /// The id of the watch that has ended. None if it was not created.
         id: Option<i64>,
-        /// The revision of the store.
+        /// The revision up to which the watch has received all events.
         revision: i64,
         /// The reason.
         why: Error,
@@ -173,7 +177,7 @@ pub enum WatchResponse {
     Canceled {
         /// Its id.
         id: i64,
-        /// The revision of the store, or 0 after a compaction.
+        /// The revision up to which the watch has received all events.
         revision: i64,
         /// The oldest readable revision if the watch ends because its history was compacted.
         compact_revision: i64,
@@ -182,7 +186,8 @@ pub enum WatchResponse {
     Events {
         /// The id of the watch.
         id: i64,
-        /// The revision of the events. For events from history, the revision of the store.
+        /// The revision up to which the watch has all events with this response. All parts of a
+        /// response have the same, since etcd's Go client keeps the header of the first.
         revision: i64,
         /// The term in which the events were read.
         term: Term,

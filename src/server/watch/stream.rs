@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use crate::kv::{self, Compacted, Event, History, KeySet, RevisionReader, Store};
+use crate::testpoints::mutate;
 
 use super::super::{ConnectionId, Error, WatchOwner};
 use super::hub::Hub;
@@ -41,7 +42,7 @@ pub struct WatchStream {
     watches: BTreeMap<i64, Arc<Watcher>>,
     /// The ids of watches that the member has ended. As in etcd, such an id stays in use until the
     /// client cancels the watch, and the cancellation gets a response.
-    ended: BTreeMap<i64, Held>,
+    ended: BTreeMap<i64, Ended>,
     /// The watches that are behind, by their ids. They read history round robin.
     behind: BTreeMap<i64, Behind>,
     /// The id of the watch that read history last.
@@ -65,6 +66,13 @@ struct Behind {
     /// Reads its next revision, if that is too large for a queue.
     reader: Option<HeldReader>,
     pace: Pace,
+}
+
+/// A watch that the member has ended.
+struct Ended {
+    /// The revision of its last response.
+    revision: i64,
+    _held: Held,
 }
 
 /// The times for progress notifications.
@@ -134,8 +142,9 @@ impl WatchStream {
     }
 
     /// Responds that a watch is not permitted.
-    pub(super) fn deny(&mut self, why: Error) {
-        self.respond(WatchResponse::Denied { id: None, revision: self.revision(), why });
+    pub(super) fn deny(&mut self, request: &WatchRequest, why: Error) {
+        let revision = revision_before(request.start_revision, self.revision());
+        self.respond(WatchResponse::Denied { id: None, revision, why });
     }
 
     /// Creates a watch. The outcome is the next response. All watches of a stream count for the
@@ -156,6 +165,7 @@ impl WatchStream {
                 None => TOO_MANY,
             },
         };
+        let revision = revision_before(request.start_revision, revision);
         self.respond(WatchResponse::Rejected { revision, reason });
     }
 
@@ -214,7 +224,7 @@ impl WatchStream {
             _held: held,
         });
         self.watches.insert(id, Arc::clone(&watcher));
-        self.respond(WatchResponse::Created { id, revision });
+        self.respond(WatchResponse::Created { id, revision: revision_before(next, revision) });
         if next <= revision || !self.hub.join(&watcher) {
             // Through the queue, so that the client learns of the watch before it receives events.
             self.queue.push(Item::Behind { id, number, reader: None });
@@ -223,12 +233,14 @@ impl WatchStream {
 
     /// Ends a watch, if it exists.
     pub fn cancel(&mut self, id: i64) {
-        if let Some(watcher) = self.forget(id) {
+        let revision = if let Some(watcher) = self.forget(id) {
             self.hub.leave(&watcher);
-        } else if self.ended.remove(&id).is_none() {
+            self.last_revision(&watcher)
+        } else if let Some(ended) = self.ended.remove(&id) {
+            ended.revision
+        } else {
             return;
-        }
-        let revision = self.revision();
+        };
         self.respond(WatchResponse::Canceled { id, revision, compact_revision: 0 });
     }
 
@@ -390,7 +402,7 @@ impl WatchStream {
             return Ok(None);
         }
         let term = self.hub.handle().status().term;
-        let more = false;
+        let (revision, more) = (revision_before(next, revision), false);
         let response =
             WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more };
         self.note_read(&response);
@@ -465,22 +477,31 @@ impl WatchStream {
 
     /// Ends a watch whose history is compacted.
     fn compacted(&mut self, id: i64, Compacted { revision }: Compacted) -> WatchResponse {
-        self.end(id);
-        WatchResponse::Canceled { id, revision: 0, compact_revision: revision }
+        WatchResponse::Canceled { id, revision: self.end(id), compact_revision: revision }
     }
 
     /// Ends a watch whose client may not read its keys any more.
     fn denied(&mut self, id: i64, why: Error) -> WatchResponse {
-        self.end(id);
-        WatchResponse::Denied { id: Some(id), revision: self.revision(), why }
+        WatchResponse::Denied { id: Some(id), revision: self.end(id), why }
     }
 
-    /// Ends a watch on the member's initiative.
-    fn end(&mut self, id: i64) {
-        if self.forget(id).is_some()
-            && let Some(share) = &self.share
-        {
-            self.ended.insert(id, share.hold_id());
+    /// Ends a watch on the member's initiative. Returns the revision for its last response.
+    fn end(&mut self, id: i64) -> i64 {
+        let watcher = self.forget(id).expect("callers have just looked the watch up");
+        let revision = self.last_revision(&watcher);
+        if let Some(share) = &self.share {
+            self.ended.insert(id, Ended { revision, _held: share.hold_id() });
+        }
+        revision
+    }
+
+    /// The revision up to which a watch that has ended receives all events. A revision whose parts
+    /// are begun is completed first.
+    fn last_revision(&self, watcher: &Arc<Watcher>) -> i64 {
+        mutate!(EndedWatchAhead => return self.revision());
+        match &self.parts {
+            Some(parts) if parts.watcher == *watcher => parts.revision(),
+            _ => revision_before(watcher.next(), self.revision()),
         }
     }
 
@@ -501,6 +522,14 @@ impl WatchStream {
     fn revision(&self) -> i64 {
         self.hub.handle().with_store(Store::revision)
     }
+}
+
+/// The revision for a header of a watch that has yet to receive revision `next`, while the store is
+/// at `current`. A `next` below 1 names no revision. Revision 1 has no events, and clients take 0
+/// for a missing header.
+fn revision_before(next: i64, current: i64) -> i64 {
+    mutate!(WatchHeaderAhead => return current);
+    if next < 1 { current } else { (next - 1).max(1).min(current) }
 }
 
 impl Drop for WatchStream {

@@ -157,7 +157,7 @@ impl Synced {
     }
 
     fn add(&mut self, watcher: &Arc<Watcher>) {
-        let told = self.changes.as_ref().map_or(0, ChangeReader::revision);
+        let told = self.revision();
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.synced += 1;
             if watcher.next() > told + 1 {
@@ -169,8 +169,14 @@ impl Synced {
         self.prev_kv += usize::from(watcher.prev_kv);
     }
 
-    /// Removes a watch. False if it was not synced.
-    pub(super) fn leave(&mut self, watcher: &Arc<Watcher>) -> bool {
+    /// The revision up to which the changes were read.
+    pub(super) fn revision(&self) -> i64 {
+        self.changes.as_ref().map_or(0, ChangeReader::revision)
+    }
+
+    /// Removes a watch that has received all events up to revision `told`. False if it was not
+    /// synced.
+    pub(super) fn leave(&mut self, watcher: &Arc<Watcher>, told: i64) -> bool {
         let was_synced = self.index.remove(&watcher.keys, watcher);
         if was_synced {
             self.count -= 1;
@@ -179,6 +185,7 @@ impl Synced {
                 stream.synced -= 1;
                 stream.later.remove(&(watcher.next(), watcher.number));
             }
+            watcher.set_next(watcher.next().max(told + 1));
         }
         if self.count == 0 {
             self.changes = None;
@@ -250,7 +257,7 @@ impl Synced {
             Ok(true)
         });
         // If a permission was revoked before these revisions, this member knows it by now.
-        self.end_denied(&source.handle);
+        self.end_denied(&source.handle, begin.revision());
         if !read.is_empty() {
             let term = source.handle.status().term;
             let (wakers, responses) = (Vec::new(), 0);
@@ -265,8 +272,9 @@ impl Synced {
         })
     }
 
-    /// Ends the watches whose clients may not read their keys any more.
-    pub(super) fn end_denied(&mut self, handle: &Handle) {
+    /// Ends the watches whose clients may not read their keys any more. They have received all
+    /// events up to revision `told`.
+    pub(super) fn end_denied(&mut self, handle: &Handle, told: i64) {
         let auth_revision = handle.auth().revision();
         if std::mem::replace(&mut self.auth_revision, auth_revision) == auth_revision {
             return;
@@ -277,8 +285,9 @@ impl Synced {
             denied.extend(check(handle, watcher).err().map(|why| (Arc::clone(watcher), why)));
         });
         for (watcher, why) in denied {
+            // The stream reads the watch's revision as soon as it finds the denial.
+            self.leave(&watcher, told);
             deny(&watcher, why);
-            self.leave(&watcher);
         }
     }
 
@@ -365,8 +374,7 @@ impl Synced {
 
     /// Makes a synced watch read history from revision `next` on, and that one with `reader`.
     fn fall_behind(&mut self, watcher: &Arc<Watcher>, next: i64, reader: Option<HeldReader>) {
-        if self.leave(watcher) {
-            watcher.set_next(watcher.next().max(next));
+        if self.leave(watcher, next - 1) {
             let Watcher { id, number, .. } = **watcher;
             watcher.queue.push(Item::Behind { id, number, reader });
         }
@@ -375,7 +383,7 @@ impl Synced {
     /// The store was replaced by one that lacks some of the revisions after `told`. The affected
     /// watches have to read history.
     fn lose_history(&mut self, told: i64) {
-        let now = self.changes.as_ref().map_or(0, ChangeReader::revision);
+        let now = self.revision();
         let mut missed = Vec::new();
         self.index.visit_all(|watcher| {
             if watcher.next() <= now {

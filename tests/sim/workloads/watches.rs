@@ -5,7 +5,7 @@
 //! - every change of its keys from its first revision on, once, in order, all changes of a revision
 //!   together, and with the previous values;
 //! - nothing from before its first revision;
-//! - no progress notification before the changes that it covers;
+//! - no header, of any kind of response, before the changes that it covers or below an earlier one;
 //! - a cancellation because of a compaction only if that history was compacted;
 //! - a change only if its user was allowed to read it when it was written, or at some time since;
 //! - after the faults end, everything.
@@ -104,8 +104,10 @@ pub struct Watch {
     begun: Vec<Arc<SharedEvent>>,
     /// For each response, its last revision, and the last entry applied at that time.
     heard: Vec<(i64, u64)>,
-    /// The revision up to which the responses claim to be complete.
+    /// The revision of the last progress notification.
     upto: i64,
+    /// The revision in the last header. The responses claim to be complete up to it.
+    header: i64,
     /// It was cancelled because the history before this revision was compacted.
     compacted: Option<i64>,
     /// It was refused or cancelled, because its user may not read its keys.
@@ -124,11 +126,15 @@ impl Watch {
 
     /// The revision at which a successor watch resumes.
     fn next(&self) -> i64 {
-        let told = self.told.last().map_or(0, |event| event.kv.mod_revision);
         match self.first {
             None => self.start,
-            Some(first) => first.max(told + 1).max(self.upto + 1).max(self.compacted.unwrap_or(0)),
+            Some(first) => first.max(self.header + 1).max(self.compacted.unwrap_or(0)),
         }
+    }
+
+    fn note_header(&mut self, revision: i64) {
+        assert!(revision >= self.header, "a header goes back to {revision}: {self:?}");
+        self.header = revision;
     }
 
     fn take(&mut self, revision: i64, events: Vec<Arc<SharedEvent>>, applied: u64) {
@@ -137,10 +143,11 @@ impl Watch {
         let begins = events.first().expect("no response is empty").kv.mod_revision;
         assert!(begins >= first, "a watch from {first} is told of {begins}");
         assert!(begins > last, "a watch is told of {begins} after {last}");
-        assert!(begins > self.upto, "a watch is told of {begins} after progress to {}", self.upto);
+        assert!(begins > self.header, "a watch is told of {begins} after header {}", self.header);
         let ordered = events.is_sorted_by_key(|event| event.kv.mod_revision);
         let ends = events.last().map_or(0, |event| event.kv.mod_revision);
         assert!(ordered && ends <= revision, "{begins} to {ends} came as of {revision}");
+        self.note_header(revision);
         self.told.extend(events);
         self.heard.push((ends, applied));
     }
@@ -190,6 +197,9 @@ impl Simulator {
         if let Some(session) = &self.watchers[watcher].session
             && (leaves && !self.healed || !self.lives(session.at, session.life))
         {
+            if !asks && self.lives(session.at, session.life) {
+                self.cancel_watches(watcher);
+            }
             self.close_session(watcher);
         }
         if self.watchers[watcher].session.is_none() && !self.open_session(watcher) {
@@ -235,6 +245,23 @@ impl Simulator {
             }
         }
         self.announce(at);
+    }
+
+    /// A watcher cancels its watches, and takes the responses that are ready.
+    fn cancel_watches(&mut self, watcher: usize) {
+        let session = self.watchers[watcher].session.as_mut().expect("it is open");
+        let member = &self.members[session.at];
+        if member.paused_until_us.is_some() {
+            return;
+        }
+        let machine = &member.process.as_ref().expect("it lives").machine;
+        let applied = machine.read().expect("nobody panics with it").applied();
+        for id in session.watches.keys() {
+            session.stream.cancel(*id);
+        }
+        while let Some(Ok(response)) = session.stream.next().now_or_never() {
+            session.take(response, applied);
+        }
     }
 
     /// A watcher leaves its member.
@@ -376,6 +403,7 @@ impl Session {
             begun: Vec::new(),
             heard: Vec::new(),
             upto: 0,
+            header: 0,
             compacted: None,
             denied: false,
         };
@@ -388,6 +416,7 @@ impl Session {
                 let watch = self.watches.get_mut(&id).expect("it was asked for");
                 assert_eq!(watch.first, None, "it is made once");
                 watch.first = Some(if watch.start == 0 { revision + 1 } else { watch.start });
+                watch.note_header(revision);
             }
             WatchResponse::Events { id, revision, events, more, .. } => {
                 let watch = self.watches.get_mut(&id).expect("it goes on");
@@ -399,9 +428,12 @@ impl Session {
             }
             WatchResponse::Canceled { id, revision, compact_revision } => {
                 let watch = self.watches.get_mut(&id).expect("it goes on");
-                assert!(revision == 0 && watch.first.is_some(), "{watch:?} is cancelled");
-                assert!(compact_revision >= watch.next(), "{watch:?}: {compact_revision}");
-                watch.compacted = Some(compact_revision);
+                assert!(watch.first.is_some(), "{watch:?} is cancelled");
+                watch.note_header(revision);
+                if compact_revision > 0 {
+                    assert!(compact_revision >= watch.next(), "{watch:?}: {compact_revision}");
+                    watch.compacted = Some(compact_revision);
+                }
             }
             WatchResponse::Progress { id, revision } => {
                 assert_eq!(id, NO_WATCH, "nobody asked for progress of one");
@@ -410,15 +442,20 @@ impl Session {
                 for watch in self.watches.values_mut().filter(made) {
                     assert!(watch.first.is_some_and(|first| first <= revision + 1), "{watch:?}");
                     assert!(watch.compacted.is_none(), "{watch:?} makes no progress");
+                    watch.note_header(revision);
                     watch.upto = revision;
                 }
             }
             WatchResponse::Rejected { reason, .. } => panic!("a watch is rejected: {reason}"),
-            WatchResponse::Denied { id, .. } => {
+            WatchResponse::Denied { id, revision, .. } => {
                 // Requests are answered in order.
                 let first_open = || self.watches.iter().find(|(_, watch)| watch.is_open());
                 let id = id.or_else(|| first_open().map(|(id, _)| *id)).expect("it was asked for");
-                self.watches.get_mut(&id).expect("it goes on").denied = true;
+                let watch = self.watches.get_mut(&id).expect("it goes on");
+                let skips = watch.first.is_none() && watch.start > 1 && revision >= watch.start;
+                assert!(!skips, "{watch:?} is refused as of {revision}");
+                watch.note_header(revision);
+                watch.denied = true;
             }
         }
     }
@@ -464,8 +501,7 @@ impl Changes {
             assert!(watch.told.is_empty(), "{watch:?} was never made");
             return;
         };
-        let told = watch.told.last().map_or(0, |event| event.kv.mod_revision);
-        let upto = told.max(watch.upto);
+        let upto = watch.header;
         let mut events = watch.told.iter().peekable();
         for (revision, changes) in self.by_revision.range(first..=upto.max(first)) {
             if *revision > upto {

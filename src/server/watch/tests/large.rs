@@ -7,18 +7,18 @@ use super::*;
 const KEYS: usize = 1500;
 
 impl Member {
-    fn put_keys(&self) {
+    pub(super) fn put_keys(&self) {
         for number in 0..KEYS {
             self.put(&format!("k{number:04}"), &"v".repeat(300));
         }
     }
 
-    fn delete_keys(&self) -> i64 {
+    pub(super) fn delete_keys(&self) -> i64 {
         let (key, range_end) = ("k".into(), "l".into());
         self.apply(Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }))
     }
 
-    fn deliver(&self) {
+    pub(super) fn deliver(&self) {
         while self.server.watches().step() {}
     }
 

@@ -20,6 +20,7 @@ use super::queue::Item;
 use super::watcher::Watcher;
 use super::*;
 
+mod headers;
 mod history;
 mod large;
 mod turns;
@@ -261,7 +262,7 @@ async fn a_watch_whose_history_is_compacted_is_cancelled_with_the_revision() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((canceled, told), (Some((0, 0, 8)), vec![8, 9, 10, 11]));
+    assert_eq!((canceled, told), (Some((0, 6, 8)), vec![8, 9, 10, 11]));
 }
 
 #[tokio::test]

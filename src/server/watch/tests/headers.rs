@@ -1,0 +1,97 @@
+//! The revision in the header of each kind of response.
+
+use super::*;
+
+async fn header(stream: &mut WatchStream) -> i64 {
+    match next(stream).await {
+        WatchResponse::Created { revision, .. }
+        | WatchResponse::Rejected { revision, .. }
+        | WatchResponse::Denied { revision, .. }
+        | WatchResponse::Canceled { revision, .. }
+        | WatchResponse::Events { revision, .. }
+        | WatchResponse::Progress { revision, .. } => revision,
+    }
+}
+
+#[tokio::test]
+async fn client_that_resumes_after_each_header_gets_every_event() {
+    let member = member();
+    let mut written = Vec::new();
+    for _ in 0..5 {
+        written.push(member.put("a", ""));
+        (0..1000).for_each(|_| _ = member.put("other", ""));
+    }
+    let (mut start, mut told) = (1, Vec::new());
+    while start <= written[4] {
+        let mut stream = member.open();
+        stream.create(&from("a", "", start));
+        assert_eq!(header(&mut stream).await, (start - 1).max(1));
+        let response = next(&mut stream).await;
+        let WatchResponse::Events { revision, events, .. } = response else {
+            panic!("{response:?}")
+        };
+        told.extend(events.iter().map(|event| event.kv.mod_revision));
+        start = revision + 1;
+    }
+    assert_eq!(told, written);
+}
+
+#[tokio::test]
+async fn watch_without_history_to_read_gets_the_revision_of_the_store() {
+    let member = member();
+    let first = member.put("a", "");
+    let current = member.put("other", "");
+    for start in [0, current + 1, current + 9] {
+        let mut stream = member.open();
+        stream.create(&from("a", "", start));
+        stream.cancel(0);
+        assert_eq!([header(&mut stream).await, header(&mut stream).await], [current; 2]);
+    }
+    let mut stream = member.open();
+    stream.create(&from("a", "", first));
+    assert_eq!([header(&mut stream).await, header(&mut stream).await], [first - 1, current]);
+}
+
+#[tokio::test]
+async fn refused_watch_gets_the_revision_before_its_first() {
+    let member = member();
+    (0..9).for_each(|_| _ = member.put("a", ""));
+    let mut stream = member.open();
+    stream.create(&from("b", "a", 5));
+    stream.deny(&from("a", "", 5), Error::Request(RequestError::NoLeader));
+    assert_eq!([header(&mut stream).await, header(&mut stream).await], [4; 2]);
+}
+
+#[tokio::test]
+async fn cancellation_names_the_last_delivered_revision() {
+    let member = member();
+    let mut stream = member.open();
+    stream.create(&from("a", "", 0));
+    created(&mut stream).await;
+    let delivered = member.put("a", "1");
+    member.deliver();
+    // The hub does not run in between.
+    member.put("a", "2");
+    stream.cancel(0);
+    assert_eq!([header(&mut stream).await, header(&mut stream).await], [delivered; 2]);
+}
+
+#[tokio::test]
+async fn cancellation_within_a_revision_follows_its_parts() {
+    let member = member();
+    member.put_keys();
+    let deleted = member.delete_keys();
+    member.put("k", "later");
+    let mut stream = member.open();
+    stream.create(&WatchRequest { prev_kv: true, ..from("k", "l", deleted) });
+    created(&mut stream).await;
+    assert!(matches!(next(&mut stream).await, WatchResponse::Events { more: true, .. }));
+    stream.cancel(0);
+    loop {
+        match next(&mut stream).await {
+            WatchResponse::Events { revision, .. } => assert_eq!(revision, deleted),
+            WatchResponse::Canceled { revision, .. } => break assert_eq!(revision, deleted),
+            other => panic!("{other:?}"),
+        }
+    }
+}
