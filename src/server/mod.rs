@@ -48,6 +48,7 @@ pub use members::{KnownDirectory, LostDirectory, Membership, NotRegistered, Regi
 pub use overview::{ClusterView, MemberView, Overview, PeerContact, PeerReports};
 pub use range_stream::{RangeChunk, RangeStream};
 pub use read::STEP_KEYS;
+pub(crate) use response_memory::STALL_MAX;
 pub use response_memory::{
     MESSAGE_BYTES_MAX, Outgoing, Reservation, ResponseMemory, STALL_TIMEOUT, Work,
 };

@@ -41,13 +41,14 @@ pub const SMALL_BYTES: u64 = 16 << 10;
 /// How long a request waits for the memory that its response takes.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A response is cancelled if its client reads nothing of it for this long.
-///
-/// A client's progress is visible only in steps of up to half a MiB: hyper may write that much
-/// before it polls for more, and sockets and clients free their buffers in similar steps. At 50
-/// kB/s a step takes 10 s. The limit is below [`RESERVE_TIMEOUT`], so a response that waits for the
-/// memory still gets it.
+/// A response is cancelled if its client reads nothing on its connection for this long. The limit
+/// is below [`RESERVE_TIMEOUT`], so a response that waits for the memory still gets it.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a response keeps its memory and history without advancing, while its connection
+/// delivers other bytes. Those may be the earlier megabytes of the same response, or belong to other
+/// calls of a client that has abandoned this one.
+pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.
 const STALL_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -266,6 +267,8 @@ impl ResponseMemory {
                 if !response.cancel_if_stalled() {
                     self.shared.in_progress.locked().push(outgoing);
                 }
+                // A check may take system calls, and thousands of responses may have stalled.
+                tokio::task::coop::consume_budget().await;
             }
         }
     }

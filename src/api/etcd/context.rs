@@ -12,8 +12,9 @@ use tonic::codec::BufferSettings;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::api::pipeline::response_body::Recipient;
 use crate::kv::Access;
-use crate::net::listener::ClientConnection;
+use crate::net::listener::{ClientConnection, Traffic};
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::frame;
 use crate::raft::Term;
@@ -37,11 +38,21 @@ pub(crate) struct Call {
     pub(super) caller: Caller,
     /// Whether a stream ends when the member has no leader.
     pub(super) requires_leader: bool,
+    pub(super) traffic: Traffic,
 }
 
 impl Call {
-    pub(crate) fn new(context: Arc<Context>, caller: Caller, requires_leader: bool) -> Self {
-        Self { context, caller, requires_leader }
+    pub(crate) fn new(
+        context: Arc<Context>,
+        caller: Caller,
+        requires_leader: bool,
+        traffic: Traffic,
+    ) -> Self {
+        Self { context, caller, requires_leader, traffic }
+    }
+
+    pub(super) fn recipient(&self) -> Recipient<'_> {
+        Recipient { memory: self.context.server.response_memory(), traffic: &self.traffic }
     }
 
     /// The single message of a request, which `request_body` and the gateway deliver in one piece.
@@ -117,6 +128,10 @@ impl Context {
     pub(super) fn header_now(&self, revision: i64) -> ResponseHeader {
         self.header(revision, self.server.handle().status().term)
     }
+}
+
+pub(crate) fn traffic_of(connection: Option<&ClientConnection>) -> Traffic {
+    connection.map(|known| known.traffic.clone()).unwrap_or_default()
 }
 
 /// The sender of a request to one of tonic's generated servers.

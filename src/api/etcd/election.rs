@@ -42,7 +42,7 @@ pub(crate) async fn leader(call: Call, body: Body) -> Result<Body, Status> {
     let Outcome { response: (revision, leader), term, reservation } = outcome.map_err(uncoded)?;
     let header = Some(call.context.header(revision, term));
     let message = pb::LeaderResponse { header, kv: Some(convert::key_value(leader)) };
-    any(call.context.server.response_memory(), reservation, &message)
+    any(call.recipient(), reservation, &message)
 }
 
 pub(crate) async fn observe(call: Call, body: Body) -> Result<Body, Status> {
@@ -56,7 +56,7 @@ pub(crate) async fn observe(call: Call, body: Body) -> Result<Body, Status> {
         let message = pb::LeaderResponse { header, kv: Some(convert::key_value(leader)) };
         Ok(Some(((Parts::message(&message), reservation), (observer, context))))
     });
-    Ok(streamed(call.context.server.response_memory(), leaders))
+    Ok(streamed(call.recipient(), leaders))
 }
 
 pub(crate) async fn resign(call: Call, body: Body) -> Result<Body, Status> {

@@ -26,7 +26,7 @@ pub(crate) async fn range(call: Call, body: Body) -> Result<Body, Status> {
     let header = call.context.header(response.revision, term);
     match reservation {
         None => Ok(small(&convert::range_response(header, response.listed()))),
-        Some(held) => large(server.response_memory(), held, Parts::range(header, response).await),
+        Some(held) => large(call.recipient(), held, Parts::range(header, response).await),
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn put(call: Call, body: Body) -> Result<Body, Status> {
     let header = call.context.header(response.revision, term);
     match reservation {
         None => Ok(small(&convert::put_response(header, response))),
-        Some(held) => large(server.response_memory(), held, Parts::put(header, response)),
+        Some(held) => large(call.recipient(), held, Parts::put(header, response)),
     }
 }
 
@@ -49,9 +49,7 @@ pub(crate) async fn delete_range(call: Call, body: Body) -> Result<Body, Status>
     let header = call.context.header(response.revision, term);
     match reservation {
         None => Ok(small(&convert::delete_range_response(header, response.listed()))),
-        Some(held) => {
-            large(server.response_memory(), held, Parts::delete_range(header, response).await)
-        }
+        Some(held) => large(call.recipient(), held, Parts::delete_range(header, response).await),
     }
 }
 
@@ -65,7 +63,7 @@ pub(crate) async fn txn(call: Call, body: Body) -> Result<Body, Status> {
     let header = call.context.header(response.revision, term);
     match reservation {
         None => Ok(small(&convert::txn_response(header, response.listed()))),
-        Some(held) => large(server.response_memory(), held, Parts::txn(header, response).await),
+        Some(held) => large(call.recipient(), held, Parts::txn(header, response).await),
     }
 }
 
@@ -95,5 +93,5 @@ pub(crate) async fn range_stream(call: Call, body: Body) -> Result<Body, Status>
         let parts = Parts::range_chunk(&head, response.kvs).await;
         Ok(Some(((parts, reservation), (chunks, context))))
     });
-    Ok(streamed(server.response_memory(), messages))
+    Ok(streamed(call.recipient(), messages))
 }

@@ -53,7 +53,7 @@ pub(crate) async fn time_to_live(call: Call, body: Body) -> Result<Body, Status>
         details.time.map_or((-1, 0), |time| (time.remaining_s, time.granted_ttl_s));
     let header = Some(call.context.header_now(details.revision));
     let message = pb::LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys: details.keys };
-    any(server.response_memory(), details.reservation, &message)
+    any(call.recipient(), details.reservation, &message)
 }
 
 pub(crate) async fn leases(call: Call, body: Body) -> Result<Body, Status> {
@@ -63,7 +63,7 @@ pub(crate) async fn leases(call: Call, body: Body) -> Result<Body, Status> {
     let leases = ids.into_iter().map(|LeaseId(id)| pb::LeaseStatus { id }).collect();
     let header = Some(call.context.header(revision, term));
     let message = pb::LeaseLeasesResponse { header, leases };
-    any(call.context.server.response_memory(), reservation, &message)
+    any(call.recipient(), reservation, &message)
 }
 
 #[allow(clippy::unused_async, reason = "the form of all handlers")]

@@ -162,7 +162,8 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.context.authorize(&request, Access::Administration).await?;
         self.context.server.refuse_without_data().map_err(to_status)?;
-        Ok(Response::new(Box::pin(self.snapshots.stream(&self.context.server)?)))
+        let traffic = super::context::traffic_of(request.extensions().get());
+        Ok(Response::new(Box::pin(self.snapshots.stream_over(&self.context.server, &traffic)?)))
     }
 
     async fn downgrade(

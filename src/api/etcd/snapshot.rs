@@ -13,9 +13,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use crate::api::STORAGE_VERSION;
+use crate::api::pipeline::stall::Stall;
 use crate::backup::Export;
+use crate::net::listener::Traffic;
 use crate::proto::etcdserverpb::SnapshotResponse;
-use crate::server::{Outgoing, STALL_TIMEOUT, STEP_KEYS, Server};
+use crate::server::{Outgoing, STEP_KEYS, Server};
 use crate::sync::MutexExt;
 
 /// The size of the pieces that are sent, as in etcd.
@@ -35,8 +37,7 @@ impl Default for Snapshots {
 }
 
 impl Snapshots {
-    /// Begins a snapshot, for a client or for a scheduled backup. The blobs of the messages make up
-    /// the file and its hash.
+    /// Begins a snapshot. The blobs of the messages make up the file and its hash.
     ///
     /// # Errors
     ///
@@ -45,20 +46,29 @@ impl Snapshots {
         &self,
         server: &Server,
     ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + use<>, Status> {
-        let sending = self.begin(server)?;
+        self.stream_over(server, &Traffic::default())
+    }
+
+    /// Like [`Self::stream`], for a client whose connection has this `traffic`.
+    pub(super) fn stream_over(
+        &self,
+        server: &Server,
+        traffic: &Traffic,
+    ) -> Result<impl Stream<Item = Result<SnapshotResponse, Status>> + Send + use<>, Status> {
+        let sending = self.begin(server, traffic)?;
         Ok(stream::try_unfold(sending, |mut sending| async move {
             Ok(sending.next().await?.map(|message| (message, sending)))
         }))
     }
 
-    fn begin(&self, server: &Server) -> Result<Sending, Status> {
+    fn begin(&self, server: &Server, traffic: &Traffic) -> Result<Sending, Status> {
         let permit = Arc::clone(&self.0).try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many snapshots"))?;
         let status = server.status();
         let (index, term) = (status.applied.0, status.term.0);
         let export = server.handle().with_store(|store| Export::new(store, index, term));
         let made = Making { export, _permit: permit };
-        let state = State { making: Some(made), taken: Instant::now() };
+        let state = State { making: Some(made), taken: Instant::now(), stall: Stall::new(traffic) };
         let shared = Arc::new(Shared(Mutex::new(state)));
         let weak: Weak<Shared> = Arc::downgrade(&shared);
         server.response_memory().track(weak);
@@ -84,6 +94,7 @@ struct State {
     making: Option<Making>,
     /// When the client last took a message, or one was made for it.
     taken: Instant,
+    stall: Stall,
 }
 
 struct Shared(Mutex<State>);
@@ -97,7 +108,8 @@ impl Shared {
 impl Outgoing for Shared {
     fn cancel_if_stalled(&self) -> bool {
         let mut state = self.lock();
-        if state.taken.elapsed() >= STALL_TIMEOUT {
+        let waited = state.taken.elapsed();
+        if state.making.is_some() && state.stall.is_over_limit(waited) {
             state.making = None;
         }
         state.making.is_none()
@@ -173,7 +185,7 @@ mod tests {
     use super::*;
     use crate::kv::{Command, LogPosition, Machine, PutRequest};
     use crate::node::Handle;
-    use crate::server::ResponseMemory;
+    use crate::server::{ResponseMemory, STALL_TIMEOUT};
 
     /// A member whose store has one value, of several blobs.
     fn server() -> Server {
@@ -191,7 +203,8 @@ mod tests {
 
     #[tokio::test]
     async fn reading_client_keeps_its_snapshot() {
-        let mut sending = Snapshots::default().begin(&server()).expect("the first");
+        let mut sending =
+            Snapshots::default().begin(&server(), &Traffic::default()).expect("the first");
         let mut blobs = 0;
         while sending.next().await.expect("it goes on").is_some() {
             assert!(!sending.shared.cancel_if_stalled(), "after {blobs} blobs");
@@ -203,7 +216,8 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_client_loses_its_snapshot() {
-        let mut sending = Snapshots::default().begin(&server()).expect("the first");
+        let mut sending =
+            Snapshots::default().begin(&server(), &Traffic::default()).expect("the first");
         assert!(sending.next().await.expect("it begins").is_some());
         sending.shared.lock().taken = long_ago();
         assert!(sending.shared.cancel_if_stalled());

@@ -17,10 +17,11 @@ use tonic::{Status, Streaming};
 
 use crate::api::pipeline::response_body::trailers;
 use crate::kv::KeySet;
+use crate::net::listener::Traffic;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::server::{Caller, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
+use crate::server::{Caller, Error, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
 
 use super::context::{Call, Context};
 use super::error::to_status;
@@ -34,6 +35,7 @@ pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
         requests: Some(call.receive_stream(body)),
         caller: call.caller,
         context: call.context,
+        traffic: call.traffic,
         writer: Writer::default(),
         fragments: VecDeque::new(),
         within_message: false,
@@ -57,6 +59,7 @@ const HANDLED_MAX: usize = 64;
 struct Conversation {
     caller: Caller,
     context: Arc<Context>,
+    traffic: Traffic,
     /// `None` after the client's last request.
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: WatchStream,
@@ -116,7 +119,7 @@ impl Conversation {
                 Ok(true)
             }
             response = self.watches.next() => {
-                self.write(response.map_err(to_status)?, frame).await?;
+                self.write(response.map_err(|why| self.end(why))?, frame).await?;
                 Ok(false)
             }
         }
@@ -195,13 +198,21 @@ impl Conversation {
             return Ok(());
         }
         let events_len = if more {
-            self.watches.measure(event_len).await.map_err(to_status)?
+            self.watches.measure(event_len).await.map_err(|why| self.end(why))?
         } else {
             events.encoded_len()
         };
         self.writer.begin(&head, events_len, frame)?;
         self.writer.add(events);
         Ok(())
+    }
+
+    /// The status with which the watches end the stream.
+    fn end(&self, why: Error) -> Status {
+        if why == Error::HistoryLost {
+            self.traffic.report_stalled_call("history was compacted while a watch read it");
+        }
+        to_status(why)
     }
 
     /// A response, without its events if it has any.

@@ -3,7 +3,9 @@
 //! tonic's server, which the peer port uses, adds seven allocations to each request. Here hyper
 //! calls the [`ClientService`] directly, with the connection as an argument.
 
+use std::error::Error;
 use std::future::Future;
+use std::io;
 use std::time::Duration;
 
 use hyper::service::service_fn;
@@ -14,13 +16,13 @@ use tokio_stream::StreamExt;
 use tonic::transport::server::Connected;
 use tracing::debug;
 
-use crate::net::listener::{ClientConnection, Connection, Incoming};
+use crate::net::listener::{ClientConnection, Close, Connection, Incoming, PING_INTERVAL, Traffic};
 
 use super::service::ClientService;
 
-/// How often an idle connection is probed, and how long the reply may take.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Turns off hyper's timeout for the reply to a ping. The [`Connection`] has one that spares a client
+/// which is still reading what was sent before the ping.
+const PING_TIMEOUT_NEVER: Duration = Duration::from_hours(365 * 24);
 
 /// The largest headers that are read. This is more than `api` permits, so that a request with
 /// somewhat larger headers gets an error of gRPC. Much larger ones close the connection.
@@ -81,8 +83,8 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(requests_max)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT_NEVER)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_local_error_reset_streams(ERROR_RESETS_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX);
@@ -97,14 +99,31 @@ fn start(
     service: ClientService,
 ) {
     let info = connection.connect_info();
+    let traffic = info.traffic.clone();
     let requests = service_fn(move |request| service.serve(request, Some(&info)));
     let serving = builder.serve_connection(TokioIo::new(connection), requests);
     let serving = connections.watch(serving.into_owned());
     tokio::spawn(async move {
         if let Err(error) = serving.await {
             debug!(%error, "a connection has failed");
+            if let Some(error) = error.downcast_ref() {
+                report(error, &traffic);
+            }
         }
     });
+}
+
+/// Reports a connection that hyper or h2 has closed. The [`Connection`] reports its own errors.
+fn report(error: &hyper::Error, traffic: &Traffic) {
+    if error.is_timeout() {
+        traffic.report_missing_request();
+    } else if error.is_parse() {
+        traffic.report_close(Close::ProtocolError, error);
+    } else if let Some(cause) = error.source().filter(|cause| !cause.is::<io::Error>())
+        && !error.is_user()
+    {
+        traffic.report_close(Close::ProtocolError, &cause);
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! 3. `request_body` assembles the messages.
 //! 4. The `router` finds the call in the table of `methods`, and runs its handler. An `observer`
 //!    reports the call to the metrics, the `audit` log and the `slow_log`.
-//! 5. The handler returns a `response_body`.
+//! 5. The handler returns a `response_body`. A large one is cancelled after a `stall`.
 
 pub(super) mod audit;
 mod compression;
@@ -19,3 +19,4 @@ pub(super) mod response_body;
 pub(super) mod router;
 pub(super) mod service;
 pub(super) mod slow_log;
+pub(super) mod stall;

@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tower::util::Oneshot;
 use tower::{Service, ServiceExt};
 
-use crate::api::etcd::context::{Call, Context, caller_of};
+use crate::api::etcd::context::{Call, Context, caller_of, traffic_of};
 use crate::api::etcd::error::to_status;
 use crate::net::listener::ClientConnection;
 use crate::node::RequestError;
@@ -159,7 +159,8 @@ impl Shared {
             return Answer::routed(&self.services, request, connection);
         };
         let (context, headers) = (Arc::clone(&self.context), request.headers());
-        let call = Call::new(context, caller_of(headers, connection), requires_leader(headers));
+        let (caller, traffic) = (caller_of(headers, connection), traffic_of(connection));
+        let call = Call::new(context, caller, requires_leader(headers), traffic);
         Answer::Handler(handler(call, request.into_body()))
     }
 }

@@ -19,6 +19,7 @@ use tonic::body::Body;
 use tower::{BoxError, Service};
 
 use crate::api::NAME_BYTES_MAX;
+use crate::api::etcd::context::traffic_of;
 use crate::net::budget::{Exhausted, FairBudget, Held};
 use crate::net::listener::{ClientConnection, RequestGuard};
 use crate::telemetry::metrics::{ClientTraffic, Metrics, RequestMetrics, RpcKind};
@@ -168,7 +169,11 @@ impl ClientService {
             memory = Some(Memory::new(self.reservation(connection, kind), bytes_max, message));
         }
         let traffic = admitted.as_ref().and_then(|admitted| admitted.traffic.clone());
-        let arriving = |body| Arriving::new(body, arrival, delivery, memory).counted_in(traffic);
+        let arriving = |body| {
+            Arriving::new(body, arrival, delivery, memory)
+                .over(traffic_of(connection))
+                .counted_in(traffic)
+        };
         let request = request.map(|body| Body::new(arriving(body)));
         let answer = self.multiplexer.serve(route, request, connection);
         Ok(ClientServiceFuture::Served { answer, admitted })

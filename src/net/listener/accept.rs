@@ -37,6 +37,9 @@ const BACKLOG: i32 = 4096;
 /// The backoff after `accept` fails for lack of system resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// The least time that a client has for the reply to a ping.
+const PING_TIMEOUT_MIN: Duration = Duration::from_secs(20);
+
 /// Pauses of the listener are logged this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -80,9 +83,11 @@ impl IntakeLimits {
     /// The limits of the client port: a burst of one listen backlog, then the configured rate of
     /// connections. Any response earns back the cost of its request.
     pub fn of_clients(limits: &ClientLimits) -> Self {
+        let unread = Duration::from_millis(limits.unread_timeout_ms);
         let timeouts = Timeouts {
             opening: Duration::from_millis(limits.opening_timeout_ms),
-            unread: Duration::from_millis(limits.unread_timeout_ms),
+            unread,
+            ping: Some(unread.max(PING_TIMEOUT_MIN)),
         };
         let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: limits.connections_per_s };
         Self { rate, request_price: 16, timeouts }
@@ -171,8 +176,12 @@ impl<I> Incoming<I> {
         slot: ConnectionSlot,
     ) -> Connection<I> {
         set_options(&stream);
+        let local = stream.local_addr().ok();
+        if let Some((local, remote)) = local.zip(stream.peer_addr().ok()) {
+            slot.traffic().set_ends(local, remote);
+        }
         // A host that dials one of its own addresses sends from that address.
-        let is_local = stream.local_addr().is_ok_and(|own| Some(own.ip().to_canonical()) == sender);
+        let is_local = local.is_some_and(|own| Some(own.ip().to_canonical()) == sender);
         let IntakeLimits { request_price, timeouts, .. } = self.limits;
         let tls = self.tls.as_ref().filter(|_| uses_tls);
         let certificate = tls.map(|_| PresentedCertificate::default());

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::net::budget::Share;
 use crate::net::tls::PresentedCertificate;
 
+use super::traffic::Traffic;
+
 /// A connection to the client port. Clones share its counts.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
@@ -15,6 +17,7 @@ pub struct ClientConnection {
     /// Its shares of the memory for single requests and for streams.
     pub(crate) calls: Arc<Share>,
     pub(crate) streams: Arc<Share>,
+    pub(crate) traffic: Traffic,
     certificate: Option<PresentedCertificate>,
     address: Option<SocketAddr>,
 }
@@ -33,6 +36,7 @@ impl ClientConnection {
             requests_max,
             calls: Arc::default(),
             streams: Arc::default(),
+            traffic: Traffic::default(),
             certificate: None,
             address: None,
         }

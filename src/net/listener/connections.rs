@@ -26,17 +26,15 @@ use crate::config::ClientLimits;
 use crate::net::tls::MemberStreams;
 use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::sync::MutexExt;
-use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::PortMetrics;
 
 use super::client_connection::ClientConnection;
 use super::descriptors::ConnectionLimits;
+use super::port_log::{LOG_INTERVAL, PortLog};
+use super::traffic::Traffic;
 
 /// The sample size for eviction: enough to find one of the idlest connections.
 const COMPARED_MAX: usize = 512;
-
-/// The minimum time between two log lines about a full port, or about one sender.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The spare slots of the client port. They use reserved file descriptors.
 const SPARE_SLOTS: usize = 8;
@@ -58,8 +56,7 @@ const SHRUNK_FOR: Duration = Duration::from_mins(1);
 /// The connections of a port.
 #[derive(Debug)]
 pub struct Connections {
-    /// The name of the port in the log.
-    port: &'static str,
+    log: Arc<PortLog>,
     /// How many slots there are.
     max: usize,
     /// How many spare slots there are.
@@ -68,14 +65,11 @@ pub struct Connections {
     per_address_max: usize,
     /// How many requests may be in progress on one connection.
     requests_max: u32,
-    counts: PortMetrics,
     began: Instant,
     table: Mutex<Table>,
     frames: Mutex<TokenBucket>,
     /// The number of connections with an unfinished header block.
     unfinished_headers: AtomicUsize,
-    /// Limits the log lines about each sender.
-    logged: Mutex<LogLimit<(&'static str, Option<IpAddr>)>>,
 }
 
 #[derive(Debug, Default)]
@@ -120,17 +114,15 @@ impl Connections {
     /// A port with `max` slots, which the log calls `port`.
     pub fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
         Self {
-            port,
+            log: Arc::new(PortLog::new(port, counts)),
             max,
             spare_max: 0,
             per_address_max: usize::MAX,
             requests_max: u32::MAX,
-            counts,
             began: Instant::now(),
             table: Mutex::default(),
             frames: TokenBucket::new(PEER_FRAMES, Instant::now()).into(),
             unfinished_headers: AtomicUsize::new(0),
-            logged: Mutex::new(LogLimit::new(1, LOG_INTERVAL)),
         }
     }
 
@@ -153,7 +145,7 @@ impl Connections {
 
     /// The counts of this port.
     pub(super) fn counts(&self) -> &PortMetrics {
-        &self.counts
+        &self.log.counts
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -176,9 +168,9 @@ impl Connections {
         let mut table = self.lock();
         if table.slots_of(address) >= self.per_address_max {
             drop(table);
-            self.counts.refused_per_address.inc();
+            self.log.counts.refused_per_address.inc();
             let why = "closed: its address has RAFT_CLIENT_CONNECTIONS_PER_ADDRESS connections";
-            self.log_of(sender, why);
+            self.log.warn(sender, why, None);
             return Poll::Ready(None);
         }
         let max = self.max_now(&mut table);
@@ -188,7 +180,7 @@ impl Connections {
             if table.logged.is_none_or(|logged| logged.elapsed() > LOG_INTERVAL) {
                 table.logged = Some(Instant::now());
                 warn!(
-                    port = self.port,
+                    port = self.log.port,
                     max, "the port is full: new connections take the place of idle ones"
                 );
             }
@@ -197,14 +189,16 @@ impl Connections {
                 return Poll::Pending;
             }
             if !self.make_spare_slot(&table) {
-                self.counts.refused.inc();
+                self.log.counts.refused.inc();
                 return Poll::Ready(None);
             }
         }
+        let mut client = ClientConnection::new(self.requests_max);
+        client.traffic = Traffic::new(Arc::clone(&self.log), sender);
         let state = Arc::new(ConnectionState {
             address,
             is_spare,
-            client: ClientConnection::new(self.requests_max),
+            client,
             member_streams: MemberStreams::default(),
             protocol_known: AtomicBool::new(false),
             active_ms: AtomicU64::new(self.now_ms()),
@@ -214,7 +208,7 @@ impl Connections {
         if let Some(address) = address {
             *table.addresses.entry(address).or_default() += 1;
         }
-        self.counts.open.inc();
+        self.log.counts.open.inc();
         let at = table.free.pop().unwrap_or_else(|| {
             table.slots.push(None);
             table.slots.len() - 1
@@ -267,7 +261,7 @@ impl Connections {
     /// Makes a connection in a spare slot close.
     fn refuse(&self, state: &ConnectionState) {
         if !state.closing.load(Ordering::Relaxed) {
-            self.counts.refused.inc();
+            self.log.counts.refused.inc();
         }
         state.close();
     }
@@ -283,7 +277,7 @@ impl Connections {
         });
         let found = idlest.map(|state| state.close()).is_some();
         if found {
-            self.counts.evicted.inc();
+            self.log.counts.evicted.inc();
         }
         table.cursor = (table.cursor + COMPARED_MAX) % table.slots.len().max(1);
         found
@@ -299,20 +293,10 @@ impl Connections {
             Some(place) => drop(table.spare.remove(place)),
             None => table.taken -= 1,
         }
-        self.counts.open.dec();
+        self.log.counts.open.dec();
         if let Some(waiting) = table.waiting.take() {
             waiting.wake();
         }
-    }
-
-    /// Logs an action against the connections of `sender`, rate-limited.
-    fn log_of(&self, sender: Option<IpAddr>, what: &'static str) {
-        let mut logged = self.logged.locked();
-        let Some(suppressed) = logged.admit((what, sender), Instant::now()) else { return };
-        drop(logged);
-        let sender = sender.map(|sender| sender.to_string());
-        let suppressed = (suppressed > 0).then_some(suppressed);
-        warn!(port = self.port, sender, suppressed, "{what}");
     }
 }
 
@@ -381,7 +365,11 @@ impl ConnectionSlot {
 
     /// The counts of the port.
     pub(super) fn counts(&self) -> &PortMetrics {
-        &self.connections.counts
+        self.connections.counts()
+    }
+
+    pub(super) fn traffic(&self) -> &Traffic {
+        &self.state.client.traffic
     }
 
     /// Records traffic in either direction.
@@ -407,7 +395,7 @@ impl ConnectionSlot {
         let wait = self.connections.frames.locked().take(debt, Instant::now());
         (!wait.is_zero()).then(|| {
             self.counts().paused.inc();
-            self.connections.log_of(sender, "a flood of frames is slowed down");
+            self.connections.log.warn(sender, "a flood of frames is slowed down", None);
             wait
         })
     }

@@ -6,6 +6,7 @@
 //! 3. `tls_stream` makes the handshake, if the port has TLS.
 //! 4. hyper reads and writes it as a `connection`, which adds timeouts. HTTP/2 passes the
 //!    `frame_filter`, and `flood_control` slows a connection that the filter finds abusive.
+//! 5. The `timers` follow its `traffic`, and spare a client that is merely slow.
 
 mod accept;
 mod authority;
@@ -15,10 +16,15 @@ mod connections;
 mod descriptors;
 mod flood_control;
 mod frame_filter;
+mod port_log;
+mod timers;
 mod tls_stream;
+mod traffic;
 
 pub(crate) use accept::{Incoming, IntakeLimits, listen, remote_addr};
 pub use client_connection::{ClientConnection, RequestGuard};
 pub(crate) use connection::Connection;
 pub(crate) use connections::{ConnectionSlot, Connections};
 pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};
+pub(crate) use timers::{PING_INTERVAL, StallTimer};
+pub(crate) use traffic::{Close, Direction, Progress, Traffic};

@@ -30,9 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval of that check while no stream is open.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a response in parts pins its history.
-const HISTORY_HELD_MAX: Duration = Duration::from_secs(30);
-
 /// Delivers new events to the synced watches of one member. Clones share the state.
 #[derive(Clone)]
 pub struct Hub {
@@ -155,18 +152,18 @@ impl Hub {
         }
     }
 
-    /// Lets `reader` keep its history for [`HISTORY_HELD_MAX`].
+    /// Lets `reader` keep its history for a limited time.
     pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
         self.shared.source.readers.hold(reader)
     }
 
-    /// Releases the history of the readers that began `held_max` ago or earlier.
-    pub(super) fn release_history(&self, held_max: Duration) {
-        self.shared.source.readers.release(held_max);
+    /// Releases the history of the readers whose time is over at `now`.
+    pub(super) fn release_history(&self, now: Instant) {
+        self.shared.source.readers.release(now);
     }
 
     fn look_at_member(&self, led: &mut Instant) {
-        self.release_history(HISTORY_HELD_MAX);
+        self.release_history(Instant::now());
         let status = self.handle().status();
         let leaderless = is_leaderless(&status, led);
         let end = |stream: &Stream| {

@@ -43,12 +43,12 @@ impl Parts {
 
     /// The revision that is read.
     pub(super) fn revision(&self) -> i64 {
-        self.reader.locked().revision()
+        self.reader.locked().reader.revision()
     }
 
     /// A reader of all events of the revision.
     pub(super) fn restarted(&self) -> RevisionReader {
-        self.reader.locked().restarted()
+        self.reader.locked().reader.restarted()
     }
 
     /// Reads some events. Returns the next part, once it has `bytes_max` bytes or nothing is left.
@@ -62,10 +62,12 @@ impl Parts {
         bytes_max: usize,
     ) -> Result<Option<WatchResponse>, Compacted> {
         let changes_max = hub.limits().step_changes;
-        let mut reader = self.reader.locked();
+        let mut held = self.reader.locked();
+        held.extend();
+        let reader = &mut held.reader;
         let found = hub.handle().with_store(|store| reader.step(store, changes_max, bytes_max))?;
         let (revision, has_ended) = (reader.revision(), reader.has_ended());
-        drop(reader);
+        drop(held);
         let Watcher { id, kinds, prev_kv, fragment, .. } = *self.watcher;
         for event in found.into_iter().filter(|event| kinds.contain(event.kind)) {
             self.bytes += event.size_bytes();

@@ -134,6 +134,12 @@ pub struct PortMetrics {
     pub timed_out: Counter,
     /// Connections closed for abusive headers.
     pub headers_refused: Counter,
+    /// Connections closed for an error or a limit of HTTP itself.
+    pub protocol_errors: Counter,
+    /// Connections of HTTP/1 closed because no further request came.
+    pub idle_closed: Counter,
+    /// Calls ended because their client stopped sending or reading.
+    pub calls_timed_out: Counter,
     /// Attempts to accept that failed.
     pub failed: Counter,
     /// Pauses in accepting, caused by the connection rate limit.
@@ -155,6 +161,9 @@ impl PortMetrics {
             ),
             ("timed_out", "Connections whose client exceeded a time limit", &self.timed_out),
             ("headers_refused", "Connections closed for abusive headers", &self.headers_refused),
+            ("protocol_errors", "Connections closed for errors of HTTP", &self.protocol_errors),
+            ("idle_closed", "Idle connections of HTTP/1 that were closed", &self.idle_closed),
+            ("calls_timed_out", "Calls whose client stalled", &self.calls_timed_out),
             ("accepts_failed", "Failed attempts to accept", &self.failed),
             ("accepts_held_back", "Accept pauses due to the rate limit", &self.held_back),
             ("pauses", "Read pauses due to frame floods", &self.paused),

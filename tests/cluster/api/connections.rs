@@ -67,6 +67,10 @@ async fn stalled_request_times_out_but_idle_stream_stays() {
         assert!(lasted < Duration::from_secs(documented_s + 20), "{what}: {lasted:?}");
     }
     assert_eq!(bodiless, "4", "DEADLINE_EXCEEDED");
+    for (name, expected) in [("timed_out", 3), ("calls_timed_out", 1)] {
+        let name = format!("raft_node_client_connections_{name}_total");
+        assert_eq!(crate::common::http::gauge(&clients, &name).await, expected, "{name}");
+    }
     idle.put("after", "1").await.expect("the idle connection stands");
 }
 

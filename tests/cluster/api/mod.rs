@@ -15,5 +15,6 @@ mod members;
 mod pages;
 mod responses;
 mod sites;
+mod slow_clients;
 mod snapshots;
 mod watches;

@@ -117,3 +117,29 @@ async fn json_gateway_refuses_cross_site_requests() {
     let preflight = request_with(&addr, "OPTIONS", path, foreign).await.expect("an answer");
     assert!(!preflight.head.contains("access-control"), "{preflight:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn probes_answer_load_balancers_and_permit_no_other_site() {
+    let metrics = format!("127.0.0.1:{}", crate::common::free_port());
+    let options = Options::single().env("RAFT_METRICS_LISTEN", &format!("http://{metrics}"));
+    let mut cluster = Cluster::start(options).await;
+    let clients = cluster.member(1).client_addr.clone();
+    for (addr, preflight_status) in [(clients, 403), (metrics, 200)] {
+        for path in ["/health", "/livez", "/readyz", "/version"] {
+            for method in ["OPTIONS", "HEAD"] {
+                // As haproxy's `option httpchk` sends it.
+                let request = format!("{method} {path} HTTP/1.0\r\n\r\n");
+                let mut stream = TcpStream::connect(&addr).await.expect("connect");
+                stream.write_all(request.as_bytes()).await.expect("send");
+                let mut answer = String::new();
+                stream.read_to_string(&mut answer).await.expect("an answer");
+                assert!(answer.starts_with("HTTP/1.0 200"), "{request}{answer}");
+            }
+            let origin =
+                "Origin: http://evil.example.com\r\nAccess-Control-Request-Method: GET\r\n";
+            let answer = request_with(&addr, "OPTIONS", path, origin).await.expect("an answer");
+            assert_eq!(answer.status, preflight_status);
+            assert_eq!(answer.header("access-control-allow-origin"), None);
+        }
+    }
+}

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
 use tower::BoxError;
 
 use crate::net::budget::Held;
+use crate::net::listener::{Direction, StallTimer, Traffic};
 use crate::proto::frame::{self, HEAD_BYTES, Head};
 use crate::proto::json_nesting::Nesting;
 use crate::telemetry::metrics::ClientTraffic;
@@ -28,7 +28,8 @@ use super::compression::{self, Encoding};
 /// The error message when the request memory is exhausted.
 pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMORY_BYTES)";
 
-/// The idle timeout for the body of a single request.
+/// How long a single request waits for its body while nothing arrives on its connection. hyper
+/// passes on only whole frames, and other requests may come first.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The base reservation of every request covers a message of this size.
@@ -239,7 +240,8 @@ pub(super) struct Arriving<B = Body> {
     memory: Option<Memory>,
     silence_max: Option<Duration>,
     /// The idle timer.
-    limit: Option<Pin<Box<Sleep>>>,
+    limit: Option<StallTimer>,
+    connection: Traffic,
     traffic: Option<Arc<ClientTraffic>>,
 }
 
@@ -254,7 +256,13 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
             RequestKind::Single => Some(SILENCE_MAX),
             RequestKind::Stream => None,
         };
-        Self { body, has_ended: false, delivery, memory, silence_max, limit: None, traffic: None }
+        let (limit, connection, traffic) = (None, Traffic::default(), None);
+        Self { body, has_ended: false, delivery, memory, silence_max, limit, connection, traffic }
+    }
+
+    /// Sets the connection on which the body arrives.
+    pub(super) fn over(self, connection: Traffic) -> Self {
+        Self { connection, ..self }
     }
 
     /// Counts the bytes that arrive in `traffic`, if that is given.
@@ -279,8 +287,10 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         }
         self.hold_memory()?;
         let Some(silence_max) = self.silence_max else { return Poll::Pending };
-        let limit = self.limit.get_or_insert_with(|| Box::pin(tokio::time::sleep(silence_max)));
-        ready!(limit.as_mut().poll(cx));
+        let begin =
+            || StallTimer::new(self.connection.progress(Direction::FromClient), silence_max);
+        ready!(self.limit.get_or_insert_with(begin).poll_expired(cx));
+        std::mem::take(&mut self.connection).report_stalled_call("the request does not arrive");
         Poll::Ready(Err(Status::deadline_exceeded("the request did not arrive in time")))
     }
 

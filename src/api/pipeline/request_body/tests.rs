@@ -5,6 +5,8 @@ use std::future::poll_fn;
 use std::iter;
 use std::task::Waker;
 
+use tokio::time::Sleep;
+
 use super::*;
 use crate::api::pipeline::compression::testing::{compressed, plain};
 use crate::net::budget::FairBudget;
@@ -294,4 +296,20 @@ mod assembly {
             assert!(assembly.kept_bytes() > MESSAGE_BYTES_MAX / 2);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_waits_while_bytes_arrive_on_its_connection() {
+    let counts = crate::telemetry::metrics::PortMetrics::default();
+    let traffic = Traffic::for_tests(&counts);
+    let endless = tokio_stream::pending::<Result<Bytes, Status>>();
+    let (body, kind) = (Body::new(axum::body::Body::from_stream(endless)), RequestKind::Single);
+    let mut body = Arriving::new(body, kind, BodyDelivery::http(kind), None).over(traffic.clone());
+    let mut next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
+    for _ in 0..10 {
+        traffic.pretend(Direction::FromClient, 1000);
+        tokio::time::timeout(SILENCE_MAX / 2, &mut next).await.expect_err("it waits");
+    }
+    let status = next.await.expect("an end").expect_err("nothing arrives");
+    assert_eq!((status.code(), counts.calls_timed_out.get()), (tonic::Code::DeadlineExceeded, 1));
 }

@@ -19,9 +19,12 @@ use tonic::body::Body;
 
 use crate::api::etcd::encode::{self, Part, Parts};
 use crate::api::etcd::error::to_status;
+use crate::net::listener::Traffic;
 use crate::proto::frame;
-use crate::server::{self, Error, Reservation, ResponseMemory, STALL_TIMEOUT};
+use crate::server::{self, Error, Reservation, ResponseMemory};
 use crate::sync::MutexExt;
+
+use super::stall::Stall;
 
 /// The chunk size for encoding, and for slicing large values. Encoding a chunk takes tens of
 /// microseconds.
@@ -33,6 +36,13 @@ const SHARED_VALUE_BYTES: usize = 16 << 10;
 /// A message, and the memory that is reserved for it.
 pub(crate) type Reserved = (Parts, Option<Reservation>);
 
+/// What a large response needs of its call.
+#[derive(Clone, Copy)]
+pub(crate) struct Recipient<'a> {
+    pub(crate) memory: &'a ResponseMemory,
+    pub(crate) traffic: &'a Traffic,
+}
+
 /// The body with one message that is too small for a reservation.
 pub(crate) fn small(message: &impl Message) -> Body {
     Body::new(SmallBody { message: Some(frame::encode(message)), has_ended: false })
@@ -40,34 +50,34 @@ pub(crate) fn small(message: &impl Message) -> Body {
 
 /// The body with one message, which keeps its `reservation` until the client has read it.
 pub(crate) fn large(
-    memory: &ResponseMemory,
+    to: Recipient<'_>,
     reservation: Reservation,
     parts: Parts,
 ) -> Result<Body, Status> {
     let mut state = State::default();
     state.begin(parts, Some(reservation))?;
-    Ok(Body::new(LargeBody::new(memory, state, None)))
+    Ok(Body::new(LargeBody::new(to, state, None)))
 }
 
 /// [`small`] or [`large`], for a message that is complete.
 pub(crate) fn any(
-    memory: &ResponseMemory,
+    to: Recipient<'_>,
     reservation: Option<Reservation>,
     message: &impl Message,
 ) -> Result<Body, Status> {
     match reservation {
         None => Ok(small(message)),
-        Some(reservation) => large(memory, reservation, Parts::message(message)),
+        Some(reservation) => large(to, reservation, Parts::message(message)),
     }
 }
 
 /// The body with `messages`, up to the first error. Each is polled only after the client has read
 /// the one before.
 pub(crate) fn streamed(
-    memory: &ResponseMemory,
+    to: Recipient<'_>,
     messages: impl Stream<Item = Result<Reserved, Status>> + Send + 'static,
 ) -> Body {
-    Body::new(LargeBody::new(memory, State::default(), Some(messages.boxed())))
+    Body::new(LargeBody::new(to, State::default(), Some(messages.boxed())))
 }
 
 /// The last frame of a response.
@@ -114,6 +124,7 @@ impl http_body::Body for SmallBody {
 struct Outgoing {
     memory: ResponseMemory,
     state: Mutex<State>,
+    stall: Mutex<Stall>,
 }
 
 #[derive(Debug, Default)]
@@ -159,8 +170,8 @@ impl Outgoing {
 impl server::Outgoing for Outgoing {
     fn cancel_if_stalled(&self) -> bool {
         let mut state = self.state.locked();
-        let is_stalled = state.taken.is_some_and(|taken| taken.elapsed() >= STALL_TIMEOUT);
-        if !is_stalled || state.is_cancelled {
+        let is_stalled = |taken: Instant| self.stall.locked().is_over_limit(taken.elapsed());
+        if state.is_cancelled || !state.taken.is_some_and(is_stalled) {
             return state.is_cancelled;
         }
         state.is_cancelled = true;
@@ -276,11 +287,12 @@ struct LargeBody {
 
 impl LargeBody {
     fn new(
-        memory: &ResponseMemory,
+        Recipient { memory, traffic }: Recipient<'_>,
         state: State,
         messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
     ) -> Self {
-        let outgoing = Arc::new(Outgoing { memory: memory.clone(), state: state.into() });
+        let (state, stall) = (state.into(), Stall::new(traffic).into());
+        let outgoing = Arc::new(Outgoing { memory: memory.clone(), state, stall });
         let weak: Weak<Outgoing> = Arc::downgrade(&outgoing);
         memory.track(weak);
         Self { outgoing, messages, pause: None, has_ended: false }

@@ -7,7 +7,7 @@ use http_body::Body as _;
 use prost::Message;
 use tonic::Code;
 
-use crate::server::Outgoing as _;
+use crate::server::{Outgoing as _, STALL_TIMEOUT};
 
 use super::*;
 use crate::api::etcd::convert;
@@ -84,7 +84,7 @@ async fn large_body(memory: &ResponseMemory, parts: Parts) -> LargeBody {
     let reservation = memory.reserve(None, memory.bytes_max()).await.expect("there is room");
     let mut state = State::default();
     state.begin(parts, Some(reservation)).expect("it is not too long");
-    LargeBody::new(memory, state, None)
+    LargeBody::new(Recipient { memory, traffic: &Traffic::default() }, state, None)
 }
 
 async fn frame(body: &mut Body) -> Option<Frame<Bytes>> {
@@ -229,7 +229,8 @@ async fn a_client_on_a_slow_link_gets_large_values() {
 async fn client_waiting_for_a_message_is_not_stalled() {
     let mut state = State::default();
     state.begin(Parts::default(), None).expect("it is not too long");
-    let body = LargeBody::new(&memory(), state, Some(futures_util::stream::pending().boxed()));
+    let to = Recipient { memory: &memory(), traffic: &Traffic::default() };
+    let body = LargeBody::new(to, state, Some(futures_util::stream::pending().boxed()));
     let (outgoing, mut body) = (Arc::clone(&body.outgoing), Body::new(body));
     assert!(frame(&mut body).await.is_some_and(|frame| frame.is_data()));
     let next = tokio::time::timeout(STALL_TIMEOUT, frame(&mut body)).await;

@@ -1,7 +1,7 @@
 //! One accepted connection, as hyper reads and writes it.
 //!
-//! It adds what hyper lacks: timeouts for the first bytes and for a client that does not read, a
-//! way to close the connection from outside, and the `frame_filter`.
+//! It adds what hyper lacks: timeouts for the first bytes and for a client that does not read or
+//! reply, a way to close the connection from outside, and the `frame_filter`.
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -20,6 +20,8 @@ use tonic::transport::server::Connected;
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
+use super::timers::{PingTimer, StallTimer};
+use super::traffic::{Close, Direction};
 
 /// Plain TCP, or TLS.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -32,12 +34,15 @@ pub(super) struct Timeouts {
     pub(super) opening: Duration,
     /// The write timeout: how long a client may leave pending data unread.
     pub(crate) unread: Duration,
+    /// How long a client of HTTP/2 may neither reply to a ping nor read. None on a port whose server
+    /// sends no pings, or has its own timeout for them.
+    pub(super) ping: Option<Duration>,
 }
 
 impl Timeouts {
     /// The timeouts of the peer port.
     pub(crate) const PEERS: Self =
-        Self { opening: Duration::from_secs(10), unread: Duration::from_secs(30) };
+        Self { opening: Duration::from_secs(10), unread: Duration::from_secs(30), ping: None };
 }
 
 // TCP keepalive.
@@ -58,8 +63,11 @@ pub struct Connection<I> {
     /// Bytes read from the socket, but not filtered yet because the credit ran out.
     held: Bytes,
     /// The time limit for a client that does not read.
-    unread: Option<Pin<Box<Sleep>>>,
-    unread_timeout: Duration,
+    unread: Option<StallTimer>,
+    /// Whether a flush waits for the socket, which happens only with TLS.
+    is_flushing: bool,
+    ping: Option<PingTimer>,
+    timeouts: Timeouts,
     /// Whether its failure was counted.
     has_failed: bool,
     /// Whether a write may take several slices: see `is_write_vectored`.
@@ -121,7 +129,9 @@ impl<I> Connection<I> {
             flood_control: FloodControl::default(),
             held: Bytes::new(),
             unread: None,
-            unread_timeout: timeouts.unread,
+            is_flushing: false,
+            ping: None,
+            timeouts,
             has_failed: false,
             writes_vectored: false,
             sender,
@@ -147,7 +157,10 @@ impl<I> Connection<I> {
                 self.writes_vectored = true;
                 self.filter = None;
             }
-            Protocol::Http2 => self.slot.set_http2(self.is_local),
+            Protocol::Http2 => {
+                self.slot.set_http2(self.is_local);
+                self.ping = self.timeouts.ping.map(PingTimer::new);
+            }
         }
     }
 
@@ -168,12 +181,17 @@ impl<I> Connection<I> {
                 continue;
             }
             let before = buffer.filled().len();
-            if Pin::new(&mut self.stream).poll_read(cx, buffer)?.is_pending() {
+            let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
+            if polled.map_err(|error| self.socket_failed(error))?.is_pending() {
                 self.flood_control.on_empty_socket();
                 return Poll::Pending;
             }
             let read = &buffer.filled()[before..];
             self.slot.set_active();
+            self.slot.traffic().count(Direction::FromClient, read.len());
+            if let Some(ping) = &mut self.ping {
+                ping.on_read();
+            }
             self.detect_protocol(read);
             if self.filter.as_mut().is_none_or(|filter| filter.skip(read.len())) || read.is_empty()
             {
@@ -198,16 +216,21 @@ impl<I> Connection<I> {
         Ok(bytes)
     }
 
-    /// Counts a failure caused by the client, once per connection.
+    /// Reports a failure caused by the client, once per connection.
     fn fail(&mut self, error: io::Error) -> io::Error {
         if !mem::replace(&mut self.has_failed, true) {
-            let counts = self.slot.counts();
-            match error.kind() {
-                io::ErrorKind::TimedOut => counts.timed_out.inc(),
-                _ => counts.headers_refused.inc(),
+            let kind = match error.kind() {
+                io::ErrorKind::TimedOut => Close::TimedOut,
+                _ => Close::HeadersRefused,
             };
+            self.slot.traffic().report_close(kind, &error);
         }
         error
+    }
+
+    /// Reports an error of the socket if it is the kernel's timeout, such as that of TCP keepalive.
+    fn socket_failed(&mut self, error: io::Error) -> io::Error {
+        if error.kind() == io::ErrorKind::TimedOut { self.fail(error) } else { error }
     }
 
     /// Returns an error if the connection must close while its socket is pending. Registers the
@@ -222,9 +245,15 @@ impl<I> Connection<I> {
         let unfinished = self.filter.as_ref().and_then(FrameFilter::unfinished_stream);
         self.flood_control.check_headers(cx, unfinished, || self.slot.wait_for_headers())?;
         if let Some(unread) = &mut self.unread
-            && unread.as_mut().poll(cx).is_ready()
+            && unread.poll_expired(cx).is_ready()
         {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read"));
+            let why = "the client does not read (RAFT_CLIENT_UNREAD_TIMEOUT_MS)";
+            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        }
+        if let Some(ping) = &mut self.ping
+            && ping.poll_expired(cx, self.slot.traffic()).is_ready()
+        {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client replies to no ping"));
         }
         let Some(opening) = &mut self.opening else { return Ok(()) };
         if opening.limit.as_mut().poll(cx).is_pending() {
@@ -254,9 +283,11 @@ impl<I> Connection<I> {
         polled: Poll<io::Result<usize>>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
+        let polled = polled.map_err(|error| self.socket_failed(error));
         match &polled {
             Poll::Ready(Ok(bytes)) => {
                 self.slot.set_active();
+                self.slot.traffic().count(Direction::ToClient, *bytes);
                 self.flood_control.on_write();
                 if let Some(filter) = &mut self.filter {
                     filter.on_write(*bytes);
@@ -265,12 +296,35 @@ impl<I> Connection<I> {
                 self.writes_vectored = true;
             }
             Poll::Ready(Err(_)) => {}
-            Poll::Pending => {
-                let timeout = self.unread_timeout;
-                self.unread.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
-            }
+            Poll::Pending => self.wait_for_reader(),
         }
         self.or_end(polled, cx)
+    }
+
+    /// Records the result of a flush or a shutdown, and returns it.
+    fn flushed(
+        &mut self,
+        polled: Poll<io::Result<()>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let was_flushing = mem::replace(&mut self.is_flushing, polled.is_pending());
+        if self.is_flushing {
+            self.wait_for_reader();
+        } else if was_flushing {
+            self.unread = None;
+        }
+        self.or_end(polled, cx)
+    }
+
+    fn wait_for_reader(&mut self) {
+        let begin = || {
+            StallTimer::new(self.slot.traffic().progress(Direction::ToClient), self.timeouts.unread)
+        };
+        self.unread.get_or_insert_with(begin);
+        // A full port must not take a slow reader for its idlest connection.
+        if self.opening.is_none() {
+            self.slot.set_active();
+        }
     }
 }
 
@@ -325,11 +379,13 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let polled = Pin::new(&mut self.stream).poll_flush(cx);
+        self.flushed(polled, cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let polled = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.flushed(polled, cx)
     }
 }
 
@@ -342,139 +398,4 @@ impl<I: Clone + Send + Sync + 'static> Connected for Connection<I> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::task::Waker;
-
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::net::listener::connections::Connections;
-    use crate::net::listener::flood_control::HEADERS_TIMEOUT;
-    use crate::telemetry::metrics::PortMetrics;
-
-    const TIMEOUTS: Timeouts =
-        Timeouts { opening: Duration::from_secs(3), unread: Duration::from_secs(50) };
-
-    /// A connection, and its client.
-    async fn connected() -> (Connection<()>, TcpStream) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let addr = listener.local_addr().expect("its address");
-        let client = TcpStream::connect(addr).await.expect("a client");
-        let (stream, _) = listener.accept().await.expect("a connection");
-        let port = Arc::new(Connections::new("clients", 1, PortMetrics::default()));
-        let Poll::Ready(Some(slot)) = port.poll_slot(None, &mut Context::from_waker(Waker::noop()))
-        else {
-            panic!("the port is empty")
-        };
-        (Connection::new(Box::new(stream), None, slot, (), 0, TIMEOUTS), client)
-    }
-
-    /// Asserts that `error` came when `timeout` had passed since `start`, and was counted once.
-    fn assert_timed_out(
-        connection: &Connection<()>,
-        error: &io::Error,
-        start: Instant,
-        timeout: Duration,
-    ) {
-        let took = start.elapsed();
-        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-        assert!((timeout..2 * timeout).contains(&took), "after {took:?}, and not {timeout:?}");
-        assert_eq!(connection.slot.counts().timed_out.get(), 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn silent_client_times_out() {
-        let (mut connection, _client) = connected().await;
-        let start = Instant::now();
-        let error = connection.read_u8().await.expect_err("nothing comes");
-        assert_timed_out(&connection, &error, start, TIMEOUTS.opening);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unfinished_headers_time_out() {
-        /// A HEADERS frame without `END_HEADERS`.
-        const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
-        let (mut connection, mut client) = connected().await;
-        client.write_all(&[PREFACE, &HEADERS].concat()).await.expect("written");
-        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
-        let start = Instant::now();
-        let error = connection.read_u8().await.expect_err("no more comes");
-        assert_timed_out(&connection, &error, start, HEADERS_TIMEOUT);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn client_that_does_not_read_times_out() {
-        let (mut connection, mut client) = connected().await;
-        client.write_all(PREFACE).await.expect("written");
-        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
-        let start = Instant::now();
-        let error = loop {
-            if let Err(error) = connection.write(&vec![0; 1 << 16]).await {
-                break error;
-            }
-        };
-        assert_timed_out(&connection, &error, start, TIMEOUTS.unread);
-        connection.write_u8(0).await.expect_err("it is over");
-        assert_eq!(connection.slot.counts().timed_out.get(), 1, "it is counted once");
-    }
-
-    #[tokio::test]
-    async fn burst_of_resets_is_read_whole_and_a_flood_is_paused() {
-        const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
-        let (mut connection, mut client) = connected().await;
-        client.write_all(PREFACE).await.expect("written");
-        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
-        let (sent, mut received) = (RESET.repeat(500), RESET.repeat(500));
-        let mut bursts = 0;
-        while connection.slot.counts().paused.get() == 0 {
-            client.write_all(&sent).await.expect("written");
-            connection.read_exact(&mut received).await.expect("read");
-            assert_eq!(received, sent);
-            bursts += 1;
-            assert!(bursts < 10_000, "it is never paused");
-        }
-        assert!(bursts > 1, "the first burst was paused");
-    }
-
-    #[tokio::test]
-    async fn sockets_have_tcp_keepalive() {
-        let (_, client) = connected().await;
-        set_options(&client);
-        assert_eq!(sockopt::socket_keepalive(&client), Ok(true));
-        assert_eq!(sockopt::tcp_keepidle(&client), Ok(KEEPALIVE_IDLE));
-    }
-
-    #[tokio::test]
-    async fn writes_are_vectored_after_the_first_of_http2() {
-        let (mut connection, _client) = connected().await;
-        assert!(!connection.is_write_vectored(), "it asks this before the first write");
-        connection.write_all(b"settings").await.expect("written");
-        assert!(connection.is_write_vectored(), "large payloads are not copied");
-    }
-
-    #[tokio::test]
-    async fn writes_of_http1_are_vectored() {
-        let (mut connection, mut client) = connected().await;
-        client.write_all(b"GET").await.expect("written");
-        connection.read_exact(&mut [0; 3]).await.expect("read");
-        assert!(connection.is_write_vectored(), "it asks this before the first write");
-    }
-
-    #[tokio::test]
-    async fn the_protocol_is_known_from_the_first_bytes() {
-        let mut http2 = ProtocolDetection::new(TIMEOUTS.opening);
-        assert_eq!(http2.protocol(&PREFACE[..10]), None);
-        assert_eq!(http2.protocol(&PREFACE[10..23]), None);
-        assert_eq!(http2.protocol(&PREFACE[23..]), Some(Protocol::Http2));
-        let mut with_more = ProtocolDetection::new(TIMEOUTS.opening);
-        assert_eq!(with_more.protocol(&[PREFACE, b"more"].concat()), Some(Protocol::Http2));
-        let mut http1 = ProtocolDetection::new(TIMEOUTS.opening);
-        assert_eq!(http1.protocol(b"GET / HTTP/1.1\r\n"), Some(Protocol::Http1));
-        let mut like_it = ProtocolDetection::new(TIMEOUTS.opening);
-        assert_eq!(like_it.protocol(b"P"), None);
-        assert_eq!(like_it.protocol(b"OST / HTTP/1.1\r\n"), Some(Protocol::Http1));
-    }
-}
+mod tests;

@@ -1,7 +1,10 @@
 //! Revisions that are too large for a queue, and queues whose connection has used up its share of
 //! the memory.
 
+use std::time::Instant;
+
 use super::*;
+use crate::server::STALL_MAX;
 
 /// More keys than fit in a queue. With their values, they are three steps of history.
 const KEYS: usize = 1500;
@@ -115,9 +118,10 @@ async fn multipart_response_pins_history_for_a_limited_time() {
     assert!(matches!(next(&mut stream).await, WatchResponse::Events { more: true, .. }));
     let revision = member.put("a", "");
     member.compact(revision);
-    assert!(member.keeps_history());
+    member.server.watches().release_history(Instant::now() + STALL_MAX / 2);
+    assert!(member.keeps_history(), "the client may be slow");
     assert!(matches!(next(&mut stream).await, WatchResponse::Events { more: true, .. }));
-    member.server.watches().release_history(Duration::ZERO);
+    member.server.watches().release_history(Instant::now() + STALL_MAX);
     assert!(!member.keeps_history());
     let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("it ends");
     assert_eq!(end.expect_err("the rest is compacted"), Error::HistoryLost);

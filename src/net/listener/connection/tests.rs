@@ -1,0 +1,205 @@
+//! The time limits of a connection, and what it passes on to hyper.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+
+use super::*;
+use crate::net::listener::connections::Connections;
+use crate::net::listener::flood_control::HEADERS_TIMEOUT;
+use crate::net::listener::timers::{PING_INTERVAL, PINGED_AFTER};
+use crate::telemetry::metrics::PortMetrics;
+
+const TIMEOUTS: Timeouts =
+    Timeouts { opening: Duration::from_secs(3), unread: Duration::from_secs(50), ping: None };
+
+/// A connection, and its client.
+async fn connected() -> (Connection<()>, TcpStream) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let addr = listener.local_addr().expect("its address");
+    let client = TcpStream::connect(addr).await.expect("a client");
+    let (stream, remote) = listener.accept().await.expect("a connection");
+    let port = Arc::new(Connections::new("clients", 1, PortMetrics::default()));
+    let Poll::Ready(Some(slot)) = port.poll_slot(None, &mut Context::from_waker(Waker::noop()))
+    else {
+        panic!("the port is empty")
+    };
+    slot.traffic().set_ends(addr, remote);
+    (Connection::new(Box::new(stream), None, slot, (), 0, TIMEOUTS), client)
+}
+
+/// Asserts that `error` came when `timeout` had passed since `start`, and was counted once.
+fn assert_timed_out(
+    connection: &Connection<()>,
+    error: &io::Error,
+    start: Instant,
+    timeout: Duration,
+) {
+    let took = start.elapsed();
+    assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    assert!((timeout..2 * timeout).contains(&took), "after {took:?}, and not {timeout:?}");
+    assert_eq!(connection.slot.counts().timed_out.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_client_times_out() {
+    let (mut connection, _client) = connected().await;
+    let start = Instant::now();
+    let error = connection.read_u8().await.expect_err("nothing comes");
+    assert_timed_out(&connection, &error, start, TIMEOUTS.opening);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_headers_time_out() {
+    /// A HEADERS frame without `END_HEADERS`.
+    const HEADERS: [u8; 10] = [0, 0, 1, 1, 0, 0, 0, 0, 1, 0xbc];
+    let (mut connection, mut client) = connected().await;
+    client.write_all(&[PREFACE, &HEADERS].concat()).await.expect("written");
+    connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
+    let start = Instant::now();
+    let error = connection.read_u8().await.expect_err("no more comes");
+    assert_timed_out(&connection, &error, start, HEADERS_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_does_not_read_times_out() {
+    let (mut connection, mut client) = connected().await;
+    client.write_all(PREFACE).await.expect("written");
+    connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
+    let start = Instant::now();
+    let error = loop {
+        if let Err(error) = connection.write(&vec![0; 1 << 16]).await {
+            break error;
+        }
+    };
+    assert_timed_out(&connection, &error, start, TIMEOUTS.unread);
+    connection.write_u8(0).await.expect_err("it is over");
+    assert_eq!(connection.slot.counts().timed_out.get(), 1, "it is counted once");
+}
+
+#[tokio::test(start_paused = true)]
+async fn flush_to_a_client_that_does_not_read_times_out() {
+    let (mut connection, _client) = connected().await;
+    // Like TLS, this takes bytes that the socket has no room for.
+    let (near, mut far) = tokio::io::duplex(8);
+    connection.stream = Box::new(tokio::io::BufWriter::new(near));
+    far.write_all(b"GET").await.expect("written");
+    connection.read_exact(&mut [0; 3]).await.expect("read");
+    connection.write_all(&[0; 100]).await.expect("buffered");
+    let start = Instant::now();
+    let error = connection.flush().await.expect_err("nothing is read");
+    assert_timed_out(&connection, &error, start, TIMEOUTS.unread);
+}
+
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A connection of HTTP/2 on a port that pings. The client's socket blocks, so that paused time does
+/// not pass while it waits.
+async fn pinged() -> (Connection<()>, std::net::TcpStream) {
+    let (mut connection, mut client) = connected().await;
+    connection.timeouts.ping = Some(PING_TIMEOUT);
+    client.write_all(PREFACE).await.expect("written");
+    connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
+    let client = client.into_std().expect("a socket");
+    client.set_nonblocking(false).expect("a socket");
+    (connection, client)
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_stays_only_while_it_replies_to_pings() {
+    const REPLY: [u8; 17] = [0, 0, 8, 6, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let (mut connection, mut client) = pinged().await;
+    for _ in 0..10 {
+        let late = PING_INTERVAL + PING_TIMEOUT / 2;
+        tokio::time::timeout(late, connection.read_u8()).await.expect_err("it stays open");
+        io::Write::write_all(&mut client, &REPLY).expect("written");
+        connection.read_exact(&mut [0; REPLY.len()]).await.expect("read");
+    }
+    let start = Instant::now();
+    let error = connection.read_u8().await.expect_err("no reply comes");
+    assert_timed_out(&connection, &error, start, PINGED_AFTER + PING_TIMEOUT);
+}
+
+/// No write succeeds meanwhile, so only the kernel sees that the client reads.
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn ping_may_wait_behind_bytes_that_the_client_reads() {
+    const STEP_BYTES: usize = 256 << 10;
+    let (mut connection, mut client) = pinged().await;
+    sockopt::set_socket_recv_buffer_size(&client, STEP_BYTES / 4).expect("a socket");
+    let (bytes, mut queued_bytes) = (vec![0; STEP_BYTES], 0);
+    let wait = Duration::from_millis(10);
+    while let Ok(written) = tokio::time::timeout(wait, connection.write(&bytes)).await {
+        queued_bytes += written.expect("written");
+    }
+    connection.unread = None;
+    let start = Instant::now();
+    while start.elapsed() < 2 * (PINGED_AFTER + PING_TIMEOUT) {
+        queued_bytes = queued_bytes.checked_sub(STEP_BYTES).expect("the kernel holds enough");
+        io::Read::read_exact(&mut client, &mut vec![0; STEP_BYTES]).expect("read");
+        let pause = PING_TIMEOUT * 3 / 4;
+        tokio::time::timeout(pause, connection.read_u8()).await.expect_err("it stays open");
+    }
+    let error = connection.read_u8().await.expect_err("the client has stopped reading");
+    assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+}
+
+#[tokio::test]
+async fn burst_of_resets_is_read_whole_and_a_flood_is_paused() {
+    const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
+    let (mut connection, mut client) = connected().await;
+    client.write_all(PREFACE).await.expect("written");
+    connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
+    let (sent, mut received) = (RESET.repeat(500), RESET.repeat(500));
+    let mut bursts = 0;
+    while connection.slot.counts().paused.get() == 0 {
+        client.write_all(&sent).await.expect("written");
+        connection.read_exact(&mut received).await.expect("read");
+        assert_eq!(received, sent);
+        bursts += 1;
+        assert!(bursts < 10_000, "it is never paused");
+    }
+    assert!(bursts > 1, "the first burst was paused");
+}
+
+#[tokio::test]
+async fn sockets_have_tcp_keepalive() {
+    let (_, client) = connected().await;
+    set_options(&client);
+    assert_eq!(sockopt::socket_keepalive(&client), Ok(true));
+    assert_eq!(sockopt::tcp_keepidle(&client), Ok(KEEPALIVE_IDLE));
+}
+
+#[tokio::test]
+async fn writes_are_vectored_after_the_first_of_http2() {
+    let (mut connection, _client) = connected().await;
+    assert!(!connection.is_write_vectored(), "it asks this before the first write");
+    connection.write_all(b"settings").await.expect("written");
+    assert!(connection.is_write_vectored(), "large payloads are not copied");
+}
+
+#[tokio::test]
+async fn writes_of_http1_are_vectored() {
+    let (mut connection, mut client) = connected().await;
+    client.write_all(b"GET").await.expect("written");
+    connection.read_exact(&mut [0; 3]).await.expect("read");
+    assert!(connection.is_write_vectored(), "it asks this before the first write");
+}
+
+#[tokio::test]
+async fn the_protocol_is_known_from_the_first_bytes() {
+    let mut http2 = ProtocolDetection::new(TIMEOUTS.opening);
+    assert_eq!(http2.protocol(&PREFACE[..10]), None);
+    assert_eq!(http2.protocol(&PREFACE[10..23]), None);
+    assert_eq!(http2.protocol(&PREFACE[23..]), Some(Protocol::Http2));
+    let mut with_more = ProtocolDetection::new(TIMEOUTS.opening);
+    assert_eq!(with_more.protocol(&[PREFACE, b"more"].concat()), Some(Protocol::Http2));
+    let mut http1 = ProtocolDetection::new(TIMEOUTS.opening);
+    assert_eq!(http1.protocol(b"GET / HTTP/1.1\r\n"), Some(Protocol::Http1));
+    let mut like_it = ProtocolDetection::new(TIMEOUTS.opening);
+    assert_eq!(like_it.protocol(b"P"), None);
+    assert_eq!(like_it.protocol(b"OST / HTTP/1.1\r\n"), Some(Protocol::Http1));
+}

@@ -1,0 +1,79 @@
+//! Time limits that begin again whenever bytes move.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::traffic::{Direction, Progress, Traffic};
+
+/// The time without a request or a reply after which hyper pings a client.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The silence after which that ping is certainly on its way.
+pub(super) const PINGED_AFTER: Duration = PING_INTERVAL.saturating_add(Duration::from_secs(5));
+
+/// How many times a timer looks for progress within its timeout.
+const STEPS: u32 = 10;
+
+/// Expires when no bytes have moved for a timeout, or for one step longer.
+///
+/// It counts steps instead of reading the clock, so a pause of this process costs a client one step.
+#[derive(Debug)]
+pub(crate) struct StallTimer {
+    progress: Progress,
+    step: Duration,
+    steps_left: u32,
+    timer: Pin<Box<Sleep>>,
+}
+
+impl StallTimer {
+    pub(crate) fn new(progress: Progress, timeout: Duration) -> Self {
+        let step = timeout / STEPS;
+        Self { progress, step, steps_left: STEPS, timer: Box::pin(sleep(step)) }
+    }
+
+    pub(crate) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.steps_left > 0 {
+            ready!(self.timer.as_mut().poll(cx));
+            let has_advanced = self.progress.has_advanced();
+            self.steps_left = if has_advanced { STEPS } else { self.steps_left - 1 };
+            self.timer.as_mut().reset(Instant::now() + self.step);
+        }
+        Poll::Ready(())
+    }
+}
+
+/// Expires when a client neither replies to a ping nor reads. It replaces hyper's timeout, which
+/// also runs while the ping waits behind a response.
+#[derive(Debug)]
+pub(super) struct PingTimer {
+    timeout: Duration,
+    /// When the client last sent anything.
+    heard: Instant,
+    silence: Pin<Box<Sleep>>,
+    reply: Option<StallTimer>,
+}
+
+impl PingTimer {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { timeout, heard: Instant::now(), silence: Box::pin(sleep(PINGED_AFTER)), reply: None }
+    }
+
+    pub(super) fn on_read(&mut self) {
+        (self.heard, self.reply) = (Instant::now(), None);
+    }
+
+    pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>, traffic: &Traffic) -> Poll<()> {
+        while self.reply.is_none() {
+            ready!(self.silence.as_mut().poll(cx));
+            if self.heard.elapsed() >= PINGED_AFTER {
+                break;
+            }
+            self.silence.as_mut().reset(self.heard + PINGED_AFTER);
+        }
+        let begin = || StallTimer::new(traffic.progress(Direction::ToClient), self.timeout);
+        self.reply.get_or_insert_with(begin).poll_expired(cx)
+    }
+}

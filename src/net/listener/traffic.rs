@@ -1,0 +1,160 @@
+//! The bytes that move on a connection. Time limits count only while there are none, so that a slow
+//! client is not taken for one that has stopped. Whatever a limit ends is reported here.
+
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use tracing::debug;
+
+use crate::platform::tcp::tcp_bytes;
+
+use super::port_log::PortLog;
+
+/// The fewest bytes that count as progress. Pings and their replies stay below that.
+const PROGRESS_BYTES: u64 = 256;
+
+/// The traffic of one connection. The default stands for no connection, and never makes progress.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic(Option<Arc<Shared>>);
+
+#[derive(Debug)]
+struct Shared {
+    log: Arc<PortLog>,
+    sender: Option<IpAddr>,
+    /// The local and the remote address, as the socket reports them.
+    ends: OnceLock<(SocketAddr, SocketAddr)>,
+    /// These stand in for the kernel's counts where the system has none.
+    written_bytes: AtomicU64,
+    read_bytes: AtomicU64,
+    /// Whether bytes were read since the last write.
+    is_unanswered: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Direction {
+    ToClient,
+    FromClient,
+}
+
+/// The kinds of reasons for which a member closes a connection. Each has a counter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Close {
+    TimedOut,
+    HeadersRefused,
+    ProtocolError,
+}
+
+impl Traffic {
+    pub(super) fn new(log: Arc<PortLog>, sender: Option<IpAddr>) -> Self {
+        Self(Some(Arc::new(Shared {
+            log,
+            sender,
+            ends: OnceLock::new(),
+            written_bytes: AtomicU64::new(0),
+            read_bytes: AtomicU64::new(0),
+            is_unanswered: AtomicBool::new(false),
+        })))
+    }
+
+    /// Takes the counts from the kernel's socket with these addresses.
+    pub(super) fn set_ends(&self, local: SocketAddr, remote: SocketAddr) {
+        if let Some(shared) = &self.0 {
+            shared.ends.get_or_init(|| (local, remote));
+        }
+    }
+
+    /// Records a read or a write.
+    pub(super) fn count(&self, direction: Direction, bytes: usize) {
+        let Some(shared) = &self.0 else { return };
+        shared.counter(direction).fetch_add(bytes as u64, Ordering::Relaxed);
+        shared.is_unanswered.store(matches!(direction, Direction::FromClient), Ordering::Relaxed);
+    }
+
+    pub(crate) fn progress(&self, direction: Direction) -> Progress {
+        Progress { traffic: self.clone(), direction, seen_bytes: 0 }
+    }
+
+    /// Counts and logs that the connection is closed.
+    pub(crate) fn report_close(&self, kind: Close, why: &dyn Display) {
+        let Some(shared) = &self.0 else { return };
+        let counts = &shared.log.counts;
+        match kind {
+            Close::TimedOut => counts.timed_out.inc(),
+            Close::HeadersRefused => counts.headers_refused.inc(),
+            Close::ProtocolError => counts.protocol_errors.inc(),
+        };
+        shared.log.warn(shared.sender, "a connection is closed", Some(why.to_string()));
+    }
+
+    /// Reports that HTTP/1 has waited too long for the headers of a request. If none have begun,
+    /// that is the ordinary end of a connection, which deserves no warning.
+    pub(crate) fn report_missing_request(&self) {
+        let Some(shared) = &self.0 else { return };
+        if shared.is_unanswered.load(Ordering::Relaxed) {
+            return self.report_close(Close::TimedOut, &"timed out waiting for headers");
+        }
+        shared.log.counts.idle_closed.inc();
+        let sender = shared.sender.map(|sender| sender.to_string());
+        debug!(port = shared.log.port, sender, "an idle connection is closed");
+    }
+
+    /// Counts and logs that a time limit has ended one call of the connection.
+    pub(crate) fn report_stalled_call(&self, why: &'static str) {
+        let Some(shared) = &self.0 else { return };
+        shared.log.counts.calls_timed_out.inc();
+        shared.log.warn(shared.sender, "a call is cancelled", Some(why.to_owned()));
+    }
+}
+
+impl Shared {
+    fn counter(&self, direction: Direction) -> &AtomicU64 {
+        match direction {
+            Direction::ToClient => &self.written_bytes,
+            Direction::FromClient => &self.read_bytes,
+        }
+    }
+
+    fn bytes(&self, direction: Direction) -> u64 {
+        match (self.ends.get().and_then(|(local, remote)| tcp_bytes(*local, *remote)), direction) {
+            (Some(kernel), Direction::ToClient) => kernel.acknowledged,
+            (Some(kernel), Direction::FromClient) => kernel.received,
+            (None, _) => self.counter(direction).load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// Follows one direction of a connection.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    traffic: Traffic,
+    direction: Direction,
+    seen_bytes: u64,
+}
+
+impl Progress {
+    /// Whether bytes have moved since this last returned true, or since the connection began. Takes
+    /// a few system calls, so it is for waits that have lasted already.
+    pub(crate) fn has_advanced(&mut self) -> bool {
+        let Some(shared) = &self.traffic.0 else { return false };
+        let bytes = shared.bytes(self.direction);
+        let has_advanced = bytes.abs_diff(self.seen_bytes) >= PROGRESS_BYTES;
+        if has_advanced {
+            self.seen_bytes = bytes;
+        }
+        has_advanced
+    }
+}
+
+#[cfg(test)]
+impl Traffic {
+    /// A connection without a socket, whose reports go to `counts`.
+    pub(crate) fn for_tests(counts: &crate::telemetry::metrics::PortMetrics) -> Self {
+        Self::new(Arc::new(PortLog::new("clients", counts.clone())), None)
+    }
+
+    pub(crate) fn pretend(&self, direction: Direction, bytes: usize) {
+        self.count(direction, bytes);
+    }
+}
