@@ -14,7 +14,8 @@ pub(crate) struct TcpBytes {
     pub(crate) received: u64,
 }
 
-/// The counts of the connection between these addresses, if the system reports them. Does not block.
+/// The counts of the connection between these addresses, if the system reports them. Does not
+/// block.
 #[cfg(target_os = "linux")]
 pub(crate) fn tcp_bytes(local: SocketAddr, remote: SocketAddr) -> Option<TcpBytes> {
     use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};

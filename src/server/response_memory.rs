@@ -46,8 +46,8 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a response keeps its memory and history without advancing, while its connection
-/// delivers other bytes. Those may be the earlier megabytes of the same response, or belong to other
-/// calls of a client that has abandoned this one.
+/// delivers other bytes. Those may be the earlier megabytes of the same response, or belong to
+/// other calls of a client that has abandoned this one.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.

@@ -20,8 +20,8 @@ use crate::net::listener::{ClientConnection, Close, Connection, Incoming, PING_I
 
 use super::service::ClientService;
 
-/// Turns off hyper's timeout for the reply to a ping. The [`Connection`] has one that spares a client
-/// which is still reading what was sent before the ping.
+/// Turns off hyper's timeout for the reply to a ping. The [`Connection`] has one that spares a
+/// client which is still reading what was sent before the ping.
 const PING_TIMEOUT_NEVER: Duration = Duration::from_hours(365 * 24);
 
 /// The largest headers that are read. This is more than `api` permits, so that a request with

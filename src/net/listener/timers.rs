@@ -19,7 +19,8 @@ const STEPS: u32 = 10;
 
 /// Expires when no bytes have moved for a timeout, or for one step longer.
 ///
-/// It counts steps instead of reading the clock, so a pause of this process costs a client one step.
+/// It counts steps instead of reading the clock, so a pause of this process costs a client one
+/// step.
 #[derive(Debug)]
 pub(crate) struct StallTimer {
     progress: Progress,

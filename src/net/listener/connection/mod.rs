@@ -34,8 +34,8 @@ pub(super) struct Timeouts {
     pub(super) opening: Duration,
     /// The write timeout: how long a client may leave pending data unread.
     pub(crate) unread: Duration,
-    /// How long a client of HTTP/2 may neither reply to a ping nor read. None on a port whose server
-    /// sends no pings, or has its own timeout for them.
+    /// How long a client of HTTP/2 may neither reply to a ping nor read. None on a port whose
+    /// server sends no pings, or has its own timeout for them.
     pub(super) ping: Option<Duration>,
 }
 

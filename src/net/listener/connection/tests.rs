@@ -96,8 +96,8 @@ async fn flush_to_a_client_that_does_not_read_times_out() {
 
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection of HTTP/2 on a port that pings. The client's socket blocks, so that paused time does
-/// not pass while it waits.
+/// A connection of HTTP/2 on a port that pings. The client's socket blocks, so that paused time
+/// does not pass while it waits.
 async fn pinged() -> (Connection<()>, std::net::TcpStream) {
     let (mut connection, mut client) = connected().await;
     connection.timeouts.ping = Some(PING_TIMEOUT);
