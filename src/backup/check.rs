@@ -33,7 +33,8 @@ impl Content {
         reader::verify(source)?;
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
-        let mut content = Self { revision: 1, ..Self::default() };
+        let revision = meta(&reader, &buckets)?.compacted.max(1);
+        let mut content = Self { revision, ..Self::default() };
         let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
         reader.walk(keys, &mut |at, value| {
             let (revision, _, deleted) = schema::parse_revision(at)?;
@@ -45,7 +46,6 @@ impl Content {
             content.changes += 1;
             Ok(())
         })?;
-        content.revision = content.revision.max(compacted(&reader, &buckets)?);
         if let Some(leases) = buckets.get(schema::LEASES.as_bytes()) {
             reader.walk(leases, &mut |_, value| {
                 content.leases += 1;
@@ -72,22 +72,43 @@ impl Content {
 /// The revision of a file that this program wrote. Reads a few pages, and checks only those.
 pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
     let reader = Reader::open(source)?;
-    compacted(&reader, &reader.buckets()?)
+    Ok(meta(&reader, &reader.buckets()?)?.compacted)
 }
 
-/// The revision of the last compaction; 0 without one.
-pub(super) fn compacted<S: Source + ?Sized>(
+/// The content of the bucket `meta`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Meta {
+    /// The last entry of the log that the file contains.
+    pub(super) applied: u64,
+    /// The revision of the last compaction; 0 without one.
+    pub(super) compacted: i64,
+}
+
+/// Also checks the version of the schema, so it is called before any other bucket is read.
+pub(super) fn meta<S: Source + ?Sized>(
     reader: &Reader<'_, S>,
     buckets: &BTreeMap<Vec<u8>, Bucket>,
-) -> Result<i64, Error> {
-    let mut revision = 0;
-    if let Some(meta) = buckets.get(schema::META.as_bytes()) {
-        reader.walk(meta, &mut |name, value| {
-            if schema::COMPACTIONS.contains(&name) {
-                revision = revision.max(schema::parse_revision(&value)?.0);
+) -> Result<Meta, Error> {
+    let (mut applied, mut compactions) = (None, Vec::new());
+    if let Some(bucket) = buckets.get(schema::META.as_bytes()) {
+        reader.walk(bucket, &mut |name, value| {
+            if name == schema::VERSION.as_bytes() {
+                schema::check_version(&value)?;
+            } else if name == schema::APPLIED.as_bytes() {
+                applied = Some(value);
+            } else if schema::COMPACTIONS.contains(&name) {
+                compactions.push(value);
             }
             Ok(())
         })?;
     }
-    Ok(revision)
+    let mut meta = Meta::default();
+    if let Some(index) = applied {
+        let index = index.first_chunk().ok_or(Error::Content("its index is malformed"))?;
+        meta.applied = u64::from_be_bytes(*index);
+    }
+    for compaction in compactions {
+        meta.compacted = meta.compacted.max(schema::parse_compaction(&compaction)?);
+    }
+    Ok(meta)
 }

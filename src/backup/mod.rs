@@ -25,6 +25,8 @@ mod tree;
 
 pub use check::Content;
 pub(crate) use check::revision;
+#[cfg(feature = "sim")]
+pub use data_dir::bare;
 pub use export::Export;
 pub use reader::{Error, Source};
 pub(crate) use reader::{OnDisk, has_hash};

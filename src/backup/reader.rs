@@ -115,6 +115,12 @@ pub enum Error {
     /// The file is a database, but not one of etcd.
     #[error("it is not an etcd database: {0}")]
     Content(&'static str),
+    /// The schema has this version, which is not known.
+    #[error(
+        "it has the storage version {0:?}, and only those of etcd up to 3.6 are known. Downgrade \
+         etcd to 3.6 first (`etcdctl downgrade`), or use a later raft-node"
+    )]
+    Version(String),
 }
 
 /// Whether the file ends with a SHA-256, as one of `snapshot save` does. etcd's own file

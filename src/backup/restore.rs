@@ -41,15 +41,15 @@ impl Backup {
         let hash = *reader::verify(source)?.first_chunk().expect("a hash is longer");
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
+        let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
         let keys_at =
             buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
-        let (mut revision, mut keys) = (1, LiveKeys::new());
+        let mut keys = LiveKeys::new();
         reader.walk(keys_at, &mut |at, value| {
             let (main, sub, deleted) = schema::parse_revision(at)?;
             revision = revision.max(main);
             take(&mut keys, (main, sub), deleted, value)
         })?;
-        revision = revision.max(check::compacted(&reader, &buckets)?);
         let (leases, auth) = (leases(&reader, &buckets)?, auth(&reader, &buckets)?);
         Ok(Self { revision, keys, leases, hash: u64::from_le_bytes(hash), auth })
     }

@@ -21,6 +21,7 @@ pub(super) const META: &str = "meta";
 
 /// Buckets that only etcd's own database has.
 pub(super) const ALARMS: &str = "alarm";
+pub(super) const CLUSTER: &str = "cluster";
 pub(super) const MEMBERS: &str = "members";
 pub(super) const REMOVED_MEMBERS: &str = "members_removed";
 
@@ -28,6 +29,10 @@ pub(super) const REMOVED_MEMBERS: &str = "members_removed";
 pub(super) const APPLIED: &str = "consistent_index";
 /// The entries of `meta` with the revisions of the last compaction.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
+/// The entry of `meta` with the version of the schema. etcd writes it from 3.6 on.
+pub(super) const VERSION: &str = "storageVersion";
+/// The entry of `cluster` with the lowest release among the members.
+pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// The entry of `auth` whose value is 1 while authentication is on.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// The entry of `auth` with the auth revision, in big-endian.
@@ -75,6 +80,26 @@ pub(super) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
         Some((main, u32::try_from(sub).ok()?, deleted)).filter(|_| (1..i64::MAX).contains(&main))
     };
     parse().ok_or(Error::Content("a key in its history is not a valid revision"))
+}
+
+/// Decodes the revision of a compaction. Unlike that of a change, it may be 0.
+pub(super) fn parse_compaction(value: &[u8]) -> Result<i64, Error> {
+    if value == revision(0, 0) { Ok(0) } else { Ok(parse_revision(value)?.0) }
+}
+
+/// The major and minor number of a version such as `3.6.0`.
+pub(super) fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
+    let mut numbers = std::str::from_utf8(text).ok()?.split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
+/// Refuses a schema that is later than this one, since its entries may have other meanings.
+pub(super) fn check_version(text: &[u8]) -> Result<(), Error> {
+    let newest = parse_version(STORAGE_VERSION.as_bytes());
+    if parse_version(text).is_some_and(|version| Some(version) <= newest) {
+        return Ok(());
+    }
+    Err(Error::Version(String::from_utf8_lossy(text).chars().take(20).collect()))
 }
 
 /// Decodes a change of a key. None for a row that only marks a revision, as `etcdutl snapshot
@@ -188,7 +213,7 @@ pub(super) fn meta(revision_now: i64, index: u64, term: u64) -> Vec<(&'static st
         (APPLIED, index.to_be_bytes().to_vec()),
         ("finishedCompactRev", compacted.clone()),
         ("scheduledCompactRev", compacted),
-        ("storageVersion", STORAGE_VERSION.as_bytes().to_vec()),
+        (VERSION, STORAGE_VERSION.as_bytes().to_vec()),
         ("term", term.to_be_bytes().to_vec()),
     ]
 }

@@ -11,17 +11,21 @@ use crate::proto::{etcdserverpb as pb, mvccpb};
 use super::super::reader::{Bucket, Error, Reader, Source};
 use super::super::{check, restore, schema};
 use super::members::{Member, Membership};
+use super::messages::parse_id;
 
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
 const NEVER_COMPACTED: i64 = -1;
+/// The first release that takes its members from the database.
+const MEMBERS_IN_DATABASE: (u32, u32) = (3, 6);
 
 /// The metadata of a database.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     /// The last entry of the log that it contains.
     pub(super) applied: u64,
-    pub(super) membership: Membership,
+    /// None if the cluster runs a release that does not take its members from the database.
+    pub(super) membership: Option<Membership>,
     /// The active alarms, by member and kind.
     pub(super) alarms: BTreeSet<(u64, i32)>,
 }
@@ -31,18 +35,21 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     let reader = Reader::open(source)?;
     let buckets = reader.buckets()?;
     let rows = |name: &str| rows(&reader, buckets.get(name.as_bytes()));
-    let mut summary = Summary::default();
-    if let Some(index) = rows(schema::META)?.get(schema::APPLIED.as_bytes()) {
-        let index = index.first_chunk().ok_or(Error::Content("its index is malformed"))?;
-        summary.applied = u64::from_be_bytes(*index);
+    let applied = check::meta(&reader, &buckets)?.applied;
+    let mut summary = Summary { applied, ..Summary::default() };
+    // The storage version does not tell: an older etcd keeps that of a backup that it restores.
+    let cluster = rows(schema::CLUSTER)?;
+    let version = cluster.get(schema::CLUSTER_VERSION).and_then(|text| schema::parse_version(text));
+    if version >= Some(MEMBERS_IN_DATABASE) {
+        let membership = summary.membership.insert(Membership::default());
+        for json in rows(schema::MEMBERS)?.values() {
+            let member: Member = serde_json::from_slice(json)
+                .map_err(|_| Error::Content("a member cannot be decoded"))?;
+            membership.members.insert(member.id, member);
+        }
+        let removed = rows(schema::REMOVED_MEMBERS)?;
+        membership.removed = removed.keys().filter_map(|hex| parse_id(hex)).collect();
     }
-    for json in rows(schema::MEMBERS)?.values() {
-        let member: Member = serde_json::from_slice(json)
-            .map_err(|_| Error::Content("a member cannot be decoded"))?;
-        summary.membership.members.insert(member.id, member);
-    }
-    let id = |hex: &Vec<u8>| u64::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok();
-    summary.membership.removed = rows(schema::REMOVED_MEMBERS)?.keys().filter_map(id).collect();
     for alarm in rows(schema::ALARMS)?.keys() {
         let alarm = pb::AlarmMember::decode(alarm.as_slice())
             .map_err(|_| Error::Content("an alarm cannot be decoded"))?;
@@ -78,7 +85,7 @@ pub(crate) enum History {
 pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapshot, Error> {
     let reader = Reader::open(source)?;
     let buckets = reader.buckets()?;
-    let compacted = check::compacted(&reader, &buckets)?;
+    let compacted = check::meta(&reader, &buckets)?.compacted;
     let mut versions = Versions {
         keys: BTreeMap::new(),
         revision: compacted.max(EMPTY_REVISION),

@@ -5,6 +5,8 @@ use prost::{Message, Oneof};
 
 use crate::proto::etcdserverpb as pb;
 
+use super::Position;
+
 /// A record of the write-ahead log.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
@@ -15,6 +17,18 @@ pub(super) struct Record {
     pub(super) crc: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) data: Bytes,
+}
+
+impl Record {
+    pub(super) const OWNER: i64 = 1;
+    pub(super) const ENTRY: i64 = 2;
+    pub(super) const HARD_STATE: i64 = 3;
+    pub(super) const CRC_SEED: i64 = 4;
+    pub(super) const SNAPSHOT: i64 = 5;
+
+    pub(super) fn content<M: Message + Default>(self) -> Result<M, &'static str> {
+        M::decode(self.data).map_err(|_| "a record cannot be decoded")
+    }
 }
 
 /// The owner of a log.
@@ -63,21 +77,51 @@ pub(super) enum Payload {
 }
 
 impl Entry {
+    const NORMAL: i32 = 0;
+    const CONF_CHANGE: i32 = 1;
+
+    pub(super) fn position(&self) -> Position {
+        Position { term: self.term, index: self.index }
+    }
+
+    /// Whether it adds, changes or removes a member.
+    pub(super) fn is_change(&self) -> bool {
+        self.kind != Self::NORMAL
+    }
+
+    /// The id and the name, if a member announces its name with this entry.
+    pub(super) fn published(&self) -> Option<(u64, String)> {
+        match self.payload()? {
+            Payload::Request(request) => match request.body? {
+                Body::Publish(publish) => Some((publish.member_id, publish.attributes.name)),
+                _ => None,
+            },
+            Payload::V2(V2Request { path, value }) => {
+                let id = path.strip_prefix(b"/0/members/")?.strip_suffix(b"/attributes")?;
+                Some((parse_id(id)?, serde_json::from_slice::<Attributes>(&value).ok()?.name))
+            }
+            Payload::Change(_) => None,
+        }
+    }
+
     /// None if it cannot be decoded.
     pub(super) fn payload(&self) -> Option<Payload> {
-        const NORMAL: i32 = 0;
-        const CONF_CHANGE: i32 = 1;
         let data = || self.data.clone();
         match self.kind {
             // A v2 request can only be recognised by not being a v3 request.
-            NORMAL => Request::decode(data())
+            Self::NORMAL => Request::decode(data())
                 .map(|request| Payload::Request(request.into()))
                 .or_else(|_| V2Request::decode(data()).map(Payload::V2))
                 .ok(),
-            CONF_CHANGE => ConfChange::decode(data()).map(Payload::Change).ok(),
+            Self::CONF_CHANGE => ConfChange::decode(data()).map(Payload::Change).ok(),
             _ => None,
         }
     }
+}
+
+/// Decodes a member's id, as etcd writes it in names.
+pub(super) fn parse_id(hex: &[u8]) -> Option<u64> {
+    u64::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok()
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -192,13 +236,16 @@ pub(super) struct Attributes {
 pub(super) struct SnapshotFile {
     #[prost(uint32, tag = "1")]
     pub(super) crc: u32,
-    /// A [`Snapshot`].
+    /// A [`SnapshotContent`].
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) data: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Snapshot {
+pub(super) struct SnapshotContent {
+    /// As JSON.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) v2_store: Bytes,
     #[prost(message, required, tag = "2")]
     pub(super) meta: SnapshotMeta,
 }
@@ -209,6 +256,8 @@ pub(super) struct SnapshotMeta {
     pub(super) members: ConfState,
     #[prost(uint64, tag = "2")]
     pub(super) index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

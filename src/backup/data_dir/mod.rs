@@ -1,14 +1,20 @@
 //! The data directory of a stopped etcd member, 3.4 or later. It is read, never changed.
 //!
 //! etcd commits its database only every 100 ms. After a crash the last writes are in its log alone,
-//! so the state of a member is its `database` with a `replay` of the rest of its `wal`. The members
-//! of a cluster differ; `agreement` says whose state counts.
+//! so the state of a member is its `database` with a `replay` of the rest of its `log`, which is in
+//! the `wal`. Its `roster` mostly comes from its `snapshot`. The members of a cluster differ;
+//! `agreement` says whose state counts.
 
 mod agreement;
+#[cfg(feature = "sim")]
+pub mod bare;
 mod database;
+mod log;
 mod members;
 mod messages;
 mod replay;
+mod roster;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod wal;
@@ -19,7 +25,6 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use prost::Message;
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +34,12 @@ use crate::proto::etcdserverpb::AlarmType;
 use super::reader::{self, OnDisk, Source};
 use super::restore::CHUNK_BYTES;
 
-use messages::{Snapshot, SnapshotFile, SnapshotMeta};
+use database::Summary;
+use log::Log;
 use replay::{ConvertTxn, Replay};
-use wal::{Log, Segments};
+use roster::Roster;
+use snapshot::Snapshot;
+use wal::Segments;
 
 pub(crate) use agreement::{Offer, Outcome, Successor, Turn};
 pub(crate) use database::History;
@@ -61,6 +69,8 @@ pub(crate) enum Error {
     Damaged { path: PathBuf, what: &'static str },
     #[error("{}: {source}. {DAMAGE_REMEDY}", .path.display())]
     Database { path: PathBuf, source: reader::Error },
+    #[error("{}: {source}", .path.display())]
+    Version { path: PathBuf, source: reader::Error },
     #[error("etcd's database has no valid store: {0}. {DAMAGE_REMEDY}")]
     Content(#[from] SnapshotError),
     #[error(
@@ -120,69 +130,43 @@ pub(crate) struct DataDir {
     database: OnDisk,
     alarms: BTreeSet<(u64, i32)>,
     log: Log,
-    offer: Offer,
-    members: Vec<Member>,
-    voters: Vec<Member>,
+    roster: Roster,
 }
 
 impl DataDir {
     /// Reads the log and the membership, and none of the keys.
     pub(crate) fn open(paths: &Paths) -> Result<Self, Error> {
-        let mut path = paths.snap.join("db");
-        let lock = lock(&path)?;
+        let lock = lock(&paths.snap.join("db"))?;
         let segments = Segments::list(&paths.wal)?;
         // etcd gives up the lock of its database while it replaces that file.
         if is_locked(segments.newest()) {
             return Err(Error::InUse);
         }
-        let snapshot = newest_snapshot(&paths.snap)?;
-        let (mut database, mut summary) = open_database(&path)?;
-        // A member that was stopped while it installed a snapshot of the leader has it here.
-        let received = paths.snap.join(format!("{:016x}.snap.db", snapshot.index));
-        if summary.applied < snapshot.index && received.exists() {
-            (database, summary) = open_database(&received)?;
-            path = received;
-        }
-        let log = segments.read(summary.applied.min(snapshot.index), summary.applied)?;
-        let mut membership = summary.membership;
-        let mut voters = membership
-            .replay(&snapshot.members, &log)
-            .map_err(|what| Error::Damaged { path: path.clone(), what })?;
-        let latest = membership.voters();
-        let has = |voters: &[Member], id| voters.iter().any(|voter| voter.id == id);
-        let (cluster_id, member_id) = (log.owner.cluster_id, log.owner.member_id);
-        let is_candidate = has(&voters, member_id) && has(&latest, member_id);
-        voters.retain(|voter| !has(&latest, voter.id));
-        voters.extend(latest);
-        Ok(Self {
-            _lock: lock,
-            path,
-            database,
-            alarms: summary.alarms,
-            offer: Offer { cluster_id, member_id, last: log.last, is_candidate },
-            log,
-            members: membership.members.into_values().collect(),
-            voters,
-        })
+        let Start { path, database, summary, snapshot, log } = Start::find(paths, &segments)?;
+        log.check().map_err(|what| Error::Damaged { path: segments.newest().to_owned(), what })?;
+        let roster = Roster::of(&summary, &snapshot, &log, &paths.snap)?;
+        Ok(Self { _lock: lock, path, database, alarms: summary.alarms, log, roster })
     }
 
     pub(crate) fn offer(&self) -> Offer {
-        self.offer
+        let (cluster_id, member_id) = (self.log.owner.cluster_id, self.log.owner.member_id);
+        let is_candidate = self.roster.is_candidate;
+        Offer { cluster_id, member_id, last: self.log.last(), is_candidate }
     }
 
     /// The members at the end of the log.
     pub(crate) fn members(&self) -> &[Member] {
-        &self.members
+        &self.roster.members
     }
 
     /// The voters, before and after the changes that may be uncommitted.
     pub(crate) fn voters(&self) -> &[Member] {
-        &self.voters
+        &self.roster.voters
     }
 
     /// The latest term that the member has seen.
     pub(crate) fn term(&self) -> u64 {
-        self.log.state.term.max(self.log.last.term)
+        self.log.state.term.max(self.log.last().term)
     }
 
     pub(crate) fn database_bytes(&self) -> u64 {
@@ -191,7 +175,7 @@ impl DataDir {
 
     /// The number of entries that the database lacks.
     pub(crate) fn unapplied(&self) -> usize {
-        self.log.tail.len()
+        self.log.unapplied().len()
     }
 
     /// The state at the end of the log, as if this member were elected and committed all of it.
@@ -204,12 +188,52 @@ impl DataDir {
         }
         let machine = Machine::restore(store.finish()?, 0);
         let mut replay = Replay { machine, alarms: self.alarms.clone(), history, convert };
-        let mut entries = self.log.tail.iter();
+        let mut entries = self.log.unapplied().iter();
         while !replay.has_alarm(AlarmType::Corrupt) {
             let Some(entry) = entries.next() else { return Ok(replay.machine) };
             replay.apply(entry).map_err(|why| Error::Uncertain { index: entry.index, why })?;
         }
         Err(Error::Corrupt)
+    }
+}
+
+/// The files from which etcd would start.
+struct Start {
+    path: PathBuf,
+    database: OnDisk,
+    summary: Summary,
+    snapshot: Snapshot,
+    log: Log,
+}
+
+impl Start {
+    /// Like etcd, this takes the newest snapshot that is undamaged and that the log confirms.
+    fn find(paths: &Paths, segments: &Segments) -> Result<Self, Error> {
+        let mut names = file_names(&paths.snap)?;
+        names.retain(|name| Path::new(name).extension().is_some_and(|ending| ending == "snap"));
+        names.sort();
+        for path in names.iter().rev().map(|name| paths.snap.join(name)) {
+            let bytes = Bytes::from(fs::read(&path).map_err(Error::io(&path))?);
+            let Some(snapshot) = Snapshot::parse(bytes) else { continue };
+            let start = Self::at(snapshot, paths, segments)?;
+            if start.log.confirms_snapshot() {
+                return Ok(start);
+            }
+        }
+        Self::at(Snapshot::default(), paths, segments)
+    }
+
+    fn at(snapshot: Snapshot, paths: &Paths, segments: &Segments) -> Result<Self, Error> {
+        let mut path = paths.snap.join("db");
+        let (mut database, mut summary) = open_database(&path)?;
+        // A member that was stopped while it installed a snapshot of the leader has it here.
+        let received = paths.snap.join(format!("{:016x}.snap.db", snapshot.last.index));
+        if summary.applied < snapshot.last.index && received.exists() {
+            (database, summary) = open_database(&received)?;
+            path = received;
+        }
+        let log = segments.read(snapshot.last, summary.applied)?;
+        Ok(Self { path, database, summary, snapshot, log })
     }
 }
 
@@ -229,29 +253,13 @@ fn is_locked(segment: &Path) -> bool {
     File::open(segment).is_ok_and(|file: File| matches!(holder(file), Ok(Some(_))))
 }
 
-fn open_database(path: &Path) -> Result<(OnDisk, database::Summary), Error> {
+fn open_database(path: &Path) -> Result<(OnDisk, Summary), Error> {
     let file = OnDisk::open(path).map_err(Error::io(path))?;
-    let summary = database::summary(&file)
-        .map_err(|source| Error::Database { path: path.to_owned(), source })?;
+    let summary = database::summary(&file).map_err(|source| match source {
+        reader::Error::Version(_) => Error::Version { path: path.to_owned(), source },
+        _ => Error::Database { path: path.to_owned(), source },
+    })?;
     Ok((file, summary))
-}
-
-/// Like etcd, this skips damaged files. Without a snapshot, the log begins at index 0.
-fn newest_snapshot(directory: &Path) -> Result<SnapshotMeta, Error> {
-    let mut names = file_names(directory)?;
-    names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "snap"));
-    names.sort();
-    for path in names.iter().rev().map(|name| directory.join(name)) {
-        let bytes = Bytes::from(fs::read(&path).map_err(Error::io(&path))?);
-        if let Ok(SnapshotFile { crc, data }) = SnapshotFile::decode(bytes)
-            && !data.is_empty()
-            && crc == crc32c::crc32c(&data)
-            && let Ok(snapshot) = Snapshot::decode(data)
-        {
-            return Ok(snapshot.meta);
-        }
-    }
-    Ok(SnapshotMeta::default())
 }
 
 /// A directory that does not exist has none.

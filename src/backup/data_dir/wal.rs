@@ -2,41 +2,21 @@
 //!
 //! A segment is named `SEQUENCE-INDEX.wal`, after the index that followed the log when it was
 //! begun. It holds frames, and then zeros. A frame is a little-endian word, a [`Record`], and
-//! padding to a multiple of eight bytes. An entry replaces all earlier ones from its index on.
+//! padding to a multiple of eight bytes.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::messages::{ConfChange, Entry, HardState, Owner, Payload, Record, SnapshotMark};
+use super::log::Log;
+use super::messages::{Entry, Record};
 use super::{Error, Position, file_names};
-
-/// The kinds of records.
-const OWNER: i64 = 1;
-const ENTRY: i64 = 2;
-const HARD_STATE: i64 = 3;
-const CRC_SEED: i64 = 4;
-const SNAPSHOT: i64 = 5;
 
 const WORD_BYTES: usize = 8;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-
-/// The part of the log beyond the database.
-#[derive(Debug, Default)]
-pub(super) struct Log {
-    pub(super) owner: Owner,
-    pub(super) state: HardState,
-    /// The last entry or snapshot.
-    pub(super) last: Position,
-    /// The entries that the database lacks, committed or not.
-    pub(super) tail: Vec<Entry>,
-    /// The members added by the entries that were read.
-    pub(super) added: BTreeSet<u64>,
-}
 
 /// The segments of a log, oldest first. There is at least one.
 #[derive(Debug)]
@@ -75,8 +55,8 @@ impl Segments {
         for from in (0..self.0.len()).rev() {
             let mut last = None;
             read_records(&self.0[from..], |record| {
-                if record.kind == ENTRY {
-                    last = Some(position(&decode(record)?));
+                if record.kind == Record::ENTRY {
+                    last = Some(record.content::<Entry>()?.position());
                 }
                 Ok(())
             })?;
@@ -87,57 +67,13 @@ impl Segments {
         Ok(Position::default())
     }
 
-    /// Reads the log from index `from` on, for a database that has the entries up to `applied`.
-    pub(super) fn read(&self, from: u64, applied: u64) -> Result<Log, Error> {
-        const GAP: &str = "entries are missing between the database and the end of the log";
-        let first = self.0.iter().rposition(|segment| segment.first_index <= from).unwrap_or(0);
-        let mut log = Log::default();
-        read_records(&self.0[first..], |record| {
-            match record.kind {
-                OWNER => log.owner = decode(record)?,
-                HARD_STATE => log.state = decode(record)?,
-                SNAPSHOT => {
-                    let SnapshotMark { index, term } = decode(record)?;
-                    log.last = log.last.max(Position { term, index });
-                }
-                ENTRY => {
-                    let entry: Entry = decode(record)?;
-                    log.last = position(&entry);
-                    log.added.extend(added_by(&entry));
-                    let kept = entry.index.saturating_sub(applied).saturating_sub(1);
-                    if kept > log.tail.len() as u64 {
-                        return Err(GAP);
-                    }
-                    log.tail.truncate(kept as usize);
-                    if entry.index > applied {
-                        log.tail.push(entry);
-                    }
-                }
-                _ => return Err("a record is of an unknown kind"),
-            }
-            Ok(())
-        })?;
-        let damaged = |what| Err(Error::Damaged { path: self.newest().to_owned(), what });
-        if log.owner.member_id == 0 || log.owner.cluster_id == 0 {
-            return damaged("it names no member");
-        }
-        let reached = applied.saturating_add(log.tail.len() as u64);
-        if reached < log.last.index.max(log.state.commit) { damaged(GAP) } else { Ok(log) }
+    /// Reads the log after `snapshot`, for a database that has the entries up to `applied`.
+    pub(super) fn read(&self, snapshot: Position, applied: u64) -> Result<Log, Error> {
+        let mut log = Log::new(snapshot, applied);
+        let first = self.0.iter().rposition(|segment| segment.first_index <= log.base());
+        read_records(&self.0[first.unwrap_or(0)..], |record| log.push(record))?;
+        Ok(log)
     }
-}
-
-fn position(entry: &Entry) -> Position {
-    Position { term: entry.term, index: entry.index }
-}
-
-fn added_by(entry: &Entry) -> Option<u64> {
-    // Ordinary entries are many, and are not decoded.
-    let Payload::Change(change) = (entry.kind != 0).then(|| entry.payload())?? else { return None };
-    matches!(change.kind, ConfChange::ADD | ConfChange::ADD_LEARNER).then_some(change.member_id)
-}
-
-fn decode<M: Message + Default>(record: Record) -> Result<M, &'static str> {
-    M::decode(record.data).map_err(|_| "a record cannot be decoded")
 }
 
 /// Calls `visit` with the records of `segments`, the last of which is the newest of the log.
@@ -148,23 +84,52 @@ fn read_records(
     // Each segment begins with the checksum of the one before, so a missing segment is detected.
     let mut crc = None;
     for (number, Segment { path, .. }) in segments.iter().enumerate() {
-        let damaged = |what| Error::Damaged { path: path.clone(), what };
         let bytes = Bytes::from(fs::read(path).map_err(Error::io(path))?);
-        let mut offset = 0;
-        while let Some(frame) = Frame::at(&bytes, offset) {
-            let Some(record) = frame.record(crc) else {
-                if number + 1 == segments.len() && frame.is_torn() {
-                    return Ok(());
-                }
-                return Err(damaged("a record has a wrong checksum"));
-            };
-            (crc, offset) = (Some(record.crc), frame.end);
-            if record.kind != CRC_SEED {
-                visit(record).map_err(damaged)?;
-            }
+        read_segment(&bytes, &mut crc, number + 1 == segments.len(), &mut visit)
+            .map_err(|what| Error::Damaged { path: path.clone(), what })?;
+    }
+    Ok(())
+}
+
+/// Calls `visit` with the records of one segment, which must continue the checksum `crc`.
+pub(super) fn read_segment(
+    bytes: &Bytes,
+    crc: &mut Option<u32>,
+    is_newest: bool,
+    visit: &mut impl FnMut(Record) -> Result<(), &'static str>,
+) -> Result<(), &'static str> {
+    for frame in Frame::all(bytes) {
+        let Some(record) = frame.record().filter(|record| continues(record, *crc)) else {
+            let is_end = is_newest && frame.is_torn();
+            return if is_end { Ok(()) } else { Err("a record has a wrong checksum") };
+        };
+        *crc = Some(record.crc);
+        if record.kind != Record::CRC_SEED {
+            visit(record)?;
         }
     }
     Ok(())
+}
+
+/// The records of a segment, whatever their checksums.
+#[cfg(feature = "sim")]
+pub(super) fn unchecked_records(bytes: &Bytes) -> impl Iterator<Item = Record> {
+    let records = Frame::all(bytes).map_while(|frame| frame.record());
+    records.filter(|record| record.kind != Record::CRC_SEED)
+}
+
+/// The offsets at which the records of a segment end.
+#[cfg(test)]
+pub(super) fn record_ends(bytes: &Bytes) -> Vec<usize> {
+    Frame::all(bytes).map(|frame| frame.end).collect()
+}
+
+fn continues(record: &Record, crc: Option<u32>) -> bool {
+    match (record.kind, crc) {
+        (Record::CRC_SEED, None) => true,
+        (0, _) | (_, None) => false,
+        (_, Some(crc)) => record.crc == crc32c::crc32c_append(crc, &record.data),
+    }
 }
 
 /// The place of a record in its segment. It may exceed the segment.
@@ -176,6 +141,10 @@ struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
+    fn all(segment: &'a Bytes) -> impl Iterator<Item = Self> {
+        std::iter::successors(Self::at(segment, 0), |frame| Self::at(frame.segment, frame.end))
+    }
+
     /// None at the end of the records.
     fn at(segment: &'a Bytes, offset: usize) -> Option<Self> {
         let word = u64::from_le_bytes(*segment.get(offset..)?.first_chunk()?);
@@ -187,16 +156,9 @@ impl<'a> Frame<'a> {
         (word != 0).then_some(Self { segment, begin, record_end, end })
     }
 
-    /// The record, if it continues the checksum `crc`.
-    fn record(&self, crc: Option<u32>) -> Option<Record> {
+    fn record(&self) -> Option<Record> {
         self.segment.get(..self.end)?;
-        let record = Record::decode(self.segment.slice(self.begin..self.record_end)).ok()?;
-        let expected = match (record.kind, crc) {
-            (CRC_SEED, None) => record.crc,
-            (0, _) | (_, None) => return None,
-            (_, Some(crc)) => crc32c::crc32c_append(crc, &record.data),
-        };
-        (record.crc == expected).then_some(record)
+        Record::decode(self.segment.slice(self.begin..self.record_end)).ok()
     }
 
     /// Whether a part of it was never written: the file ends before it, or its share of a sector

@@ -1,5 +1,7 @@
 //! Reads the files that `testdata/make.sh` has made with etcd 3.5.30.
 
+mod releases;
+
 use tempfile::TempDir;
 
 use crate::kv::{self, KeyValue, RangeRequest, Store};
@@ -12,13 +14,19 @@ const DATABASE: &str = "member/snap/db";
 /// Databases that lack the end of the log.
 const BEHIND: [&str; 2] = ["before-users.db", "with-users.db"];
 
-/// A copy of the directory, with `database`.
+/// A copy of a data directory.
 struct Fixture(TempDir);
 
 impl Fixture {
     fn with(database: &str) -> Self {
+        let fixture = Self::of("");
+        fs::copy(Path::new(TESTDATA).join(database), fixture.path(DATABASE)).expect("copies");
+        fixture
+    }
+
+    fn of(directory: &str) -> Self {
         let fixture = Self(tempfile::tempdir().expect("a directory"));
-        let from = Path::new(TESTDATA);
+        let from = Path::new(TESTDATA).join(directory);
         for folder in ["member/snap", "member/wal"] {
             fs::create_dir_all(fixture.path(folder)).expect("creates");
             for name in file_names(&from.join(folder)).expect("lists") {
@@ -26,7 +34,6 @@ impl Fixture {
                     .expect("copies");
             }
         }
-        fs::copy(from.join(database), fixture.path(DATABASE)).expect("copies");
         fixture
     }
 

@@ -1,0 +1,48 @@
+//! The parsers of etcd's log and snapshot without files and checksums, exposed for fuzzing.
+
+use std::path::Path;
+
+use bytes::Bytes;
+
+use crate::kv::{Machine, TxnRequest};
+use crate::proto::etcdserverpb as pb;
+
+use super::database::{History, Summary};
+use super::log::Log;
+use super::replay::Replay;
+use super::roster::Roster;
+use super::snapshot::Snapshot;
+use super::wal;
+
+/// The number of records in a log's only segment; none if it counts as damaged.
+pub fn checked_records(segment: &[u8]) -> Option<usize> {
+    let mut count = 0;
+    let mut visit = |_| {
+        count += 1;
+        Ok(())
+    };
+    wal::read_segment(&Bytes::copy_from_slice(segment), &mut None, true, &mut visit).ok()?;
+    Some(count)
+}
+
+/// Imports `segment` and the content of a snapshot file, beside an empty database that has applied
+/// the entries up to `applied`. Returns the indexes of the replayed entries and the result; none
+/// for a refusal.
+pub fn import(
+    segment: &[u8],
+    snapshot: &[u8],
+    applied: u64,
+    convert: fn(pb::TxnRequest) -> Option<TxnRequest>,
+) -> Option<(Vec<u64>, Machine)> {
+    let snapshot = Snapshot::unchecked(Bytes::copy_from_slice(snapshot))?;
+    let mut log = Log::new(snapshot.last, applied);
+    let segment = Bytes::copy_from_slice(segment);
+    wal::unchecked_records(&segment).try_for_each(|record| log.push(record)).ok()?;
+    log.check().ok()?;
+    let database = Summary { applied, ..Summary::default() };
+    Roster::of(&database, &snapshot, &log, Path::new("")).ok()?;
+    let (machine, alarms) = (Machine::new(), database.alarms);
+    let mut replay = Replay { machine, alarms, history: History::Kept, convert };
+    log.unapplied().iter().try_for_each(|entry| replay.apply(entry)).ok()?;
+    Some((log.unapplied().iter().map(|entry| entry.index).collect(), replay.machine))
+}
