@@ -15,7 +15,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::node::{self, Handle};
+use crate::node::{self, Handle, NoStore};
 use crate::server::HealthMonitor;
 
 /// Maximum number of watches on the peer port. They run on the consensus thread, and any host may
@@ -41,7 +41,7 @@ enum Question {
 
 /// The health service of a port that also serves `services`.
 pub(super) struct HealthService {
-    handle: Handle,
+    handle: Handle<NoStore>,
     services: &'static [&'static str],
     /// None on the peer port, where each watch runs a monitor of its own.
     monitor: Option<HealthMonitor>,
@@ -50,7 +50,7 @@ pub(super) struct HealthService {
 
 impl HealthService {
     pub(super) fn server(
-        handle: Handle,
+        handle: Handle<NoStore>,
         services: &'static [&'static str],
         monitor: Option<HealthMonitor>,
     ) -> HealthServer<HealthService> {

@@ -147,7 +147,7 @@ pub fn client_service(
     schemes: Schemes,
     logs: CallLogs,
 ) -> ClientService {
-    let (handle, monitor) = (server.handle().clone(), server.health().clone());
+    let (handle, monitor) = (server.handle().without_store(), server.health().clone());
     let context = etcd::context::Context::new(server);
     let services = Routes::new(etcd::cluster::ClusterService::server(context.clone(), schemes))
         .add_service(etcd::maintenance::MaintenanceService::server(context.clone()))
@@ -169,12 +169,13 @@ pub fn rpc_names() -> impl Iterator<Item = RpcName> {
 
 /// Adds the other services of the peer port to `services`, which holds the transport's. `dialer` is
 /// the transport's dialer.
-pub fn peer_routes(
-    membership: Membership,
+pub fn peer_routes<S>(
+    membership: Membership<S>,
     dialer: Dialer,
     request_vote: RequestVote,
     services: Routes,
 ) -> Routes {
+    let membership = membership.without_store();
     let handle = membership.handle().clone();
     let services = services
         .add_service(peer::leader::LeaderService::server(handle.clone()))

@@ -66,7 +66,10 @@ impl DriverInbox {
     }
 
     /// The membership for nodes that want to join. It notices members that have lost their data.
-    pub(crate) fn membership(&self, handle: node::Handle) -> Membership {
+    pub(crate) fn membership(
+        &self,
+        handle: node::Handle<node::NoStore>,
+    ) -> Membership<node::NoStore> {
         let (own, directories) = (handle.status().node_id, Arc::clone(&self.directories));
         Membership::new(handle).with_known_directory(Arc::new(move |id| {
             let directories = directories.locked();

@@ -1,50 +1,79 @@
 //! Tells the operator why a data directory is fenced, and how to go on.
 
 use crate::config::Config;
-use crate::storage::{Fence, FenceReason};
+use crate::storage::{Fence, FenceReason, Newer};
 
 /// The reason in one line. Unless the cluster rebuilds the member, it ends with the remedy.
-pub(super) fn explain(config: &Config, reason: FenceReason) -> String {
+pub(super) fn explain(config: &Config, fence: &Fence) -> String {
     let (id, directory) = (config.node_id, config.data_dir.display());
     let file = config.data_dir.join(Fence::FILE);
     let file = file.display();
-    match reason {
-        FenceReason::Emptied => {
-            format!(
-                "{directory} is empty, and this node has been a member with another data directory"
-            )
-        }
+    let (witness, newer) = (witness(fence), newer(fence));
+    match fence.reason {
+        FenceReason::Emptied => format!(
+            "{directory} is empty, and {witness} shows that this node has to get its data from \
+             the cluster"
+        ),
         FenceReason::RolledBack => format!(
-            "{directory} lacks entries that this member acknowledged: its volume was rolled back"
+            "{directory} lacks entries that this member acknowledged to {witness}: its volume was \
+             rolled back"
         ),
         FenceReason::Superseded => format!(
-            "the cluster knows node {id} with another data directory than {directory}: this one \
-             began empty or from a backup, or is out of date, so there are two histories. This \
-             side has stopped serving, and nothing was deleted. To keep the other history, move \
-             {directory} away and start the member again. To keep this one, stop the members of \
-             the other for good, and delete {file}. See \"Two histories\" in docs/recovery.md"
+            "{witness} shows that the cluster knows node {id} with another data directory than \
+             {directory}: this one began empty or from a backup, or is out of date, so there are \
+             two histories. {newer}, and each side may have writes that the other lacks. Nothing \
+             was deleted. To keep the other history, move {directory} away and start the member \
+             again. To keep this one, stop the members of the other for good, and delete {file}. \
+             See \"Two histories\" in docs/recovery.md"
         ),
         FenceReason::Contradicted => format!(
             "the leader's log contradicts entries that are committed in {directory}: the volume \
-             of another member was rolled back, and this directory may be the only copy of \
-             acknowledged writes. Move it away and start the member again, which rebuilds it. See \
-             \"A rolled-back volume\" in docs/recovery.md for how to read those writes"
+             of another member was rolled back. The leader is {witness}. {newer}, but this \
+             directory may be the only copy of acknowledged writes. Move it away and start the \
+             member again, which rebuilds it. See \"A rolled-back volume\" in docs/recovery.md for \
+             how to read those writes"
         ),
         FenceReason::Cloned => format!(
-            "{directory} is a clone: another process of node {id} runs with the same data \
-             directory, at the member's address. A new member needs an empty directory and an id \
-             of its own. If this copy is to replace the original, stop that for good, and empty \
-             {directory}. See \"A cloned directory\" in docs/recovery.md"
+            "{directory} is a clone: {witness} shows that another process of node {id} runs with \
+             the same data directory, at the member's address. {newer}. For a new member, move \
+             {directory} away, and give the node an id of its own. To use this copy, stop the \
+             original for good or cut the copy off from the cluster, and delete {file}. See \"A \
+             cloned directory\" in docs/recovery.md"
         ),
         FenceReason::ClusterLeft => format!(
-            "another member has declared the majority of this cluster lost, and continues alone as \
-             a new cluster (RAFT_FORCE_NEW_CLUSTER). Writes that only {directory} holds are not \
-             part of it: keep a copy as long as they may be needed. Then empty the directory, and \
-             start node {id} as it was: the new cluster takes it back"
+            "{witness} has declared the majority of this cluster lost, and continues alone as a \
+             new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds \
+             are not part of the new cluster. To join it, move {directory} away and start node \
+             {id} as it was. To keep the old cluster, stop the new one for good, and delete \
+             {file}. See \"Loss of a majority\" in docs/recovery.md"
+        ),
+        FenceReason::Replaced => format!(
+            "{witness} is in a cluster that was restored from a backup, and has replaced the one \
+             of {directory}. {newer}, but this directory may be the only copy of the writes after \
+             the backup. To join the restored cluster, move {directory} away and start the member \
+             again. To undo the restore, stop that cluster for good, and delete {file}. See \"An \
+             old machine after a restore\" in docs/recovery.md"
         ),
         FenceReason::Unknown => format!(
             "{file} keeps this member from serving {directory}, and is damaged or of a later \
              release. Move the directory away and start the member again, which rebuilds it"
         ),
+    }
+}
+
+fn witness(fence: &Fence) -> String {
+    let named = fence.witness.as_ref().map(|one| format!("member {} at {}", one.id, one.address));
+    named.unwrap_or_else(|| "a peer".to_owned())
+}
+
+fn newer(fence: &Fence) -> &'static str {
+    match fence.witness.as_ref().map(|witness| witness.newer) {
+        Some(Newer::Here) => "This side has the newer data",
+        Some(Newer::There) => "The other side has the newer data",
+        Some(Newer::Unknown) => "`raft-node inspect` shows which side has the newer data",
+        None => {
+            "An earlier release wrote this fence, perhaps because of another cluster (see \"Another \
+             cluster\" in docs/recovery.md). `raft-node inspect` shows which side has the newer data"
+        }
     }
 }

@@ -254,7 +254,7 @@ fn fatal(config: &Config, error: &StartError) -> ! {
 /// Has a fenced directory rebuilt, or ends the process. No orderly shutdown: this member must send
 /// nothing more.
 fn fenced(config: &Config, fence: &Fence) -> End {
-    let why = fence::explain(config, fence.reason);
+    let why = fence::explain(config, fence);
     let contacts: Vec<_> = fence.contacts.iter().filter_map(|text| text.parse().ok()).collect();
     if !fence.reason.is_rebuilt() || (contacts.is_empty() && config.other_members().is_empty()) {
         exit::fatal(exit::DISK, &why);

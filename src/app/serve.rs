@@ -95,7 +95,7 @@ impl Consensus {
         let transport_config = transport_config(config, &driver.identity, &network, security);
         let (advice, host) = (Advice::new(config), network.host.clone());
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
-        let (handle, secret) = (handle.clone(), security.secret.clone());
+        let (handle, secret) = (handle.without_store(), security.secret.clone());
         let (dialer, imports) = (security.dialer(), import::service(config));
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {

@@ -89,7 +89,7 @@ impl Node {
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
         let (status, status_seen) = watch::channel(Arc::new(first_status(config, bootstrap)));
-        let (survey, verdict) = SurveyParts::new(config, bootstrap, &left, &disk, own, host)?;
+        let (survey, verdict) = SurveyParts::new(config, bootstrap, &disk, own, host)?;
         let handle = Handle::new(
             requests,
             status_seen,

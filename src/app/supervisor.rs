@@ -55,7 +55,7 @@ impl Supervisor {
                     Some(why) = failures.recv() => Err(why),
                     verdict = node.verdict() => match verdict {
                         Verdict::Removed => Ok(Shutdown::Graceful),
-                        Verdict::Fenced(fence) => Err(fence::explain(&config, fence.reason)),
+                        Verdict::Fenced(fence) => Err(fence::explain(&config, &fence)),
                     },
                     asked = asked => Ok(asked.unwrap_or(Shutdown::Abrupt)),
                 }

@@ -1,7 +1,7 @@
 //! The replicated state machine (Raft §2): applies commands to the store and returns their
 //! outcomes.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::sync::MutexExt;
@@ -39,6 +39,7 @@ pub struct StoreFigures(Arc<Figures>);
 struct Figures {
     revision: AtomicI64,
     size_bytes: AtomicU64,
+    is_unused: AtomicBool,
 }
 
 impl StoreFigures {
@@ -52,7 +53,13 @@ impl StoreFigures {
         self.0.size_bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether the store [is unused](Store::is_unused).
+    pub(crate) fn is_unused(&self) -> bool {
+        self.0.is_unused.load(Ordering::Relaxed)
+    }
+
     fn follow(&self, store: &Store) {
+        self.0.is_unused.store(store.is_unused(), Ordering::Relaxed);
         self.0.revision.store(store.revision(), Ordering::Relaxed);
         self.0.size_bytes.store(store.size_bytes(), Ordering::Relaxed);
     }

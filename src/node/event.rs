@@ -125,7 +125,12 @@ pub enum Event<T: Replies> {
     /// The member is about to stop: it transfers leadership.
     Stop,
     /// Sets the extent to which the member takes part in Raft.
-    Participate(Participation),
+    Participate {
+        /// What it does.
+        extent: Participation,
+        /// The oldest log for which it votes or campaigns.
+        floor: EntryId,
+    },
     /// Requests [`Replica::view`](super::Replica::view).
     View {
         /// The entry to compare with another member's.

@@ -29,7 +29,7 @@ pub mod workers;
 #[cfg(test)]
 mod tests;
 
-pub use client::handle::{Handle, Limits};
+pub use client::handle::{Handle, Limits, NoStore, SharedStore};
 pub use client::reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
 pub use error::RequestError;
 pub use event::{Effect, Event, LeaseRequest, PeerTable, ViewReply};

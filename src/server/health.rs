@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::node::{Handle, Status};
+use crate::node::{Handle, NoStore, Status};
 
 /// How often the monitor checks whether the event loop of the node hangs.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,14 +23,14 @@ const NO_LEADER_MAX: Duration = Duration::from_secs(3);
 pub struct HealthMonitor(Arc<Shared>);
 
 struct Shared {
-    handle: Handle,
+    handle: Handle<NoStore>,
     health: watch::Sender<Arc<Status>>,
     stopping: watch::Sender<bool>,
     leaderless: watch::Sender<bool>,
 }
 
 impl HealthMonitor {
-    pub(crate) fn new(handle: Handle) -> Self {
+    pub(crate) fn new(handle: Handle<NoStore>) -> Self {
         let health = watch::Sender::new(handle.status());
         let (stopping, leaderless) = (watch::Sender::new(false), watch::Sender::new(false));
         Self(Arc::new(Shared { handle, health, stopping, leaderless }))
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn health_streams_wake_only_for_their_service() {
         let (handle, ends) = Handle::for_tests(Arc::default(), vec![]);
-        let monitor = HealthMonitor::new(handle);
+        let monitor = HealthMonitor::new(handle.without_store());
         let (mut changes, stopping) = (monitor.changes(), monitor.stopping());
         let mut wakes = |change: fn(&mut Status)| {
             ends.watchdog.beat();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::net::address::HostPort;
-use crate::node::{Handle, Member, RequestError};
+use crate::node::{Handle, Member, NoStore, RequestError, SharedStore};
 use crate::raft::{
     Change, ChangeError, Configuration, DirectoryId, NodeId, TargetRole, Term, is_current,
 };
@@ -35,8 +35,8 @@ pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Syn
 
 /// The membership of one node's cluster.
 #[derive(Clone)]
-pub struct Membership {
-    handle: Handle,
+pub struct Membership<S = SharedStore> {
+    handle: Handle<S>,
     known_directory: KnownDirectory,
 }
 
@@ -84,9 +84,9 @@ impl From<RequestError> for NotRegistered {
     }
 }
 
-impl Membership {
+impl<S> Membership<S> {
     /// The membership of the cluster of `handle`'s node.
-    pub fn new(handle: Handle) -> Self {
+    pub fn new(handle: Handle<S>) -> Self {
         Self { handle, known_directory: Arc::new(|_| None) }
     }
 
@@ -96,8 +96,13 @@ impl Membership {
         Self { known_directory, ..self }
     }
 
+    /// The same membership, for the consensus thread.
+    pub(crate) fn without_store(self) -> Membership<NoStore> {
+        Membership { handle: self.handle.without_store(), known_directory: self.known_directory }
+    }
+
     /// The node.
-    pub fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &Handle<S> {
         &self.handle
     }
 

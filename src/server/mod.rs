@@ -114,7 +114,7 @@ impl Server {
     pub fn new(handle: Handle, response_memory: ResponseMemory) -> Self {
         let watches = Hub::new(handle.clone(), WatchLimits::default());
         let leases = LeaseBatcher::new(handle.clone(), None);
-        let health = HealthMonitor::new(handle.clone());
+        let health = HealthMonitor::new(handle.without_store());
         Self {
             handle,
             response_memory,

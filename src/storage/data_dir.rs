@@ -224,7 +224,10 @@ fn is_data(name: &str) -> bool {
         || segment::parse_spare_name(name).is_some()
         || snapshot::is_snapshot(name)
         || TEXTS.contains(&name)
-        || [fence::FILE, numbers::ORIGIN.name, numbers::FORCE_REFUSALS.name].contains(&name)
+        || [fence::FILE, fence::WITNESS_FILE].contains(&name)
+        || [numbers::ORIGIN, numbers::FAMILY, numbers::FORCE_REFUSALS]
+            .iter()
+            .any(|file| file.name == name)
 }
 
 /// Initialises an empty directory for `identity`. The identity file comes last: until it is

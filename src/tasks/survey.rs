@@ -1,5 +1,5 @@
 //! Runs the surveys of [`Survey`], and carries out what it decides: the replica's participation,
-//! the origin on the disk, and the fence.
+//! the lineage on the disk, and the fence.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -13,19 +13,18 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tracing::{error, info, warn};
 
-use crate::api::peer::survey::{self, Call, SurveyService};
+use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::config::{BootstrapPolicy, Config};
-use crate::kv::Store;
 use crate::net::address::HostPort;
 use crate::node::survey::{
-    Formation, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Settings, Source,
-    Survey, Verdict, Warning,
+    Finding, Formation, Lineage, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS,
+    Settings, Source, Survey, Verdict,
 };
-use crate::node::{Event, Handle, ReplyChannels, ViewReply};
+use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::platform::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{DirectoryId, Index, NodeId};
+use crate::raft::{DirectoryId, EntryId, Index, NodeId};
 use crate::storage::{self, RealDisk};
 use crate::sync::MutexExt;
 use crate::transport;
@@ -41,6 +40,8 @@ pub(crate) const QUEUE_MAX: usize = 64;
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member waits before it logs what it waits for.
 const WAIT_NOTICE: Duration = Duration::from_secs(3);
+/// Maximum number of findings that are remembered as logged. Any host can cause some.
+const LOGGED_MAX: usize = 256;
 /// A sentinel for the current commit index.
 const LATEST: Index = Index(u64::MAX);
 
@@ -60,7 +61,6 @@ impl SurveyParts {
     pub(crate) fn new(
         config: &Config,
         bootstrap: &Bootstrap,
-        left: &[u64],
         disk: &RealDisk,
         directory: DirectoryId,
         host: &Host,
@@ -70,15 +70,17 @@ impl SurveyParts {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
         }
+        let learned = Some(storage::FAMILY.read(&disk)?).filter(|family| *family != 0);
+        let family = (!config.peers.is_empty()).then(|| config.cluster_id()).or(learned);
         let settings = Settings {
             id: NodeId::from(config.node_id),
             address: config.peer_advertise.to_string(),
             cluster_id: bootstrap.cluster_id,
-            family: (!config.peers.is_empty()).then(|| config.cluster_id()),
-            left: left.to_vec(),
+            is_founder: !config.peers.is_empty() || !bootstrap.first.voters.is_empty(),
+            forced: storage::new_cluster(&disk)?,
             directory,
             process: rand::random(),
-            origin_ms: storage::ORIGIN.read(&disk)?,
+            lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
             initial: bootstrap.first.voters.clone(),
             configured: config.other_members().iter().map(HostPort::to_string).collect(),
             formation: match config.bootstrap {
@@ -95,7 +97,7 @@ impl SurveyParts {
 /// The running member, as the task sees it.
 pub(crate) struct Member {
     pub(crate) events: mpsc::Sender<Event<ReplyChannels>>,
-    pub(crate) handle: Handle,
+    pub(crate) handle: Handle<NoStore>,
     pub(crate) directories: SharedDirectories,
     /// For the dialer, the secret and the time limit.
     pub(crate) transport: transport::Config,
@@ -103,13 +105,14 @@ pub(crate) struct Member {
 
 impl Member {
     /// Its state now, with the entry at `probe`. `None` once the driver has ended.
-    async fn local(&self, probe: Index) -> Option<Local> {
+    async fn local(&self, began: Instant, probe: Index) -> Option<Local> {
         let (tell, log) = oneshot::channel();
         let reply = ViewReply(Box::new(|log| drop(tell.send(log))));
         self.events.send(Event::View { probe, reply }).await.ok()?;
         let log = log.await.ok()?;
         let met = self.directories.locked().met().clone();
-        Some(Local { log, met, is_store_unused: self.handle.with_store(Store::is_unused) })
+        let (now_ms, figures) = (began.elapsed().as_millis() as u64, self.handle.figures());
+        Some(Local { now_ms, log, met, is_store_unused: figures.is_unused() })
     }
 }
 
@@ -124,7 +127,7 @@ struct Target {
 }
 
 /// An address, when it was asked, and its answer.
-type Exchanged = (String, Instant, Option<Report>);
+type Exchanged = (String, Instant, Answer);
 
 struct Task {
     survey: Survey,
@@ -134,9 +137,10 @@ struct Task {
     targets: BTreeMap<String, Target>,
     exchanges: FuturesUnordered<BoxFuture<'static, Exchanged>>,
     participation: Participation,
-    stored_origin_ms: u64,
-    /// Each warning is logged once per process of a member.
-    warned: BTreeMap<(NodeId, Warning), u64>,
+    floor: EntryId,
+    stored: Lineage,
+    /// Each finding is logged once per process.
+    logged: BTreeMap<(String, Finding), u64>,
 }
 
 /// Starts the task. Returns the service for the peer port, and where rejections go.
@@ -158,17 +162,18 @@ async fn run(
     mut rejections: mpsc::Receiver<Rejection>,
 ) -> Option<()> {
     let SurveyParts { settings, disk, verdict } = parts;
-    let (stored_origin_ms, formation) = (settings.origin_ms, settings.formation);
+    let (stored, formation, began) = (settings.lineage, settings.formation, Instant::now());
     let mut task = Task {
-        survey: Survey::new(settings, &member.local(LATEST).await?.log),
+        survey: Survey::new(settings, &member.local(began, LATEST).await?.log),
         member,
         disk,
-        began: Instant::now(),
+        began,
         targets: BTreeMap::new(),
         exchanges: FuturesUnordered::new(),
         participation: Participation::Waiting,
-        stored_origin_ms,
-        warned: BTreeMap::new(),
+        floor: EntryId::default(),
+        stored,
+        logged: BTreeMap::new(),
     };
     let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -185,7 +190,7 @@ async fn run(
             Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
         };
         task.follow(&local).await?;
-        let waits = task.participation == Participation::Waiting;
+        let waits = task.participation == Participation::Waiting && !local.log.has_history();
         if waits && !has_noticed && task.began.elapsed() > WAIT_NOTICE {
             has_noticed = true;
             log_wait(formation, &task.survey.missing().collect::<Vec<_>>());
@@ -197,13 +202,13 @@ async fn run(
 }
 
 impl Task {
-    fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    fn local(&self, probe: Index) -> impl Future<Output = Option<Local>> {
+        self.member.local(self.began, probe)
     }
 
     /// Begins an exchange with every address that is due.
     async fn ask_due(&mut self, now: Instant) -> Option<Local> {
-        let local = self.member.local(LATEST).await?;
+        let local = self.local(LATEST).await?;
         let addresses = self.survey.addresses(&local.log);
         self.targets.retain(|address, _| addresses.contains(address));
         for address in addresses {
@@ -214,7 +219,7 @@ impl Task {
             if target.due.take_if(|due| *due <= now).is_some() {
                 let probe = std::mem::replace(&mut target.probe, local.log.committed.index);
                 let channel = target.channel.clone();
-                let own = self.survey.report(&self.member.local(probe).await?);
+                let own = self.survey.request(&self.local(probe).await?, &address);
                 self.exchanges.push(self.exchange(address, now, channel, own));
             }
         }
@@ -258,24 +263,25 @@ impl Task {
     }
 
     async fn on_exchanged(&mut self, (address, asked, theirs): Exchanged) -> Option<Local> {
-        let pause_ms = if theirs.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
+        let pause_ms =
+            if matches!(theirs, Answer::Report(_)) { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
         if let Some(target) = self.targets.get_mut(&address) {
             target.due = Some(asked + Duration::from_millis(pause_ms));
         }
-        if let Some(theirs) = theirs {
-            return self.on_report(Source::Asked(&address), &theirs).await;
+        match theirs {
+            Answer::Report(theirs) => {
+                return self.on_report(Source::Asked(&address), &theirs).await;
+            }
+            Answer::Unsupported => self.survey.on_unsupported(&address),
+            Answer::Silence => self.survey.on_silence(&address),
         }
-        self.survey.on_silence(&address);
-        self.member.local(LATEST).await
+        self.local(LATEST).await
     }
 
     async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
-        let local = self.member.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
-        if let Some(warning) = self.survey.on_report(&local, from, theirs)
-            && local.log.config.is_member(theirs.id)
-            && self.warned.insert((theirs.id, warning), theirs.process) != Some(theirs.process)
-        {
-            log_warning(warning, theirs);
+        let local = self.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
+        if let Some(finding) = self.survey.on_report(&local, from, theirs) {
+            self.on_finding(finding, theirs);
         }
         if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
             let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
@@ -286,31 +292,50 @@ impl Task {
         Some(local)
     }
 
+    fn on_finding(&mut self, finding: Finding, theirs: &Report) {
+        if finding == Finding::Recreated
+            && let Err(error) = self.member.directories.locked().forget(theirs.id)
+        {
+            warn!(%error, "the record of a peer's earlier directory was not deleted");
+        }
+        let key = (theirs.address.clone(), finding);
+        if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
+            && self.logged.insert(key, theirs.process) != Some(theirs.process)
+        {
+            log_finding(finding, theirs);
+        }
+    }
+
     async fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> Option<Local> {
-        if self.survey.on_rejection(by, why, self.now_ms())
+        if self.survey.on_rejection(by, why)
             && let Some(why) = why
         {
             warn!(peer = by.get(), ?why, "a peer rejects this member");
         }
-        self.member.local(LATEST).await
+        self.local(LATEST).await
     }
 
     /// Carries out what has been decided so far.
     async fn follow(&mut self, local: &Local) -> Option<()> {
         self.survey.check(local);
-        let participation = self.survey.participation(&local.log, self.now_ms());
+        let (extent, floor) = (self.survey.participation(local), self.survey.floor(local));
         let is_removed = self.survey.verdict() == Some(&Verdict::Removed);
-        let is_change = std::mem::replace(&mut self.participation, participation) != participation;
+        let is_change = (self.participation, self.floor) != (extent, floor);
+        (self.participation, self.floor) = (extent, floor);
         // The peers may have started since the last campaign.
-        let campaigns = participation == Participation::Campaigning && !local.log.leads;
+        let campaigns = extent == Participation::Campaigning && !local.log.leads;
         if !is_removed && (is_change || campaigns) {
-            self.member.events.send(Event::Participate(participation)).await.ok()?;
+            self.member.events.send(Event::Participate { extent, floor }).await.ok()?;
         }
-        let origin_ms = self.survey.origin_ms();
-        if std::mem::replace(&mut self.stored_origin_ms, origin_ms) != origin_ms {
+        let lineage = self.survey.lineage();
+        if std::mem::replace(&mut self.stored, lineage) != lineage {
             let disk = self.disk.clone();
-            // If this fails, the next start learns the origin again.
-            drop(off_loop(move || Ok(storage::ORIGIN.write(&disk, origin_ms))).await);
+            let store = move || {
+                storage::ORIGIN.write(&disk, lineage.origin_ms)?;
+                storage::FAMILY.write(&disk, lineage.family.unwrap_or_default())
+            };
+            // If this fails, the next start learns the lineage again.
+            drop(off_loop(move || Ok(store())).await);
         }
         Some(())
     }
@@ -324,12 +349,13 @@ impl Task {
         if let Err(error) = written {
             error!(%error, "the fence was not written: a restart would serve this directory");
         }
-        let own = self.survey.report(&self.member.local(LATEST).await?);
+        let local = self.local(LATEST).await?;
+        let own = self.survey.report(&local);
         if own.superseded_by.is_some() || own.is_rolled_back {
             self.exchanges.clear();
             for (address, target) in &self.targets {
-                let channel = target.channel.clone();
-                let told = self.exchange(address.clone(), self.began, channel, own.clone());
+                let (channel, own) = (target.channel.clone(), self.survey.request(&local, address));
+                let told = self.exchange(address.clone(), self.began, channel, own);
                 self.exchanges.push(told);
             }
             drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
@@ -355,21 +381,35 @@ fn log_wait(formation: Formation, missing: &[NodeId]) {
     }
 }
 
-fn log_warning(warning: Warning, theirs: &Report) {
-    let what = match warning {
-        Warning::Clone => "a second process runs on a clone of this data directory, and is refused",
-        Warning::OtherHistory => {
+fn log_finding(finding: Finding, theirs: &Report) {
+    let what = match finding {
+        Finding::Stranger => {
+            "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN and \
+             `member list` of both. See \"Another cluster\" in docs/recovery.md"
+        }
+        Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
+        Finding::Forced => {
+            "a process that is not at this peer's address has forced a new cluster with its data. \
+             It is a copy and has to stop, unless the peer stays away"
+        }
+        Finding::OtherHistory => {
             "a peer has another data directory than this history knows, and has to stop. The data \
              here is kept: see \"Two histories\" in docs/recovery.md"
         }
-        Warning::RolledBack => {
+        Finding::Recreated => "a peer got a new data directory before this member had any data",
+        Finding::RolledBack => {
             "a peer has returned with less than it acknowledged: its volume was rolled back, and \
              it has to be rebuilt"
         }
-        Warning::Contradicts => {
+        Finding::Ahead => {
+            "this member lacks entries that it acknowledged to a peer. It refuses clients, and is \
+             rebuilt as soon as the other members are a quorum without it"
+        }
+        Finding::Contradicts => {
             "a peer has committed entries that this leader lacks, and has to stop: acknowledged \
              writes were lost. See \"A rolled-back volume\" in docs/recovery.md"
         }
     };
-    warn!(peer = theirs.id.get(), addr = theirs.address, peer_last = %theirs.last, "{what}");
+    let (peer, cluster) = (theirs.id.get(), format!("{:016x}", theirs.cluster_id));
+    warn!(peer, addr = theirs.address, cluster, peer_last = %theirs.last, "{what}");
 }

@@ -3,8 +3,8 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, EntryTime, Handle, Interval, MemberReport, TimelineEvent};
+use crate::node::{NoStore, status::load::CountedSample};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
 
@@ -15,11 +15,11 @@ const ENTRIES_MAX: usize = 4096;
 
 /// The implementation of the service.
 pub(crate) struct DiagnosticsService {
-    handle: Handle,
+    handle: Handle<NoStore>,
 }
 
 impl DiagnosticsService {
-    pub(crate) fn server(handle: Handle) -> DiagnosticsServer<Self> {
+    pub(crate) fn server(handle: Handle<NoStore>) -> DiagnosticsServer<Self> {
         DiagnosticsServer::new(Self { handle })
     }
 }

@@ -4,7 +4,7 @@ use tonic::{Extensions, Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
 use crate::kv::LeaseId;
-use crate::node::{Handle, LeaseRequest, LeaseTime};
+use crate::node::{Handle, LeaseRequest, LeaseTime, NoStore};
 use crate::proto::raft as wire;
 use crate::proto::raft::leader_server::{Leader, LeaderServer};
 
@@ -15,11 +15,11 @@ const QUESTIONS_MAX: usize = 4096;
 
 /// The implementation of the service.
 pub(crate) struct LeaderService {
-    handle: Handle,
+    handle: Handle<NoStore>,
 }
 
 impl LeaderService {
-    pub(crate) fn server(handle: Handle) -> LeaderServer<Self> {
+    pub(crate) fn server(handle: Handle<NoStore>) -> LeaderServer<Self> {
         LeaderServer::new(Self { handle })
     }
 }
@@ -27,7 +27,7 @@ impl LeaderService {
 /// Refuses a call that is meant for another member or cluster, or whose caller claims a false
 /// member id.
 pub(crate) fn check(
-    handle: &Handle,
+    handle: &Handle<NoStore>,
     extensions: &Extensions,
     route: Option<wire::Route>,
 ) -> Result<(), Status> {

@@ -9,7 +9,7 @@ use crate::api::etcd::error::to_status;
 use crate::api::health::PREFERRED_LEADER;
 use crate::api::health_client;
 use crate::net::dial::Dialer;
-use crate::node::Handle;
+use crate::node::{Handle, NoStore};
 use crate::proto::raft as wire;
 use crate::proto::raft::leadership_server::{Leadership, LeadershipServer};
 
@@ -17,12 +17,12 @@ use super::{leader, membership};
 
 /// The implementation of the service.
 pub(crate) struct LeadershipService {
-    handle: Handle,
+    handle: Handle<NoStore>,
     dialer: Dialer,
 }
 
 impl LeadershipService {
-    pub(crate) fn server(handle: Handle, dialer: Dialer) -> LeadershipServer<Self> {
+    pub(crate) fn server(handle: Handle<NoStore>, dialer: Dialer) -> LeadershipServer<Self> {
         LeadershipServer::new(Self { handle, dialer })
     }
 }

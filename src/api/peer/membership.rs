@@ -9,7 +9,7 @@ use crate::api::etcd::error::to_status;
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::net::tls::PeerConnection;
-use crate::node::{Handle, RequestError};
+use crate::node::{Handle, NoStore, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
@@ -82,7 +82,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
 
 /// The implementation of the service.
 pub(crate) struct MembershipService {
-    membership: server::Membership,
+    membership: server::Membership<NoStore>,
     dialer: Dialer,
     /// Limits the callers that wait for DNS lookups.
     lookups: Semaphore,
@@ -90,11 +90,14 @@ pub(crate) struct MembershipService {
 
 impl MembershipService {
     /// The `dialer` is the one that the transport uses.
-    pub(crate) fn server(membership: server::Membership, dialer: Dialer) -> MembershipServer<Self> {
+    pub(crate) fn server(
+        membership: server::Membership<NoStore>,
+        dialer: Dialer,
+    ) -> MembershipServer<Self> {
         MembershipServer::new(Self::new(membership, dialer))
     }
 
-    fn new(membership: server::Membership, dialer: Dialer) -> Self {
+    fn new(membership: server::Membership<NoStore>, dialer: Dialer) -> Self {
         Self { membership, dialer, lookups: Semaphore::new(LOOKUPS_MAX) }
     }
 
@@ -187,7 +190,7 @@ pub(super) fn check_caller(
 }
 
 /// The peer address of the member `id`, if this one knows it.
-pub(super) fn address_of(handle: &Handle, id: u64) -> Option<String> {
+pub(super) fn address_of(handle: &Handle<NoStore>, id: u64) -> Option<String> {
     handle.members().into_iter().find(|member| member.id.get() == id).map(|found| found.peer_addr)
 }
 
@@ -236,7 +239,7 @@ mod tests {
                 }
             }
         });
-        MembershipService::new(server::Membership::new(handle), dialer)
+        MembershipService::new(server::Membership::new(handle.without_store()), dialer)
     }
 
     /// Checks a call from `ip`, without a certificate and without the secret.

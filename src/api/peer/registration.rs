@@ -7,6 +7,7 @@
 use futures_util::future::BoxFuture;
 use tonic::{Request, Response, Status};
 
+use crate::node::NoStore;
 use crate::proto::node::node_registration_server::{NodeRegistration, NodeRegistrationServer};
 use crate::proto::node::{
     Empty, NodeInfo, NodeList, RegisterResponse, RequestVoteArgs, RequestVoteReply, Signal,
@@ -22,13 +23,13 @@ pub type RequestVote =
 
 /// The implementation of the service.
 pub(crate) struct Registration {
-    membership: Membership,
+    membership: Membership<NoStore>,
     request_vote: RequestVote,
 }
 
 impl Registration {
     pub(crate) fn server(
-        membership: Membership,
+        membership: Membership<NoStore>,
         request_vote: RequestVote,
     ) -> NodeRegistrationServer<Self> {
         NodeRegistrationServer::new(Self { membership, request_vote })

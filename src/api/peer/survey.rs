@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::transport::Channel;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::net::address::HostPort;
 use crate::node::survey::{Answers, Probe, Report};
@@ -21,6 +22,19 @@ use super::membership::{check_caller, parse_address};
 const BYTES_MAX: usize = 64 << 10;
 /// Maximum addresses in a report. They may be written to the disk, and dialled.
 const ADDRESSES_MAX: usize = 128;
+
+/// The metadata with a [`wire::ReportDetails`].
+const DETAILS: &str = "details-bin";
+/// In base64 it has to fit into the headers. A larger one goes without its members.
+const DETAILS_BYTES_MAX: usize = 8 << 10;
+
+/// The outcome of a survey of one address.
+pub(crate) enum Answer {
+    Report(Box<Report>),
+    /// The process there is of release 0.1.0.
+    Unsupported,
+    Silence,
+}
 
 /// A caller's report, and the channel for this member's reply.
 pub(crate) type Call = (Report, oneshot::Sender<Report>);
@@ -41,31 +55,53 @@ impl Survey for SurveyService {
         &self,
         request: Request<wire::DirectoryReport>,
     ) -> Result<Response<wire::DirectoryReport>, Status> {
-        let (_, extensions, report) = request.into_parts();
-        let report = decode(report)?;
+        let (metadata, extensions, report) = request.into_parts();
+        let report = decode(report, &metadata)?;
         check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
         let (reply, own) = oneshot::channel();
         self.0.try_send((report, reply)).map_err(|_| Status::unavailable("too many surveys"))?;
         let own = own.await.map_err(|_| Status::unavailable("stopping"))?;
-        Ok(Response::new(encode(own)))
+        let mut metadata = MetadataMap::new();
+        let own = encode(own, &mut metadata);
+        Ok(Response::from_parts(metadata, own, Extensions::new()))
     }
 }
 
 /// Sends `own` with `metadata`, and returns the report of the other side, if it comes in time.
 pub(crate) async fn exchange(
     channel: Channel,
-    metadata: MetadataMap,
+    mut metadata: MetadataMap,
     own: Report,
     timeout: Duration,
-) -> Option<Report> {
+) -> Answer {
     let mut client = SurveyClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let request = Request::from_parts(metadata, Extensions::new(), encode(own));
-    let response = tokio::time::timeout(timeout, client.exchange(request)).await.ok()?.ok()?;
-    decode(response.into_inner()).ok()
+    let own = encode(own, &mut metadata);
+    let request = Request::from_parts(metadata, Extensions::new(), own);
+    match tokio::time::timeout(timeout, client.exchange(request)).await {
+        Ok(Ok(response)) => {
+            let (metadata, report, _) = response.into_parts();
+            decode(report, &metadata).map_or(Answer::Silence, |one| Answer::Report(Box::new(one)))
+        }
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Answer::Unsupported,
+        Ok(Err(_)) | Err(_) => Answer::Silence,
+    }
 }
 
-fn encode(report: Report) -> wire::DirectoryReport {
+fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
     let entry = |id: EntryId| wire::EntryId { term: id.term.0, index: id.index.0 };
+    let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
+    let mut details = wire::ReportDetails {
+        targets: report.targets.into_iter().map(NodeId::get).collect(),
+        founder: report.is_founder,
+        forced_at: report.forced_at.map(entry),
+        has_leader: report.has_leader == Some(true),
+        starting: report.is_starting,
+        members: report.members.into_iter().map(member).collect(),
+    };
+    if details.encoded_len() > DETAILS_BYTES_MAX {
+        details.members.clear();
+    }
+    metadata.insert_bin(DETAILS, BinaryMetadataValue::from_bytes(&details.encode_to_vec()));
     let peer = |(id, directory): (&NodeId, &DirectoryId)| {
         let answers = report.answers.get(id);
         wire::KnownPeer {
@@ -100,11 +136,19 @@ fn encode(report: Report) -> wire::DirectoryReport {
     }
 }
 
-fn decode(report: wire::DirectoryReport) -> Result<Report, Status> {
+fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Report, Status> {
     let entry = |id: wire::EntryId| EntryId { term: Term(id.term), index: Index(id.index) };
     let ids = |ids: Vec<u64>| ids.into_iter().filter_map(NodeId::new).collect();
     let is_address = |address: &String| address.parse::<HostPort>().is_ok();
     parse_address(&report.address)?;
+    let details = metadata.get_bin(DETAILS).and_then(|value| value.to_bytes().ok());
+    let details = details.and_then(|bytes| wire::ReportDetails::decode(bytes).ok());
+    let has_leader = details.as_ref().map(|details| details.has_leader);
+    // In earlier releases only founders have a family.
+    let founder = report.family.is_some();
+    let details = details.unwrap_or(wire::ReportDetails { founder, ..Default::default() });
+    let members = details.members.into_iter().filter(|member| is_address(&member.address));
+    let members = members.filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
     let (mut directories, mut acknowledged, mut answers) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for peer in report.peers {
@@ -119,7 +163,13 @@ fn decode(report: wire::DirectoryReport) -> Result<Report, Status> {
         id: NodeId::new(report.id).ok_or_else(|| Status::invalid_argument("id is 0"))?,
         address: report.address,
         cluster_id: report.cluster,
+        targets: ids(details.targets),
         family: report.family,
+        is_founder: details.founder,
+        forced_at: details.forced_at.map(entry),
+        has_leader,
+        is_starting: details.starting,
+        members: members.take(ADDRESSES_MAX).collect(),
         left: report.left,
         directory: DirectoryId(report.directory),
         process: report.process,
@@ -151,7 +201,13 @@ mod tests {
             id: one,
             address: "node1:5001".to_owned(),
             cluster_id: 7,
+            targets: [three].into(),
             family: Some(8),
+            is_founder: false,
+            forced_at: Some(entry(4)),
+            has_leader: Some(true),
+            is_starting: true,
+            members: [(two, "node2:5001".to_owned())].into(),
             left: vec![9],
             directory: DirectoryId(10),
             process: 11,
@@ -174,15 +230,28 @@ mod tests {
 
     #[test]
     fn report_round_trips() {
-        assert_eq!(decode(encode(report())).expect("valid"), report());
+        let mut metadata = MetadataMap::new();
+        let sent = encode(report(), &mut metadata);
+        assert_eq!(decode(sent, &metadata).expect("valid"), report());
+    }
+
+    #[test]
+    fn report_of_earlier_release_has_no_details() {
+        let sent = encode(report(), &mut MetadataMap::new());
+        let read = decode(sent, &MetadataMap::new()).expect("valid");
+        assert_eq!((read.has_leader, read.is_founder, read.is_starting), (None, true, false));
+        assert!(read.targets.is_empty() && read.members.is_empty());
     }
 
     #[test]
     fn malformed_addresses_do_not_pass() {
-        let mut sent = encode(report());
-        sent.addresses.push("node3:5001\nemptied".to_owned());
-        assert_eq!(decode(sent.clone()).expect("valid").addresses, report().addresses);
+        let (mut own, mut metadata) = (report(), MetadataMap::new());
+        let malformed = "node3:5001\nemptied".to_owned();
+        own.addresses.insert(malformed.clone());
+        own.members.insert(own.id, malformed);
+        let mut sent = encode(own, &mut metadata);
+        assert_eq!(decode(sent.clone(), &metadata).expect("valid"), report());
         sent.address = "no address".to_owned();
-        decode(sent).expect_err("it names no sender");
+        decode(sent, &metadata).expect_err("it names no sender");
     }
 }

@@ -38,16 +38,24 @@ pub struct Limits {
     pub request_timeout: Duration,
 }
 
+/// The store of a [`Handle`]. A long command holds its lock for seconds.
+pub type SharedStore = Arc<RwLock<kv::Machine>>;
+
+/// Takes the place of the store in the handles of the consensus thread, which must never wait for
+/// its lock: heartbeats would stop.
+#[derive(Clone, Copy, Debug)]
+pub struct NoStore;
+
 /// The node, as the modules that serve clients see it.
 #[derive(Clone)]
-pub struct Handle {
+pub struct Handle<S = SharedStore> {
     requests: mpsc::Sender<Event<ReplyChannels>>,
     /// The task that requests one read index for many reads, if there is one.
     read_batcher: Option<mpsc::Sender<read_batcher::Waiting>>,
     proposal_batcher: Option<mpsc::Sender<proposal_batcher::Waiting>>,
     status: watch::Receiver<Arc<Status>>,
     watchdog: Watchdog,
-    machine: Arc<RwLock<kv::Machine>>,
+    machine: S,
     members: Members,
     admission: Admission,
     limits: Limits,
@@ -133,21 +141,6 @@ impl Handle {
         Self { leadership: Arc::new(Leadership::new(is_preferred)), ..self }
     }
 
-    /// The state that decides when this member requests leadership.
-    pub(crate) fn leadership(&self) -> &Leadership {
-        &self.leadership
-    }
-
-    /// Wakes when the revision of the store changes, or the store is replaced.
-    pub fn revisions(&self) -> watch::Receiver<i64> {
-        self.revisions.clone()
-    }
-
-    /// The free space on the disk.
-    pub fn disk_space(&self) -> &DiskSpace {
-        &self.disk_space
-    }
-
     /// Sends reads through the [`read_batcher::run`] behind `reads`.
     #[must_use]
     pub fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
@@ -213,6 +206,90 @@ impl Handle {
         outcome
     }
 
+    /// Reads the store under its lock. Writes wait meanwhile, so `look` must be short.
+    pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
+        let machine = self.machine.read_locked();
+        look(machine.store())
+    }
+
+    /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
+    pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
+        self.machine.read_locked().take_hash_check()
+    }
+
+    /// The last entry that the store is known to hold. It covers every acknowledged command.
+    pub fn applied_index(&self) -> Index {
+        let machine = self.machine.read_locked();
+        self.status.borrow().applied.max(Index(machine.applied()))
+    }
+
+    /// Whether a command that adds `more_bytes` is refused for lack of space. One that adds nothing
+    /// never is, since it may free some.
+    fn lacks_space(&self, more_bytes: u64) -> bool {
+        if more_bytes == 0 {
+            return false;
+        }
+        if self.disk_space.is_short() {
+            return true;
+        }
+        let is_full = |store: &kv::Store| {
+            let over_quota = store.size_bytes() + more_bytes > self.limits.quota_bytes;
+            over_quota || store.alarms().any(|(alarm, _)| alarm.kind == kv::AlarmKind::NoSpace)
+        };
+        let full = self.with_store(is_full);
+        if full {
+            self.over_quota.notify_one();
+        }
+        full
+    }
+}
+
+impl<S> Handle<S> {
+    /// The same node, for the consensus thread.
+    pub(crate) fn without_store(&self) -> Handle<NoStore> {
+        Handle {
+            requests: self.requests.clone(),
+            read_batcher: self.read_batcher.clone(),
+            proposal_batcher: None,
+            status: self.status.clone(),
+            watchdog: self.watchdog.clone(),
+            machine: NoStore,
+            members: self.members.clone(),
+            admission: self.admission.clone(),
+            limits: self.limits,
+            disk_space: self.disk_space.clone(),
+            over_quota: Arc::clone(&self.over_quota),
+            revisions: self.revisions.clone(),
+            auth: self.auth.clone(),
+            figures: self.figures.clone(),
+            timeline: self.timeline.clone(),
+            load: self.load.clone(),
+            entry_times: self.entry_times.clone(),
+            leadership: Arc::clone(&self.leadership),
+            created: self.created,
+        }
+    }
+
+    /// What is known of the store without its lock.
+    pub(crate) fn figures(&self) -> &kv::StoreFigures {
+        &self.figures
+    }
+
+    /// The state that decides when this member requests leadership.
+    pub(crate) fn leadership(&self) -> &Leadership {
+        &self.leadership
+    }
+
+    /// Wakes when the revision of the store changes, or the store is replaced.
+    pub fn revisions(&self) -> watch::Receiver<i64> {
+        self.revisions.clone()
+    }
+
+    /// The free space on the disk.
+    pub fn disk_space(&self) -> &DiskSpace {
+        &self.disk_space
+    }
+
     /// Waits until the store contains every write that was acknowledged before the call (read
     /// index, thesis §6.4).
     ///
@@ -230,17 +307,6 @@ impl Handle {
         let outcome = outcome.await.unwrap_or(Err(RequestError::Stopped));
         stages::enter(Stage::Other);
         outcome
-    }
-
-    /// Reads the store under its lock. Writes wait meanwhile, so `look` must be short.
-    pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
-        let machine = self.machine.read_locked();
-        look(machine.store())
-    }
-
-    /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
-    pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
-        self.machine.read_locked().take_hash_check()
     }
 
     /// Whether requests need an identity, as of what this member has applied.
@@ -261,12 +327,6 @@ impl Handle {
             leader_confirmed: false,
             ..(*status).clone()
         })
-    }
-
-    /// The last entry that the store is known to hold. It covers every acknowledged command.
-    pub fn applied_index(&self) -> Index {
-        let machine = self.machine.read_locked();
-        self.status.borrow().applied.max(Index(machine.applied()))
     }
 
     /// Wakes when the status changes, except for indexes and counts. The driver wakes each task
@@ -392,26 +452,6 @@ impl Handle {
     /// [`RequestError::Stopped`] if it has stopped already.
     pub async fn begin_stop(&self) -> Result<(), RequestError> {
         self.requests.send(Event::Stop).await.map_err(|_| RequestError::Stopped)
-    }
-
-    /// Whether a command that adds `more_bytes` is refused for lack of space. One that adds nothing
-    /// never is, since it may free some.
-    fn lacks_space(&self, more_bytes: u64) -> bool {
-        if more_bytes == 0 {
-            return false;
-        }
-        if self.disk_space.is_short() {
-            return true;
-        }
-        let is_full = |store: &kv::Store| {
-            let over_quota = store.size_bytes() + more_bytes > self.limits.quota_bytes;
-            over_quota || store.alarms().any(|(alarm, _)| alarm.kind == kv::AlarmKind::NoSpace)
-        };
-        let full = self.with_store(is_full);
-        if full {
-            self.over_quota.notify_one();
-        }
-        full
     }
 
     /// Notified when a command is refused because the data has reached its quota.

@@ -282,7 +282,7 @@ impl<T: Replies> Replica<T> {
             Event::Transfer { to, reply } => self.transfer(to, reply),
             Event::Change { changes, reply } => self.change(changes, reply),
             Event::Stop => self.stop(),
-            Event::Participate(participation) => self.participate(participation),
+            Event::Participate { extent, floor } => self.participate(extent, floor),
             Event::View { probe, reply } => reply.0(self.view(probe)),
         }
     }
@@ -385,8 +385,10 @@ impl<T: Replies> Replica<T> {
             configuration,
             notices,
         } = ready;
-        if notices.iter().any(|notice| matches!(notice, Notice::Contradicted { .. })) {
-            self.stop_contradicted();
+        for notice in &notices {
+            if let Notice::Contradicted { leader, .. } = notice {
+                self.stop_contradicted(*leader);
+            }
         }
         self.effects.extend(notices.into_iter().map(Effect::Notice));
         if configuration.is_some() {

@@ -14,7 +14,9 @@ use super::Replica;
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
-    is_contradicted: bool,
+    /// The oldest log for which the member votes.
+    floor: EntryId,
+    contradicted_by: Option<NodeId>,
     /// The log had no history at the start.
     began_empty: bool,
     /// The latest committed entry that each peer acknowledged on a connection that has broken, and
@@ -26,7 +28,8 @@ impl Gate {
     pub(super) fn open(last: EntryId) -> Self {
         Self {
             participation: Participation::Full,
-            is_contradicted: false,
+            floor: EntryId::default(),
+            contradicted_by: None,
             began_empty: !LogView { last, ..LogView::default() }.has_history(),
             acknowledged: BTreeMap::new(),
         }
@@ -47,7 +50,7 @@ impl<T: Replies> Replica<T> {
         let has_no_members = || self.raft.membership_at(self.applied).voters.is_empty();
         let is_incomplete = !self.caught_up() && (self.gate.began_empty || has_no_members());
         mutate!(EmptyStoreServed => return false);
-        is_incomplete || self.rebuilding || !self.takes_part()
+        is_incomplete || self.rebuilding || !self.takes_part() || self.only_replicates()
     }
 
     /// The log and the membership now, with the entry at `probe`, or at the commit index if that is
@@ -70,13 +73,25 @@ impl<T: Replies> Replica<T> {
                 Payload::Noop | Payload::Config(_) => 0,
             },
         });
+        let mut members = config.members();
+        if members.is_empty() {
+            members.extend(self.membership.peers().keys());
+        }
+        members.remove(&raft.id());
+        let address = |id| {
+            let address = config.addresses.get(&id).or(self.config.raft.addresses.get(&id))?;
+            Some((id, address.clone()))
+        };
         LogView {
             last: raft.last_id(),
             committed,
             probe,
             is_applied: self.applied == raft.last_index(),
             leads: raft.role() == Role::Leader && committed.term == raft.term(),
-            is_contradicted: self.gate.is_contradicted,
+            has_leader: raft.leader().is_some(),
+            is_counted: self.takes_part() && raft.may_vote() && raft.last_id() >= self.gate.floor,
+            contradicted_by: self.gate.contradicted_by,
+            members: members.into_iter().filter_map(address).collect(),
             config: config.clone(),
             committed_config: raft.membership_at(committed.index).clone(),
             peers: self.membership.peers().clone(),
@@ -84,26 +99,32 @@ impl<T: Replies> Replica<T> {
         }
     }
 
-    pub(super) fn participate(&mut self, participation: Participation) {
+    pub(super) fn participate(&mut self, participation: Participation, floor: EntryId) {
         if self.is_fenced() {
             return;
         }
-        self.gate.participation = participation;
+        (self.gate.participation, self.gate.floor) = (participation, floor);
         let is_idle = matches!(self.raft.role(), Role::Follower | Role::PreCandidate);
-        if participation == Participation::Campaigning && is_idle && self.raft.leader().is_none() {
+        let may_lead = self.raft.leader().is_none() && self.raft.last_id() >= floor;
+        if participation == Participation::Campaigning && is_idle && may_lead {
             self.raft.campaign();
         }
     }
 
     /// A leader's entries contradict committed ones. This directory may be the only copy of those.
-    pub(super) fn stop_contradicted(&mut self) {
+    pub(super) fn stop_contradicted(&mut self, leader: NodeId) {
         mutate!(ContradictionIgnored => return);
-        self.gate.is_contradicted = true;
+        self.gate.contradicted_by = Some(leader);
         self.gate.participation = Participation::Stopped;
     }
 
     pub(super) fn is_waiting(&self) -> bool {
         self.gate.participation == Participation::Waiting
+    }
+
+    pub(super) fn only_replicates(&self) -> bool {
+        mutate!(ReplicatingServes => return false);
+        self.gate.participation == Participation::Replicating
     }
 
     pub(super) fn is_fenced(&self) -> bool {
@@ -124,6 +145,7 @@ impl<T: Replies> Replica<T> {
                 mutate!(FollowingCampaigns => return true);
                 *last > self.raft.last_id()
             }
+            (_, Body::RequestVote { last, .. }) => self.takes_part() && *last >= self.gate.floor,
             _ => self.takes_part(),
         }
     }

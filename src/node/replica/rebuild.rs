@@ -21,7 +21,7 @@ impl<T: Replies> Replica<T> {
     /// Whether clients' requests must not be numbered yet.
     pub(super) fn holds_requests(&self) -> bool {
         mutate!(OldRequestsClaimed => return self.is_fenced());
-        self.rebuilding || self.is_fenced()
+        self.rebuilding || self.is_fenced() || self.only_replicates()
     }
 
     /// Refuses clients' requests while the member is rebuilt. Returns all other events.

@@ -1,91 +1,93 @@
-//! Compares the histories of two members by their reports.
+//! Decisions stand, accidents yield: which of two members stops, if they have two histories.
 //!
 //! A history has one directory for each member and generation: the generation rises when the
 //! cluster rebuilds the member. So two directories of one generation prove two histories.
-//! [`relation`] is antisymmetric: if one side may go on, the other yields.
-
-use std::cmp::Ordering;
+//! [`reason_to_stop`] is antisymmetric: it never stops both sides.
 
 use crate::raft::{DirectoryId, NodeId};
-use crate::storage::FenceReason;
+use crate::storage::{FenceReason, Newer};
 use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// The relation between this member's history and another member's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Relation {
-    /// The report allows no conclusion.
-    Unrelated,
-    /// There is no evidence of two histories.
-    Same,
-    /// The other member has to stop.
-    TheyYield,
-    /// This member has to stop and yield to the history that began at `origin_ms`.
-    Yield { reason: FenceReason, origin_ms: u64 },
-    /// This member was removed, and holds no client data.
-    Removed,
-}
-
-pub(super) fn relation(own: &Report, theirs: &Report) -> Relation {
-    let superseded = |origin_ms| Relation::Yield { reason: FenceReason::Superseded, origin_ms };
-    if !are_related(own, theirs) {
-        return Relation::Unrelated;
-    }
-    // Members that joined the newer history may know no address of the older one.
-    if let Some(origin_ms) = theirs.superseded_by {
-        let have_met = own.knows(theirs) && theirs.knows(own);
-        let follows = have_met && own.origin_ms > origin_ms && theirs.has_history();
+/// Why `member` has to stop, given the report of `witness`.
+pub(super) fn reason_to_stop(member: &Report, witness: &Report) -> Option<FenceReason> {
+    if let Some(origin_ms) = witness.superseded_by {
+        // Members that joined the newer history may know no address of the older one.
+        let have_met = member.knows(witness) && witness.knows(member);
+        let follows = have_met && member.origin_ms > origin_ms && witness.has_history();
         mutate!(SideNotTold => let follows = false);
-        return match (follows, contests(own, theirs)) {
-            (true, _) => superseded(origin_ms),
-            (false, true) => Relation::TheyYield,
-            (false, false) => Relation::Unrelated,
-        };
+        return follows.then_some(FenceReason::Superseded);
     }
-    if theirs.left.contains(&own.cluster_id) {
-        return Relation::Yield { reason: FenceReason::ClusterLeft, origin_ms: theirs.origin_ms };
-    }
-    if own.left.contains(&theirs.cluster_id) {
-        return Relation::TheyYield;
-    }
-    let by_age = || {
-        let order = own.origin_ms.cmp(&theirs.origin_ms);
-        mutate!(OlderYields => let order = order.reverse());
-        match order {
-            Ordering::Greater => superseded(theirs.origin_ms),
-            Ordering::Less => Relation::TheyYield,
-            Ordering::Equal => Relation::Unrelated,
-        }
-    };
-    match (contests(theirs, own), contests(own, theirs)) {
-        (true, true) => by_age(),
-        (false, true) => Relation::TheyYield,
-        _ if own.is_unused && theirs.removed.contains(&own.id) => Relation::Removed,
-        (true, false) => superseded(theirs.origin_ms),
-        (false, false) if differ_on_a_third(own, theirs) => by_age(),
-        (false, false) => Relation::Same,
+    if witness.has_left(member) {
+        Some(FenceReason::ClusterLeft)
+    } else if member.has_left(witness) {
+        None
+    } else if member.cluster_id == witness.cluster_id {
+        is_superseded(member, witness).then_some(FenceReason::Superseded)
+    } else {
+        across_a_restore(member, witness)
     }
 }
 
-/// Whether both are meant to be in the same cluster. A different cluster token gives a different
-/// family, and a host that has only inherited a member's IP address has a different name.
-fn are_related(own: &Report, theirs: &Report) -> bool {
-    let is_family = match (own.family, theirs.family) {
-        (Some(own), Some(theirs)) => own == theirs,
-        (None, _) | (_, None) => true,
-    };
-    let is_addressed =
-        theirs.addresses.contains(&own.address) || own.addresses.contains(&theirs.address);
-    let is_cluster = own.cluster_id == theirs.cluster_id;
-    (is_cluster && own.knows(theirs)) || ((is_cluster || is_family) && is_addressed)
+/// Between two histories with the same cluster id, the later one is an accident.
+fn is_superseded(member: &Report, witness: &Report) -> bool {
+    let (is_contested, contests) = (contests(witness, member), contests(member, witness));
+    let differ = differ_on_a_third(member, witness);
+    // A history that has never met the member which contests it is the later one, whatever the
+    // clocks say. That proves nothing if the other may have joined a later history.
+    let (accused, accuser) = if is_contested { (member, witness) } else { (witness, member) };
+    if is_contested != contests && (!differ || accused.may_list(accuser.id)) {
+        return is_contested;
+    }
+    let order = member.origin_ms.cmp(&witness.origin_ms);
+    mutate!(OlderYields => let order = order.reverse());
+    (is_contested || contests || differ) && order.is_gt()
+}
+
+/// Between two clusters with the same token and initial members. The one whose id differs from the
+/// family's began with data that the operator gave it.
+fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
+    let is_plain = |one: &Report, other: &Report| other.family == Some(one.cluster_id);
+    let (member_is_plain, witness_is_plain) =
+        (is_plain(member, witness), is_plain(witness, member));
+    let is_family = member_is_plain
+        || witness_is_plain
+        || (member.family.is_some() && member.family == witness.family);
+    mutate!(FamilyIgnored => let is_family = true);
+    if !is_family {
+        // Members of earlier releases that joined do not know their family.
+        let is_possible = witness.family.is_none() && member.is_founder && !member.has_history();
+        return (is_possible && contests(witness, member)).then_some(FenceReason::Emptied);
+    }
+    let is_later = member.origin_ms > witness.origin_ms;
+    mutate!(RestoreYields if is_later && witness.has_history() => {
+        return Some(FenceReason::Superseded);
+    });
+    if member_is_plain && (member.is_unused || (is_later && witness.has_history())) {
+        mutate!(AccidentStands => return None);
+        return Some(FenceReason::Superseded);
+    }
+    // A cluster without a quorum displaces nobody.
+    let has_quorum = witness.has_leader == Some(true) || witness.leads;
+    mutate!(MinorityDisplaces => let has_quorum = witness.has_history());
+    if !has_quorum {
+        None
+    } else if member.has_history() {
+        (!witness_is_plain && member.origin_ms < witness.origin_ms).then_some(FenceReason::Replaced)
+    } else {
+        // One member that begins with a backup beside its running cluster has lost its disk.
+        (!witness.is_unused && witness.may_list(member.id)).then_some(FenceReason::Emptied)
+    }
 }
 
 /// Whether the history of `witness` records a different directory for `member`, and no rebuild
 /// explains the difference.
 fn contests(witness: &Report, member: &Report) -> bool {
     mutate!(ContestIgnored => return false);
-    if member.has_history() && !witness.has_history() {
+    let has_history = witness.has_history();
+    mutate!(EmptyWitnessCounts => let has_history = has_history || !member.has_history());
+    if !has_history {
         return false;
     }
     if let Some(known) = witness.directories.get(&member.id) {
@@ -97,15 +99,29 @@ fn contests(witness: &Report, member: &Report) -> bool {
     is_new && witness.started.contains(&member.id)
 }
 
-/// Whether two members that have not met know a third one by different directories.
-fn differ_on_a_third(own: &Report, theirs: &Report) -> bool {
+/// Whether two members with no directory in common know a third one by different directories.
+fn differ_on_a_third(one: &Report, other: &Report) -> bool {
     let differs = |(id, ours): (&NodeId, &DirectoryId)| {
-        let known = theirs.directories.get(id);
-        known.is_some_and(|known| known != ours && known.lost() == ours.lost())
+        other.directories.get(id).is_some_and(|known| known.lost() == ours.lost())
     };
-    let have_met = own.knows(theirs) && theirs.knows(own);
-    let have_histories = own.has_history() && theirs.has_history();
-    !have_met && have_histories && own.directories.iter().any(differs)
+    let have_histories = one.has_history() && other.has_history();
+    have_histories && !one.shares_a_directory(other) && one.directories.iter().any(differs)
+}
+
+/// Which side has the newer data, when `member` stops for `reason`.
+pub(super) fn newer(reason: FenceReason, member: &Report, witness: &Report) -> Newer {
+    let here_if = |is_here| if is_here { Newer::Here } else { Newer::There };
+    match reason {
+        // Otherwise it is a directory that the cluster has replaced since.
+        FenceReason::Superseded => {
+            here_if(witness.superseded_by.is_some() || !member.shares_a_directory(witness))
+        }
+        FenceReason::ClusterLeft => witness.forced_at.map_or(Newer::Unknown, |first| {
+            here_if(member.last.index >= first.index || member.last.term >= first.term)
+        }),
+        FenceReason::Cloned => here_if(member.last > witness.last && !member.has_left(witness)),
+        _ => Newer::There,
+    }
 }
 
 /// Whether the two have committed entries that no single log contains.

@@ -1,148 +1,58 @@
-//! Decides how a member starts, and whether it may go on: a data directory may be empty, old or a
-//! copy at any start, and none of these may split the cluster (ADR 28). No I/O, no clock.
+//! Decides whether a member may take part with the data directory that it has. A directory may be
+//! empty, old or a copy at any start, and none of these may split the cluster; nor may an outsider
+//! stop it (ADR 28). No I/O, no clock.
 //!
-//! 1. `route` says from the directory alone whether the member opens it, or asks a cluster first.
-//! 2. The running member *surveys* every address that it knows: both sides send a [`Report`] of
-//!    their directory. It takes no part in Raft before the first round is over, and goes on
-//!    surveying, because histories can meet at any time.
-//! 3. `compare` evaluates each pair of reports. [`Survey`] collects the results, and derives the
-//!    member's [`Participation`] and possibly a [`Verdict`] that stops it.
+//! A member *surveys* every address that it knows: both sides send a [`Report`] of their directory.
+//! It takes no part in Raft before the first round is over, and goes on surveying, because
+//! histories can meet at any time. [`Survey`] applies these rules to the reports, and derives the
+//! member's [`Participation`] and possibly a [`Verdict`] that stops it:
+//!
+//! | file | rule |
+//! |---|---|
+//! | `evidence` | what follows from one report, by the next three rules |
+//! | `witness` | strangers stop nobody |
+//! | `compare` | decisions stand, accidents yield |
+//! | `clones` | the process at the member's address is the member |
+//! | `participation` | when the member takes part, forms a cluster, and votes |
+//! | `peers` | whole data means service |
+//! | `rejections` | peers that answer no survey count by their refusals |
 
+mod clones;
 mod compare;
+mod evidence;
+mod participation;
+mod peers;
 mod rejections;
 mod report;
 mod route;
 #[cfg(test)]
 mod tests;
+mod types;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{DirectoryId, NodeId, is_quorum};
-use crate::storage::{Fence, FenceReason};
+use crate::raft::{EntryId, NodeId};
+use crate::storage::{Fence, FenceReason, Newer, Witness};
 use crate::testpoints::mutate;
 
-use compare::Relation;
-use rejections::Rejections;
+use clones::Clones;
+use peers::Peers;
 
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
 pub use route::{Directory, Route, route};
+pub use types::{Finding, Formation, Lineage, Local, Participation, Settings, Source, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
 /// The time between two surveys of an address that does not answer.
 pub const SURVEY_RETRY_MS: u64 = 250;
-/// How long an empty initial member listens before it forms a cluster. The members of an existing
-/// cluster survey it within this time, even if it knows none of them.
-const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
-/// How long a member that forms no cluster waits for addresses that are silent.
-const FIRST_ROUND_MS_MAX: u64 = 500;
-
-/// When empty initial members form a new cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Formation {
-    /// When a majority of them has found no member with data.
-    Majority,
-    /// When all of them have answered that they are empty.
-    All,
-    /// Never.
-    Never,
-}
-
-/// The extent to which a member takes part in Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Participation {
-    /// Not yet: it ignores messages, and does not campaign.
-    Waiting,
-    /// It is empty, and its cluster is not: it follows, and votes for members with data.
-    Following,
-    /// Without restriction.
-    Full,
-    /// Like `Full`, and it campaigns without waiting for an election timeout.
-    Campaigning,
-    /// No more: it ignores messages, and refuses clients.
-    Stopped,
-}
-
-/// The reason why a member exits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// It was removed from the cluster.
-    Removed,
-    /// Its directory must not be served.
-    Fenced(Fence),
-}
-
-/// A problem with the sender of a report, to be logged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Warning {
-    /// It serves a copy of this member's directory.
-    Clone,
-    /// Its directory is not the one that this member's history has for it.
-    OtherHistory,
-    /// It lacks entries that it acknowledged.
-    RolledBack,
-    /// It has committed entries that differ from this leader's.
-    Contradicts,
-}
-
-/// How a report arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source<'a> {
-    /// In response to a survey of this address.
-    Asked(&'a str),
-    /// In a survey request from its sender.
-    Called,
-}
-
-/// The settings of this process, fixed at survey.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// This member.
-    pub id: NodeId,
-    /// Where the others reach it.
-    pub address: String,
-    /// Its cluster.
-    pub cluster_id: u64,
-    /// See [`Report::family`].
-    pub family: Option<u64>,
-    /// The clusters that it has left by forcing a new one.
-    pub left: Vec<u64>,
-    /// Its data directory.
-    pub directory: DirectoryId,
-    /// A random number for this process.
-    pub process: u64,
-    /// See [`Report::origin_ms`].
-    pub origin_ms: u64,
-    /// The initial members, if this member can form a cluster with them; else none.
-    pub initial: BTreeSet<NodeId>,
-    /// The peer addresses that the operator has configured.
-    pub configured: BTreeSet<String>,
-    /// When it forms a cluster.
-    pub formation: Formation,
-    /// No other cluster can know its address, as in a test. So it does not listen before it forms a
-    /// cluster, and the first of the initial members campaigns at once.
-    pub forms_at_once: bool,
-}
-
-/// The state of a member at one moment.
-#[derive(Clone, Debug)]
-pub struct Local {
-    /// Its log and membership.
-    pub log: LogView,
-    /// The first directory seen for each peer.
-    pub met: BTreeMap<NodeId, DirectoryId>,
-    /// Whether no client has ever changed its store.
-    pub is_store_unused: bool,
-}
-
-impl Local {
-    /// Whether the directory holds no client data. Unapplied entries may contain some.
-    fn is_unused(&self) -> bool {
-        !self.log.has_history() || (self.log.is_applied && self.is_store_unused)
-    }
-}
+/// After this time, every member that runs and can be reached has been heard.
+const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
+/// How long a member waits for the original of a forced member, which may be restarting.
+const ORIGINAL_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
 #[derive(Debug)]
@@ -154,17 +64,38 @@ pub struct Survey {
     empty: BTreeSet<NodeId>,
     /// A member of this cluster has data.
     cluster_exists: bool,
-    /// The process that answers at the address of each peer.
-    answers: BTreeMap<NodeId, Answers>,
-    /// For each peer process, the first sign that it reaches another process of this directory.
-    rivals: BTreeMap<NodeId, (u64, Answers)>,
-    rejections: Rejections,
-    /// This directory lacks entries that the member acknowledged. A clone's directory does too, and
-    /// a clone must not be rebuilt in place of the original.
-    is_behind: bool,
+    peers: Peers,
+    clones: Clones,
+    rejections: BTreeMap<NodeId, PeerRejection>,
+    /// When this member last had a leader.
+    led_ms: Option<u64>,
+    /// When another cluster last claimed this member's address, or held that of a peer.
+    displaced_ms: Option<u64>,
+    rollback: Option<Rollback>,
+    /// A member that has forced a new cluster calls from elsewhere than its address.
+    forced: Option<Suspicion>,
     /// The origin of the history to which this member has yielded.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
+}
+
+/// A fence that waits for more evidence.
+#[derive(Debug)]
+struct Suspicion {
+    fence: Fence,
+    since_ms: u64,
+    latest_ms: u64,
+}
+
+/// This directory lacks entries that the member acknowledged.
+#[derive(Debug)]
+struct Rollback {
+    fence: Fence,
+    /// The witness had committed this entry, which covers them.
+    committed: EntryId,
+    /// Since when a peer reaches this very process at the member's address. A clone's directory is
+    /// behind too, and a clone must not take the place of the original.
+    confirmed_ms: Option<u64>,
 }
 
 impl Survey {
@@ -174,10 +105,13 @@ impl Survey {
             pending: BTreeSet::new(),
             empty: BTreeSet::from([settings.id]),
             cluster_exists: false,
-            answers: BTreeMap::new(),
-            rivals: BTreeMap::new(),
-            rejections: Rejections::default(),
-            is_behind: false,
+            peers: Peers::default(),
+            clones: Clones::default(),
+            rejections: BTreeMap::new(),
+            led_ms: None,
+            displaced_ms: None,
+            rollback: None,
+            forced: None,
             superseded_by: None,
             verdict: None,
             settings,
@@ -188,18 +122,22 @@ impl Survey {
 
     /// The addresses to survey. This member's own are among them: a clone finds the original there.
     pub fn addresses(&self, log: &LogView) -> BTreeSet<String> {
-        let Settings { id, address, configured, .. } = &self.settings;
-        let logged = log.committed_config.addresses.get(id);
-        let mut addresses: BTreeSet<String> = log.peers.values().chain(logged).cloned().collect();
-        addresses.insert(address.clone());
+        let known = log.peers.values().chain(self.own_addresses(log));
+        let mut addresses: BTreeSet<String> = known.cloned().collect();
         mutate!(ConfiguredUnasked => return addresses);
-        addresses.extend(configured.iter().cloned());
+        addresses.extend(self.settings.configured.iter().cloned());
         addresses
     }
 
-    /// When this member's history began. It can only become earlier, and is to be stored then.
-    pub fn origin_ms(&self) -> u64 {
-        self.settings.origin_ms
+    /// The address in the log, if there is one, and the advertised one.
+    fn own_addresses<'a>(&'a self, log: &'a LogView) -> impl Iterator<Item = &'a String> {
+        let logged = log.committed_config.addresses.get(&self.settings.id);
+        logged.into_iter().chain([&self.settings.address])
+    }
+
+    /// To be stored when it changes.
+    pub fn lineage(&self) -> Lineage {
+        self.settings.lineage
     }
 
     /// Why the member exits, once that is decided.
@@ -212,120 +150,81 @@ impl Survey {
         self.settings.initial.difference(&self.empty).copied()
     }
 
-    /// How far the member may take part, `now_ms` after its start.
-    pub fn participation(&self, log: &LogView, now_ms: u64) -> Participation {
-        let allowed = |is_due: bool, then| if is_due { then } else { Participation::Waiting };
-        let has_asked = self.pending.is_empty();
-        mutate!(FirstRoundSkipped => let has_asked = true);
-        let has_waited = has_asked || now_ms >= FIRST_ROUND_MS_MAX;
-        let Settings { id, initial, forms_at_once, .. } = &self.settings;
-        let is_sole_voter = log.config.is_voter(*id) && is_quorum(&log.config, |one| one == *id);
-        let full = |is_first: bool| {
-            if is_first || is_sole_voter { Participation::Campaigning } else { Participation::Full }
-        };
-        if self.verdict.is_some() {
-            Participation::Stopped
-        } else if self.is_behind {
-            Participation::Waiting
-        } else if log.has_history() || initial.is_empty() {
-            allowed(has_waited, full(false))
-        } else if self.cluster_exists {
-            allowed(has_waited, Participation::Following)
-        } else {
-            let may_form = match self.settings.formation {
-                Formation::Majority => true,
-                Formation::All => self.missing().next().is_none(),
-                Formation::Never => false,
-            };
-            mutate!(FormationIgnored => let may_form = true);
-            let has_listened = now_ms >= LISTEN_MS || *forms_at_once;
-            mutate!(CallersUnheard => let has_listened = true);
-            let is_first = *forms_at_once && initial.first() == Some(id);
-            allowed(may_form && has_asked && has_listened, full(is_first))
-        }
-    }
-
     /// `address` did not answer.
     pub fn on_silence(&mut self, address: &str) {
         self.pending.remove(address);
+        self.peers.forget(address);
     }
 
-    /// Another process has sent its report. `local` was taken after that, with its probe.
-    pub fn on_report(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Warning> {
-        if let Source::Asked(address) = from {
-            self.pending.remove(address);
-        }
-        if self.verdict.is_some() {
-            return None;
-        }
-        let own = self.report(local);
-        if theirs.id == own.id {
-            return self.on_own_id(&own, from, theirs);
-        }
-        if let Source::Asked(address) = from {
-            self.on_answer(&local.log, &own, address, theirs);
-        }
-        match compare::relation(&own, theirs) {
-            Relation::Unrelated => None,
-            // A cluster that began with this member alone cannot have data unless it ran before.
-            Relation::Same
-                if self.settings.initial.len() == 1
-                    && !own.has_history()
-                    && theirs.has_history() =>
-            {
-                self.fence(FenceReason::Emptied, theirs);
-                None
-            }
-            Relation::Same => self.on_same_history(&own, theirs),
-            Relation::TheyYield => {
-                let is_known = own.directories.contains_key(&theirs.id);
-                if is_known {
-                    self.rejections.overrule(theirs.id);
-                }
-                (is_known && theirs.has_history()).then_some(Warning::OtherHistory)
-            }
-            Relation::Removed => {
-                self.verdict = Some(Verdict::Removed);
-                None
-            }
-            Relation::Yield { reason, origin_ms } => {
-                self.superseded_by = Some(origin_ms);
-                let reason = if local.is_unused() { FenceReason::Emptied } else { reason };
-                self.fence(reason, theirs);
-                None
-            }
-        }
+    /// The process at `address` does not know surveys.
+    pub fn on_unsupported(&mut self, address: &str) {
+        self.on_silence(address);
+        self.peers.on_unsupported(address);
     }
 
     /// A peer has refused a connection of this member for good, or with `None` has accepted one.
     /// Returns whether that is a change.
-    pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>, now_ms: u64) -> bool {
-        self.rejections.set(by, why, now_ms)
+    pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> bool {
+        let known = self.rejections.remove(&by);
+        self.rejections.extend(why.map(|why| (by, why)));
+        known != why
     }
 
-    /// Updates the verdict from the member's own state and its peers' rejections.
+    /// Updates the verdict from the member's own state, and from the time that has passed.
     pub fn check(&mut self, local: &Local) {
-        if self.verdict.is_some() {
-            return;
+        let Local { now_ms, log, .. } = local;
+        self.peers.retain(log);
+        if log.has_leader {
+            self.led_ms = Some(*now_ms);
         }
-        let fenced = |reason| Verdict::Fenced(Fence { reason, contacts: Vec::new() });
-        if local.log.is_contradicted {
-            self.verdict = Some(fenced(FenceReason::Contradicted));
-            return;
-        }
-        let is_unused = local.is_unused();
-        let why = self.rejections.reason_to_end(&local.log.config, is_unused);
-        self.verdict = why.map(|why| match why {
-            PeerRejection::Removed => Verdict::Removed,
-            _ if is_unused => fenced(FenceReason::Emptied),
-            PeerRejection::ClusterLeft => fenced(FenceReason::ClusterLeft),
-            PeerRejection::OtherDirectory | PeerRejection::ClusterHasData => {
-                fenced(FenceReason::Superseded)
-            }
+        let peers = &self.peers;
+        self.forced.take_if(|Suspicion { fence, latest_ms, .. }| {
+            let original = fence.witness.as_ref().and_then(|witness| peers.get(witness.id));
+            original.is_some() || now_ms - *latest_ms > SETTLE_MS
         });
+        if self.verdict.is_none() {
+            self.verdict =
+                self.due_fence(local).map(Verdict::Fenced).or_else(|| self.refusal(local));
+        }
     }
 
-    /// The report of this member.
+    fn due_fence(&self, Local { now_ms, log, .. }: &Local) -> Option<Fence> {
+        if let Some(leader) = log.contradicted_by {
+            return Some(fence_by(FenceReason::Contradicted, leader, Newer::There, log));
+        }
+        if let Some(forced) = &self.forced {
+            return (now_ms - forced.since_ms >= ORIGINAL_WAIT_MS).then(|| forced.fence.clone());
+        }
+        let rollback = self.rollback.as_ref().filter(|one| one.confirmed_ms.is_some())?;
+        self.peers.can_rebuild(self.settings.id, log).then(|| rollback.fence.clone())
+    }
+
+    /// The verdict of the peers that answer no survey.
+    fn refusal(&self, local: &Local) -> Option<Verdict> {
+        let (log, is_unused) = (&local.log, local.is_unused());
+        let mut counted = self.rejections.clone();
+        counted.retain(|by, _| self.peers.is_unsurveyed(log, *by));
+        mutate!(RefusalsObeyed => let counted = self.rejections.clone());
+        let (why, by) = rejections::reason_to_end(&counted, &log.config, is_unused)?;
+        let reason = match why {
+            PeerRejection::Removed => return Some(Verdict::Removed),
+            _ if is_unused => FenceReason::Emptied,
+            PeerRejection::ClusterLeft => FenceReason::ClusterLeft,
+            PeerRejection::OtherDirectory | PeerRejection::ClusterHasData => {
+                FenceReason::Superseded
+            }
+        };
+        Some(Verdict::Fenced(fence_by(reason, by, Newer::Unknown, log)))
+    }
+
+    /// The report with which this member surveys `address`.
+    pub fn request(&self, local: &Local, address: &str) -> Report {
+        let own = self.own_addresses(&local.log).map(|own| (&self.settings.id, own));
+        let listed = local.log.peers.iter().chain(own).filter(|(_, known)| *known == address);
+        Report { targets: listed.map(|(id, _)| *id).collect(), ..self.report(local) }
+    }
+
+    /// The report with which this member answers a survey.
     pub fn report(&self, local: &Local) -> Report {
         let (settings, log) = (&self.settings, &local.log);
         // An uncommitted configuration may name a directory that never starts.
@@ -336,107 +235,42 @@ impl Survey {
         };
         let ids = config.members().into_iter().chain(config.removed.iter().copied());
         let ids = ids.chain(log.peers.keys().copied()).filter(|id| *id != settings.id);
+        let mut members = log.members.clone();
+        members.extend(self.own_addresses(log).next().map(|own| (settings.id, own.clone())));
         Report {
             id: settings.id,
             address: settings.address.clone(),
             cluster_id: settings.cluster_id,
-            family: settings.family,
-            left: settings.left.clone(),
+            targets: BTreeSet::new(),
+            family: settings.lineage.family,
+            is_founder: settings.is_founder,
+            left: settings.forced.iter().flat_map(|forced| &forced.left).copied().collect(),
+            forced_at: settings.forced.as_ref().map(|forced| forced.first),
             directory: settings.directory.digest(),
             process: settings.process,
-            origin_ms: settings.origin_ms,
+            origin_ms: settings.lineage.origin_ms,
             superseded_by: self.superseded_by,
-            is_rolled_back: matches!(
-                self.verdict,
-                Some(Verdict::Fenced(Fence { reason: FenceReason::RolledBack, .. }))
-            ),
+            is_rolled_back: self.rollback.as_ref().is_some_and(|one| one.confirmed_ms.is_some()),
             is_unused: local.is_unused(),
             leads: log.leads,
+            has_leader: Some(log.has_leader && log.is_counted),
+            is_starting: self.led_ms.is_none(),
             last: log.last,
             committed: log.committed,
             probe: log.probe,
             addresses: self.addresses(log),
+            members,
             directories: ids.filter_map(known).collect(),
             started: config.attributes.keys().copied().collect(),
             removed: config.removed.clone(),
             acknowledged: log.acknowledged.clone(),
-            answers: self.answers.clone(),
+            answers: self.clones.answers().clone(),
         }
     }
+}
 
-    /// Of two processes with one directory, the one at the member's address is the member.
-    fn on_own_id(&mut self, own: &Report, from: Source, theirs: &Report) -> Option<Warning> {
-        let is_copy = (theirs.cluster_id, theirs.directory) == (own.cluster_id, own.directory);
-        mutate!(CloneUnnoticed => return None);
-        if !is_copy || theirs.process == own.process {
-            return None;
-        }
-        if from == Source::Called {
-            return Some(Warning::Clone);
-        }
-        self.fence(FenceReason::Cloned, theirs);
-        None
-    }
-
-    /// Records which process answers at `address`, and which process that peer reaches at this
-    /// member's address.
-    fn on_answer(&mut self, log: &LogView, own: &Report, address: &str, theirs: &Report) {
-        let is_peer = log.peers.get(&theirs.id).is_some_and(|known| known == address);
-        if !is_peer || theirs.cluster_id != own.cluster_id {
-            return;
-        }
-        if theirs.has_history() {
-            self.empty.remove(&theirs.id);
-        } else {
-            self.empty.insert(theirs.id);
-        }
-        if own.knows(theirs) {
-            let earlier = self.answers.get(&theirs.id).filter(|one| one.process == theirs.process);
-            let count = earlier.map_or(0, |earlier| earlier.count) + 1;
-            self.answers.insert(theirs.id, Answers { process: theirs.process, count });
-        }
-        let rival = theirs.answers.get(&own.id).filter(|one| one.process != own.process);
-        let Some(rival) = rival.filter(|_| theirs.knows(own)) else { return };
-        match self.rivals.get(&theirs.id) {
-            // Only the second answer since then is certainly to a survey sent while this process
-            // ran. The first may come from this member's previous process.
-            Some((peer, first)) if (*peer, first.process) == (theirs.process, rival.process) => {
-                mutate!(RivalIgnored => return);
-                if rival.count.saturating_sub(first.count) >= 2 {
-                    self.fence(FenceReason::Cloned, theirs);
-                }
-            }
-            Some(_) | None => drop(self.rivals.insert(theirs.id, (theirs.process, *rival))),
-        }
-    }
-
-    fn on_same_history(&mut self, own: &Report, theirs: &Report) -> Option<Warning> {
-        if theirs.cluster_id != own.cluster_id {
-            return None;
-        }
-        self.cluster_exists |= theirs.has_history();
-        if compare::logs_differ(own, theirs) {
-            if theirs.leads {
-                self.fence(FenceReason::Contradicted, theirs);
-            }
-            return own.leads.then_some(Warning::Contradicts);
-        }
-        self.is_behind |= compare::is_rolled_back(own, theirs);
-        let is_member = theirs.answers.get(&own.id).is_some_and(|one| one.process == own.process);
-        mutate!(CloneRebuilt => let is_member = true);
-        if self.is_behind && is_member {
-            self.fence(FenceReason::RolledBack, theirs);
-        }
-        if own.knows(theirs) && theirs.knows(own) {
-            self.settings.origin_ms = own.origin_ms.min(theirs.origin_ms);
-        }
-        (theirs.is_rolled_back && own.knows(theirs)).then_some(Warning::RolledBack)
-    }
-
-    /// The first verdict stands.
-    fn fence(&mut self, reason: FenceReason, witness: &Report) {
-        let others = witness.addresses.iter().filter(|other| **other != self.settings.address);
-        let fence = Fence { reason, contacts: others.cloned().collect() };
-        self.verdict.get_or_insert(Verdict::Fenced(fence));
-    }
+/// A fence whose witness sent no report.
+fn fence_by(reason: FenceReason, id: NodeId, newer: Newer, log: &LogView) -> Fence {
+    let witness = log.peers.get(&id).map(|address| Witness { id, address: address.clone(), newer });
+    Fence { reason, contacts: Vec::new(), witness }
 }

@@ -1,76 +1,36 @@
-//! Decides when a member exits because peers refuse its connections. This covers peers that answer
-//! no survey, and members that were removed while they were down.
+//! Decides when a member exits because peers of release 0.1.0 refuse its connections. Those answer
+//! no survey.
 //!
 //! A refusal does not say which side is out of date. So a member with data exits only if it cannot
 //! form a quorum without the peers that refuse it. A member without data loses nothing, so one
 //! refusal is enough.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{Configuration, NodeId, is_quorum};
 
-use super::SURVEY_INTERVAL_MS;
-
-/// How long a member with data must be refused before that counts, so that a survey can overrule
-/// the refusal.
-const SURVEY_PRECEDENCE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-
-/// The peers that refuse this member.
-#[derive(Debug, Default)]
-pub(super) struct Rejections {
-    /// The reason and the time span of each peer's refusal.
-    current: BTreeMap<NodeId, (PeerRejection, Range<u64>)>,
-    /// Peers whose history has to yield to this member's.
-    overruled: BTreeSet<NodeId>,
-}
-
-impl Rejections {
-    /// `by` refuses this member, or with `None` accepts it. Returns whether that is a change.
-    pub(super) fn set(&mut self, by: NodeId, why: Option<PeerRejection>, now_ms: u64) -> bool {
-        let known = self.current.remove(&by);
-        let is_change = known.as_ref().map(|(known, _)| *known) != why;
-        let since_ms = known.filter(|_| !is_change).map_or(now_ms, |(_, during)| during.start);
-        if let Some(why) = why {
-            self.current.insert(by, (why, since_ms..now_ms));
-        } else {
-            self.overruled.remove(&by);
-        }
-        is_change
-    }
-
-    /// The refusals of `peer` do not count until it accepts this member.
-    pub(super) fn overrule(&mut self, peer: NodeId) {
-        self.overruled.insert(peer);
-    }
-
-    /// The reason why the member must exit, if any. `is_unused`: it has no data.
-    pub(super) fn reason_to_end(
-        &self,
-        membership: &Configuration,
-        is_unused: bool,
-    ) -> Option<PeerRejection> {
-        let rejection = |id: NodeId| {
-            let (why, during) = self.current.get(&id)?.clone();
-            let is_brief = during.end - during.start < SURVEY_PRECEDENCE_MS;
-            let waits = why == PeerRejection::OtherDirectory && !is_unused && is_brief;
-            (!waits && !self.overruled.contains(&id)).then_some(why)
-        };
-        let has_quorum = is_quorum(membership, |id| rejection(id).is_none());
-        let counts = |why: &PeerRejection| match why {
-            PeerRejection::Removed | PeerRejection::OtherDirectory => is_unused || !has_quorum,
-            // If the member has data, the peer belongs to another cluster.
-            PeerRejection::ClusterHasData => is_unused,
-            // The operator has decided that the cluster ends, and only one member can say so.
-            PeerRejection::ClusterLeft => true,
-        };
-        self.current.keys().copied().filter_map(rejection).filter(counts).min()
-    }
+/// The refusal that ends the member, if any. `is_unused`: it has no data.
+pub(super) fn reason_to_end(
+    rejections: &BTreeMap<NodeId, PeerRejection>,
+    membership: &Configuration,
+    is_unused: bool,
+) -> Option<(PeerRejection, NodeId)> {
+    let has_quorum = is_quorum(membership, |id| !rejections.contains_key(&id));
+    let counts = |(why, _): &(PeerRejection, NodeId)| match why {
+        PeerRejection::Removed | PeerRejection::OtherDirectory => is_unused || !has_quorum,
+        // If the member has data, the peer belongs to another cluster.
+        PeerRejection::ClusterHasData => is_unused,
+        // The operator has decided that the cluster ends, and only one member can say so.
+        PeerRejection::ClusterLeft => true,
+    };
+    rejections.iter().map(|(by, why)| (*why, *by)).filter(counts).min()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::raft::peer_claim::PeerRejection::{
         ClusterHasData, ClusterLeft, OtherDirectory, Removed,
@@ -90,12 +50,8 @@ mod tests {
     ) -> Option<PeerRejection> {
         let (voters, outgoing) = (ids(voters), ids(outgoing));
         let membership = Configuration { voters, outgoing, ..Configuration::default() };
-        let mut rejections = Rejections::default();
-        for by in ids(by) {
-            rejections.set(by, Some(why), 0);
-            rejections.set(by, Some(why), SURVEY_PRECEDENCE_MS);
-        }
-        rejections.reason_to_end(&membership, is_blank)
+        let rejections = ids(by).into_iter().map(|by| (by, why)).collect();
+        reason_to_end(&rejections, &membership, is_blank).map(|(why, _)| why)
     }
 
     #[test]

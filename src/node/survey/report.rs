@@ -10,6 +10,7 @@ pub(crate) const FIRST_INDEX: Index = Index(1);
 
 /// The log and the membership of a replica at one moment.
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct LogView {
     /// The last entry.
     pub last: EntryId,
@@ -21,12 +22,18 @@ pub struct LogView {
     pub is_applied: bool,
     /// Whether the member leads, and has committed an entry of its term.
     pub leads: bool,
-    /// Whether a leader has sent entries that contradict committed ones.
-    pub is_contradicted: bool,
+    /// Whether the member knows a leader.
+    pub has_leader: bool,
+    /// Whether it takes part, and its vote counts.
+    pub is_counted: bool,
+    /// The leader that has sent entries which contradict committed ones.
+    pub contradicted_by: Option<NodeId>,
     /// The configuration in force.
     pub config: Configuration,
     /// The configuration as of `committed`.
     pub committed_config: Configuration,
+    /// The addresses of the other members, without this member's overrides.
+    pub members: BTreeMap<NodeId, String>,
     /// The addresses at which peers are dialled.
     pub peers: BTreeMap<NodeId, String>,
     /// The latest committed entry that each peer acknowledged while this member led.
@@ -62,6 +69,7 @@ pub struct Answers {
 /// The report that processes exchange in a survey. Directory ids are
 /// [digests](DirectoryId::digest).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Report {
     /// The member.
     pub id: NodeId,
@@ -69,11 +77,17 @@ pub struct Report {
     pub address: String,
     /// Its cluster.
     pub cluster_id: u64,
-    /// The id of the cluster that its settings form from empty directories; none if it joined.
-    /// Restored and forced clusters have other ids, and the same family.
+    /// In a request: the members that the sender expects at the address that it calls.
+    pub targets: BTreeSet<NodeId>,
+    /// The id of the cluster that the founders' settings form from empty directories. Restored and
+    /// forced clusters have other ids, and the same family. A member that joins learns it.
     pub family: Option<u64>,
+    /// Whether its settings list it as an initial member.
+    pub is_founder: bool,
     /// The clusters that it has left by forcing a new one.
     pub left: Vec<u64>,
+    /// The first entry of the cluster that it forced.
+    pub forced_at: Option<EntryId>,
     /// Its data directory.
     pub directory: DirectoryId,
     /// The random number of this process.
@@ -88,6 +102,10 @@ pub struct Report {
     pub is_unused: bool,
     /// See [`LogView::leads`].
     pub leads: bool,
+    /// Whether it has a leader and counts for a quorum. Earlier releases do not say.
+    pub has_leader: Option<bool>,
+    /// Whether it has had no leader since its start.
+    pub is_starting: bool,
     /// Its last entry.
     pub last: EntryId,
     /// Its last committed entry.
@@ -96,6 +114,8 @@ pub struct Report {
     pub probe: Option<Probe>,
     /// The addresses that it surveys.
     pub addresses: BTreeSet<String>,
+    /// The members and their addresses, itself included. Earlier releases list none.
+    pub members: BTreeMap<NodeId, String>,
     /// The directory by which it knows each other member, removed ones included.
     pub directories: BTreeMap<NodeId, DirectoryId>,
     /// The members that have published their names, and so have run before.
@@ -117,5 +137,29 @@ impl Report {
     /// Whether the directory that this member has recorded for `other` is its current one.
     pub(super) fn knows(&self, other: &Self) -> bool {
         self.directories.get(&other.id) == Some(&other.directory)
+    }
+
+    pub(super) fn directory_of(&self, id: NodeId) -> Option<DirectoryId> {
+        if id == self.id { Some(self.directory) } else { self.directories.get(&id).copied() }
+    }
+
+    /// Whether both know some member by the same directory, so that their histories have a common
+    /// beginning.
+    pub(super) fn shares_a_directory(&self, other: &Self) -> bool {
+        let ids = self.directories.keys().chain([&self.id]);
+        let mut known = ids.filter_map(|id| Some((*id, self.directory_of(*id)?)));
+        // Every forced cluster names the same vacant directories.
+        let is_real = |id, one: DirectoryId| !one.is_vacant() || id == self.id || id == other.id;
+        known.any(|(id, one)| other.directory_of(id) == Some(one) && is_real(id, one))
+    }
+
+    /// Whether this member forced its cluster from that of `other`.
+    pub(super) fn has_left(&self, other: &Self) -> bool {
+        self.left.contains(&other.cluster_id)
+    }
+
+    /// False if `id` is certainly not in its configuration.
+    pub(super) fn may_list(&self, id: NodeId) -> bool {
+        self.members.is_empty() || self.members.contains_key(&id)
     }
 }

@@ -1,8 +1,8 @@
 //! Rules that need other clusters or exact reports. `tests/sim/starts` has whole members.
 
-use crate::raft::{Configuration, EntryId, Index, Term};
+use crate::raft::{Configuration, DirectoryId, EntryId, Index, Term};
 
-use super::compare::{Relation, relation};
+use super::compare::reason_to_stop;
 use super::*;
 
 fn id(raw: u64) -> NodeId {
@@ -18,27 +18,31 @@ fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
         known.map(|(at, directory)| (id(at), DirectoryId(directory))).collect();
     let config = Configuration::of_voters([1, 2, 3].map(id));
     let last = EntryId { term: Term(1), index: Index(9) };
-    let log = LogView { last, committed_config: config, ..LogView::default() };
+    let members = (1..=3).map(|at| (id(at), address(at))).collect();
+    let log = LogView { last, members, committed_config: config, ..LogView::default() };
     let settings = Settings {
         id: id(member),
         address: address(member),
         cluster_id: 7,
-        family: Some(7),
-        left: Vec::new(),
+        is_founder: true,
+        forced: None,
         directory: met[&id(member)],
         process: member,
-        origin_ms,
+        lineage: Lineage { origin_ms, family: Some(7) },
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
         forms_at_once: false,
     };
-    Survey::new(settings, &log).report(&Local { log, met, is_store_unused: false })
+    Survey::new(settings, &log).report(&Local { now_ms: 0, log, met, is_store_unused: false })
 }
 
-fn yields(own: &Report, theirs: &Report) -> bool {
-    matches!(relation(own, theirs), Relation::Yield { .. })
+/// The reasons of both to stop.
+fn stops(one: &Report, other: &Report) -> [Option<FenceReason>; 2] {
+    [reason_to_stop(one, other), reason_to_stop(other, one)]
 }
+
+const FIRST_YIELDS: [Option<FenceReason>; 2] = [Some(FenceReason::Superseded), None];
 
 #[test]
 fn exactly_one_of_two_histories_yields() {
@@ -47,13 +51,11 @@ fn exactly_one_of_two_histories_yields() {
         (report(1, 200, [21, 22, 0]), "it has not met the old member"),
         (report(1, 50, [21, 22, 0]), "its clock is behind"),
         (report(1, 200, [21, 22, 23]), "each knows the other by another directory"),
-        (Report { cluster_id: 8, ..report(1, 200, [21, 22, 0]) }, "it was restored"),
     ] {
-        assert!(yields(&new, &old), "{case}");
-        assert_eq!(relation(&old, &new), Relation::TheyYield, "{case}");
+        assert_eq!(stops(&new, &old), FIRST_YIELDS, "{case}");
     }
     let (joined, unmet) = (report(2, 200, [21, 22, 0]), report(3, 100, [11, 0, 13]));
-    assert!(yields(&joined, &unmet) && !yields(&unmet, &joined), "they differ on member 1");
+    assert_eq!(stops(&joined, &unmet), FIRST_YIELDS, "they differ on member 1");
 }
 
 #[test]
@@ -62,17 +64,38 @@ fn rebuilt_member_and_stale_record_are_not_a_split() {
     let rebuilt = report(1, 200, [DirectoryId::new(1, 21).0, 12, 0]);
     let met_another = report(2, 150, [21, 12, 13]);
     for other in [rebuilt, met_another] {
-        assert_eq!([relation(&away, &other), relation(&other, &away)], [Relation::Same; 2]);
+        assert_eq!(stops(&away, &other), [None; 2]);
     }
 }
 
 #[test]
-fn other_token_or_inherited_address_does_not_fence() {
+fn restored_cluster_replaces_its_family_once_it_has_a_quorum() {
+    let old = report(3, 100, [11, 12, 13]);
+    let restored = Report { cluster_id: 8, ..report(1, 200, [21, 22, 0]) };
+    assert_eq!(stops(&old, &restored), [None; 2]);
+    let restored = Report { has_leader: Some(true), ..restored };
+    assert_eq!(stops(&old, &restored), [Some(FenceReason::Replaced), None]);
+    assert_eq!(stops(&old, &Report { family: Some(9), ..restored }), [None; 2], "another token");
+}
+
+#[test]
+fn members_are_compared_only_at_their_listed_address() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
-    let with_token = Report { cluster_id: 8, family: Some(8), ..new.clone() };
-    let address = "elsewhere:5001".to_owned();
-    let elsewhere = Report { addresses: [address.clone()].into(), address, ..new };
-    for other in [with_token, elsewhere] {
-        assert_eq!([relation(&old, &other), relation(&other, &old)], [Relation::Unrelated; 2]);
+    let calls = |target| Report { targets: [id(target)].into(), ..old.clone() };
+    assert!(witness::are_compared(&calls(1), &new));
+    assert!(!witness::are_compared(&calls(2), &new), "another member is expected there");
+    assert!(!witness::are_compared(&calls(1), &Report { is_founder: false, ..new.clone() }));
+    let mut elsewhere = new;
+    elsewhere.members.insert(id(2), "elsewhere:5001".to_owned());
+    assert!(!witness::are_compared(&calls(1), &elsewhere), "each has a member 2 of its own");
+}
+
+#[test]
+fn left_member_knows_whether_it_has_entries_beyond_the_fork() {
+    let left = report(3, 100, [11, 12, 13]);
+    for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {
+        let forced_at = Some(EntryId { term: Term(2), index: Index(index) });
+        let forced = Report { forced_at, ..report(1, 100, [11, 0, 0]) };
+        assert_eq!(compare::newer(FenceReason::ClusterLeft, &left, &forced), newer);
     }
 }

@@ -4,12 +4,15 @@
 
 use std::fmt::Write;
 
+use crate::raft::types::NodeId;
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
 
 use super::small_file;
 
 pub(crate) const FILE: &str = "fence";
+/// A file of its own, so that earlier releases still understand the fence.
+pub(crate) const WITNESS_FILE: &str = "witness";
 /// Enough for the addresses of the largest cluster.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
@@ -28,18 +31,21 @@ pub enum FenceReason {
     Cloned,
     /// A member of its cluster has forced a new cluster.
     ClusterLeft,
+    /// Its cluster was replaced by one that began with a backup.
+    Replaced,
     /// The file cannot be understood.
     Unknown,
 }
 
 impl FenceReason {
-    const NAMES: [(Self, &str); 7] = [
+    const NAMES: [(Self, &str); 8] = [
         (Self::Emptied, "emptied"),
         (Self::RolledBack, "rolled-back"),
         (Self::Superseded, "superseded"),
         (Self::Contradicted, "contradicted"),
         (Self::Cloned, "cloned"),
         (Self::ClusterLeft, "cluster-left"),
+        (Self::Replaced, "replaced"),
         (Self::Unknown, "unknown"),
     ];
 
@@ -54,6 +60,51 @@ impl FenceReason {
     }
 }
 
+/// The side that has the newer data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Newer {
+    /// The fenced directory.
+    Here,
+    /// The other side.
+    There,
+    /// The witness is of a release that does not say.
+    Unknown,
+}
+
+impl Newer {
+    const NAMES: [(Self, &str); 3] =
+        [(Self::Here, "here"), (Self::There, "there"), (Self::Unknown, "unknown")];
+}
+
+/// The member whose report caused a fence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Witness {
+    /// Its id.
+    pub id: NodeId,
+    /// Its peer address.
+    pub address: String,
+    /// Which side has the newer data.
+    pub newer: Newer,
+}
+
+impl Witness {
+    /// A missing or damaged file names no witness.
+    fn read<D: Disk>(disk: &D) -> Option<Self> {
+        let bytes = small_file::read(disk, WITNESS_FILE, FILE_BYTES_MAX).ok()??;
+        let text = String::from_utf8_lossy(&bytes);
+        let words: Vec<_> = text.lines().next()?.split(' ').collect();
+        let [id, address, newer] = words.try_into().ok()?;
+        let (newer, _) = Newer::NAMES.into_iter().find(|(_, name)| *name == newer)?;
+        let found = Self { id: NodeId::new(id.parse().ok()?)?, address: address.to_owned(), newer };
+        (text == found.render()).then_some(found)
+    }
+
+    fn render(&self) -> String {
+        let (_, newer) = Newer::NAMES.iter().find(|(one, _)| *one == self.newer).expect("named");
+        small_file::with_checksum(&format!("{} {} {newer}\n", self.id, self.address))
+    }
+}
+
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
@@ -62,6 +113,8 @@ pub struct Fence {
     /// Peer addresses of the cluster that revealed the fault. The configuration may name none of
     /// them.
     pub contacts: Vec<String>,
+    /// Unknown in the fences of earlier releases.
+    pub witness: Option<Witness>,
 }
 
 impl Fence {
@@ -73,12 +126,15 @@ impl Fence {
         let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
         let text = String::from_utf8_lossy(&bytes);
         let found = Self::parse(&text).filter(|found| text == found.render());
-        Ok(Some(found.unwrap_or(Self { reason: FenceReason::Unknown, contacts: Vec::new() })))
+        let unknown = Self { reason: FenceReason::Unknown, contacts: Vec::new(), witness: None };
+        Ok(Some(found.map_or(unknown, |found| Self { witness: Witness::read(disk), ..found })))
     }
 
     /// Fences a directory, durably.
     pub fn write<D: Disk>(&self, disk: &D) -> Result<(), Error> {
         crate::storage::data_dir::with_reserve(disk, || {
+            let witness = self.witness.as_ref().map(Witness::render).unwrap_or_default();
+            small_file::replace(disk, WITNESS_FILE, &witness)?;
             small_file::replace(disk, FILE, &self.render())
         })
     }
@@ -96,7 +152,7 @@ impl Fence {
         let word = lines.next()?;
         let (reason, _) = FenceReason::NAMES.into_iter().find(|(_, name)| *name == word)?;
         let contacts = lines.filter_map(|line| line.strip_prefix("contact ")).map(str::to_owned);
-        Some(Self { reason, contacts: contacts.collect() })
+        Some(Self { reason, contacts: contacts.collect(), witness: None })
     }
 }
 
@@ -105,12 +161,31 @@ mod tests {
     use super::*;
     use crate::storage::testing::SimDisk;
 
+    fn witness() -> Option<Witness> {
+        let address = "node3:5001".to_owned();
+        Some(Witness { id: NodeId::new(3)?, address, newer: Newer::Here })
+    }
+
+    #[test]
+    fn fence_holds_without_its_witness() {
+        let disk = SimDisk::new(1);
+        let reason = FenceReason::Superseded;
+        let fence = Fence { reason, contacts: Vec::new(), witness: witness() };
+        fence.write(&disk).expect("writes");
+        disk.flip_bit(WITNESS_FILE, 20);
+        let bare = Some(Fence { witness: None, ..fence });
+        assert_eq!(Fence::read(&disk).expect("reads"), bare);
+        disk.remove(WITNESS_FILE).expect("removes");
+        assert_eq!(Fence::read(&disk).expect("reads"), bare);
+    }
+
     #[test]
     fn fence_round_trips_and_holds_when_damaged() {
         let disk = SimDisk::new(1);
         assert_eq!(Fence::read(&disk).expect("reads"), None);
         for (reason, _) in FenceReason::NAMES {
-            let fence = Fence { reason, contacts: vec!["node2:5001".to_owned()] };
+            let fence =
+                Fence { reason, contacts: vec!["node2:5001".to_owned()], witness: witness() };
             fence.write(&disk).expect("writes");
             assert_eq!(Fence::read(&disk).expect("reads"), Some(fence));
             disk.flip_bit(FILE, 100);

@@ -19,6 +19,9 @@ pub struct NumberFile {
 /// recorded time.
 pub const ORIGIN: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
+/// The id that the cluster would have if it had begun empty. Zero is unknown.
+pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
+
 /// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 

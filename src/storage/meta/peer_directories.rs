@@ -161,6 +161,12 @@ impl<D: Disk> PeerDirectories<D> {
         Ok(ClaimCheck::Current)
     }
 
+    /// Deletes the record of `peer`'s first directory, so that its next one is accepted. Only a
+    /// member without a history may do that: it has counted on no vote or entry of that directory.
+    pub fn forget(&mut self, peer: NodeId) -> Result<(), Error> {
+        self.content.recorded.remove(&peer).map_or(Ok(()), |_| self.write())
+    }
+
     /// Remembers a directory that was not known.
     fn record(&mut self, id: NodeId, directory: DirectoryId, is_member: bool) -> Result<(), Error> {
         if self.content.recorded.contains_key(&id) {

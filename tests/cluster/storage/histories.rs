@@ -14,7 +14,7 @@ use crate::watches::{everything, open};
 const DISK: i32 = 74;
 
 /// Copies the files of a directory.
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("create a directory");
     for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("an entry");
@@ -23,8 +23,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// A snapshot of the volume of a running member.
-fn snapshot(cluster: &mut Cluster, id: u64) -> PathBuf {
-    let to = cluster.root().join("volume");
+pub fn snapshot(cluster: &mut Cluster, id: u64) -> PathBuf {
+    let to = cluster.root().join(format!("volume {id}"));
     let member = cluster.member(id);
     member.freeze();
     copy(&member.data_dir, &to);
@@ -32,23 +32,40 @@ fn snapshot(cluster: &mut Cluster, id: u64) -> PathBuf {
     to
 }
 
-fn empty(cluster: &mut Cluster, id: u64) {
+pub fn empty(cluster: &mut Cluster, id: u64) {
     fs::remove_dir_all(&cluster.member(id).data_dir).expect("remove the data");
 }
 
-fn roll_back(cluster: &mut Cluster, id: u64, volume: &Path) {
+pub fn move_away(cluster: &mut Cluster, id: u64) {
+    let kept = cluster.root().join(format!("kept {id}"));
+    fs::rename(&cluster.member(id).data_dir, kept).expect("move the data");
+}
+
+/// Saves a backup of member 1, and returns its path.
+pub async fn backup(cluster: &Cluster) -> String {
+    let (file, mut bytes) = (cluster.root().join("backup.db"), Vec::new());
+    let saved = cluster.client(1).maintenance().snapshot(pb::SnapshotRequest {}).await;
+    let mut saved = saved.expect("a backup").into_inner();
+    while let Some(part) = saved.message().await.expect("a part") {
+        bytes.extend_from_slice(&part.blob);
+    }
+    fs::write(&file, bytes).expect("write the backup");
+    file.display().to_string()
+}
+
+pub fn roll_back(cluster: &mut Cluster, id: u64, volume: &Path) {
     empty(cluster, id);
     copy(volume, &cluster.member(id).data_dir);
 }
 
-async fn write(cluster: &Cluster, id: u64, prefix: &str) {
+pub async fn write(cluster: &Cluster, id: u64, prefix: &str) {
     for count in 0..20 {
         cluster.client(id).surely_put(&format!("{prefix} {count}"), "v").await;
     }
 }
 
 /// Waits until the member has exited because it is fenced, and logged `why`.
-async fn assert_fenced(member: &mut Member, why: &str) {
+pub async fn assert_fenced(member: &mut Member, why: &str) {
     let (code, log) = (member.exit(PATIENCE).await.code(), member.log());
     assert!(code == Some(DISK) && log.contains(why), "{code:?}: {log}");
     assert!(member.data_dir.join("wal-0000000001").exists(), "nothing is deleted");
@@ -114,7 +131,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     for id in [1, 2] {
         cluster.member(id).clear_log();
         cluster.restart(id);
-        assert_fenced(cluster.member(id), "there are two histories").await;
+        assert_fenced(cluster.member(id), "This side has the newer data").await;
     }
     let inspected = cluster.member(1).command().arg("inspect").output().expect("run inspect");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("fenced         superseded"));
@@ -152,17 +169,10 @@ async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restart
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_majority_stops_when_the_member_with_later_data_returns() {
+async fn restore_setting_left_from_the_beginning_yields_to_later_data() {
     let source = Cluster::start(Options::single()).await;
     source.client(1).surely_put("base", "v").await;
-    let (file, mut bytes) = (source.root().join("backup.db"), Vec::new());
-    let saved = source.client(1).maintenance().snapshot(pb::SnapshotRequest {}).await;
-    let mut saved = saved.expect("a backup").into_inner();
-    while let Some(part) = saved.message().await.expect("a part") {
-        bytes.extend_from_slice(&part.blob);
-    }
-    fs::write(&file, bytes).expect("write the backup");
-    let options = Options::default().env("RAFT_RESTORE", file.display().to_string());
+    let options = Options::default().env("RAFT_RESTORE", backup(&source).await);
     let mut cluster = emptied_without_the_third(options).await;
     cluster.settled_among(&[1, 2]).await;
     cluster.client(1).surely_put("new", "data").await;
@@ -252,6 +262,9 @@ async fn member_with_contradicted_commits_keeps_its_data() {
         assert_fenced(cluster.member(1), "may be the only copy").await;
     }
     cluster.settled_among(&[2, 3]).await;
+    move_away(&mut cluster, 1);
+    cluster.restart(1);
+    cluster.settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -101,8 +101,7 @@ async fn joined_member_rejoins_despite_restart_during_rejoin() {
 
 /// The cluster has accepted it again, and it was killed before it had any data. Its environment
 /// still names the first members, which were replaced.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readmitted_empty_member_finds_current_members() {
+async fn readmitted_without_data() -> Cluster {
     let mut cluster = two_replaced().await;
     cluster.client(4).surely_put("k", "v").await;
     cluster.kill(1);
@@ -121,6 +120,20 @@ async fn readmitted_empty_member_finds_current_members() {
     let rejoined = Rejoined { cluster_id: reply.cluster, term: Term(reply.term) };
     storage::begin_again(&disk, DirectoryId(reply.directory_id), rejoined).expect("room");
     drop(disk);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readmitted_empty_member_is_found_by_current_members() {
+    let mut cluster = readmitted_without_data().await;
+    cluster.restart(1);
+    cluster.settled().await;
+    assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readmitted_empty_member_finds_current_members() {
+    let mut cluster = readmitted_without_data().await;
     let present = [4, 5].map(|id| cluster.member(id).peer_addr.clone()).join(",");
     cluster.member(1).set("RAFT_JOIN", &present);
     cluster.restart(1);

@@ -13,7 +13,7 @@ const DISK: i32 = 74;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The confirmation value that makes the member continue alone, as the member prints it.
-async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
+pub async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
     let member = cluster.member(id);
     member.clear_log();
     member.set(VARIABLE, "true");
@@ -78,7 +78,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
         let log = cluster.member(id).log();
         assert_eq!(status.code(), Some(DISK), "{log}");
         assert!(log.contains("continues alone as a new cluster"), "it says why: {log}");
-        assert!(log.contains("Then empty the directory"), "it says what to do: {log}");
+        assert!(log.contains("To join it, move"), "it says what to do: {log}");
     }
     cluster.settled_among(&[1, 4, 5]).await;
 

@@ -7,6 +7,7 @@ mod histories;
 pub mod inspections;
 pub mod lost_disks;
 mod lost_majority;
-pub mod snapshots;
+pub mod outsiders;
+mod snapshots;
 mod upgrades;
 pub mod versions;

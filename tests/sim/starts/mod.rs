@@ -4,13 +4,16 @@
 //! of them arise. This smaller one runs the production replica, log, directory ids and start-up
 //! decision, lets histories split, and checks what remains when they meet. It has no snapshots.
 //!
-//! [`world`] is the simulation, [`scenarios`] has one story for each rule, and [`random`] combines
-//! the faults.
+//! [`world`] is the simulation. [`scenarios`] and [`outsiders`] have one story for each rule.
+//! [`random`] combines the faults of one cluster, and [`neighbours`] those of two.
 
+mod neighbours;
 mod network;
+pub mod outsiders;
 mod process;
 mod random;
 pub mod scenarios;
+mod start;
 mod world;
 
 use libtest_mimic::{Failed, Trial};
@@ -39,6 +42,23 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         scenarios::a_clone_that_reaches_only_a_peer_stops,
         scenarios::an_outdated_clone_does_not_replace_the_original,
         scenarios::slow_disks_elect_a_stable_leader,
+        outsiders::joiner_at_a_freed_address_stops_nobody,
+        outsiders::new_cluster_forms_at_a_freed_address,
+        outsiders::joiner_at_a_dead_members_address_stops_nobody,
+        outsiders::mistyped_member_addresses_stop_nobody,
+        outsiders::restored_quorum_outlives_an_old_machine,
+        outsiders::old_machine_serves_nothing_beside_another_cluster,
+        outsiders::restored_minority_stops_nobody,
+        outsiders::emptied_founder_of_a_restored_cluster_yields,
+        outsiders::forced_copy_stops_itself,
+        outsiders::forced_member_stops_those_it_left,
+        outsiders::two_rolled_back_followers_are_rebuilt_in_turn,
+        outsiders::rolled_back_member_elects_no_older_log,
+        outsiders::newest_volume_snapshot_is_elected,
+        outsiders::recreated_empty_member_does_not_block_the_formation,
+        outsiders::interrupted_rebuild_resumes_with_unknown_peers,
+        outsiders::moved_member_is_no_stranger,
+        neighbours::neighbouring_clusters_neither_split_nor_stop,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
     ];

@@ -1,7 +1,7 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::survey::{Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
+use raft_node::node::survey::{Finding, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Message, NodeId};
 
@@ -11,8 +11,9 @@ use super::world::World;
 impl World {
     /// The running host at `address`, if `from` reaches it.
     pub(super) fn reach(&self, from: usize, address: &str) -> Option<usize> {
-        let to = self.hosts.iter().position(|host| host.listens == address)?;
-        (self.hosts[to].process.is_some() && !self.is_cut(from, to)).then_some(to)
+        let to =
+            self.hosts.iter().position(|host| host.listens == address && host.process.is_some())?;
+        (!self.is_cut(from, to)).then_some(to)
     }
 
     /// Dials the peers to which `at` has no connection of its own, as the transport does.
@@ -23,28 +24,47 @@ impl World {
             if self.connections.contains(&(at, to)) {
                 continue;
             }
+            let (cluster_id, listens) =
+                (self.process(at).settings.cluster_id, self.hosts[at].listens.clone());
+            let target = &self.process(to).settings;
+            if target.cluster_id != cluster_id {
+                let has_left =
+                    target.forced.as_ref().is_some_and(|new| new.left.contains(&cluster_id));
+                let why = has_left.then_some(PeerRejection::ClusterLeft);
+                let is_plain = self.hosts[to].env.family() == Some(cluster_id);
+                if let Some(why) = why.or(is_plain.then_some(PeerRejection::ClusterHasData)) {
+                    self.process_mut(at).survey.on_rejection(peer, Some(why));
+                }
+                continue;
+            }
+            if target.id != peer {
+                continue;
+            }
             let target = self.process_mut(to);
+            // A member proves its id by the token that arrives at its address.
+            let is_proven = target.table.peers.get(&own) == Some(&listens);
             let (is_member, theirs) =
                 (target.table.peers.contains_key(&own), target.directories.own());
-            let claim =
-                Claim { id: own, directory: Some(directory), is_member, is_proven: is_member };
+            let claim = Claim { id: own, directory: Some(directory), is_member, is_proven };
             let check = target.directories.verify(&claim).expect("a sound disk");
             let why = match check {
                 _ if target.table.removed.contains(&own) => Some(PeerRejection::Removed),
                 ClaimCheck::Other => Some(PeerRejection::OtherDirectory),
                 _ => None,
             };
-            let now = self.now;
             let caller = self.process_mut(at);
             if why.is_some() {
-                caller.survey.on_rejection(peer, why, caller.age_ms(now));
+                caller.survey.on_rejection(peer, why);
+                continue;
+            }
+            if check == ClaimCheck::Unproven {
                 continue;
             }
             let known = caller.directories.known(peer);
             let directory = (check.may_learn_ours() || known == Some(theirs)).then_some(theirs);
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
-                caller.survey.on_rejection(peer, None, caller.age_ms(now));
+                caller.survey.on_rejection(peer, None);
                 caller.replica.handle(Event::PeerReached { peer, address });
                 self.connections.push((at, to));
             }
@@ -87,13 +107,16 @@ impl World {
             if due > now && !is_farewell {
                 continue;
             }
-            let own = self.process(at).survey.report(&self.process(at).local(probe));
-            let to = self.reach(at, &address).filter(|_| self.answers_surveys);
-            if let Some(to) = to {
-                let theirs = self.receive(to, Source::Called, &own);
-                self.receive(at, Source::Asked(&address), &theirs);
-            } else {
-                self.process_mut(at).survey.on_silence(&address);
+            let own =
+                self.process(at).survey.request(&self.process(at).local(probe, now), &address);
+            let to = self.reach(at, &address);
+            match to {
+                Some(to) if self.answers_surveys => {
+                    let theirs = self.receive(to, Source::Called, &own);
+                    self.receive(at, Source::Asked(&address), &theirs);
+                }
+                Some(_) => self.process_mut(at).survey.on_unsupported(&address),
+                None => self.process_mut(at).survey.on_silence(&address),
             }
             let pause_ms = if to.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
             let next = (now + pause_ms / TICK_MS, log.committed.index);
@@ -105,11 +128,14 @@ impl World {
     fn receive(&mut self, at: usize, from: Source, theirs: &Report) -> Report {
         let now = self.now;
         let process = self.process_mut(at);
-        let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index));
-        let warning = process.survey.on_report(&local, from, theirs);
+        let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index), now);
+        let finding = process.survey.on_report(&local, from, theirs);
+        if finding == Some(Finding::Recreated) {
+            process.directories.forget(theirs.id).expect("a sound disk");
+        }
         process.follow(now);
         let own = process.survey.report(&local);
-        self.warnings.extend(warning);
+        self.findings.extend(finding.map(|finding| (at, finding)));
         own
     }
 }

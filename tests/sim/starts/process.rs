@@ -1,6 +1,6 @@
 //! One running member: the production parts, with a disk whose syncs take a fixed time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use raft_node::node::replay::{self, Replayed};
@@ -36,7 +36,11 @@ pub struct Process {
     pub table: PeerTable,
     /// The applied entries, from the first on, with their commands.
     pub history: Vec<(EntryId, Option<Bytes>)>,
+    pub commands: BTreeSet<Bytes>,
     pub began: u64,
+    /// Its cluster began with the data of a backup.
+    pub has_backup: bool,
+    pub settings: Settings,
     /// When each address is surveyed next, and the entry to compare then.
     pub surveys: BTreeMap<String, (u64, Index)>,
     wal: Wal<SimDisk>,
@@ -73,15 +77,19 @@ impl Process {
         now: u64,
     ) -> Self {
         let Replayed { restored, wal, applied, .. } = replayed;
-        let history = restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
+        let history: Vec<_> =
+            restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
         let replica = Replica::new(config, restored, Index(0), 0).waiting();
         Self {
-            survey: Survey::new(settings, &replica.view(LATEST)),
+            survey: Survey::new(settings.clone(), &replica.view(LATEST)),
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),
             syncs: VecDeque::new(),
+            commands: history.iter().filter_map(|(_, command)| command.clone()).collect(),
             began: now,
+            has_backup: false,
+            settings,
             replica,
             directories,
             history,
@@ -89,16 +97,13 @@ impl Process {
         }
     }
 
-    pub fn local(&self, probe: Index) -> Local {
+    pub fn local(&self, probe: Index, now: u64) -> Local {
         Local {
+            now_ms: (now - self.began) * TICK_MS,
             log: self.replica.view(probe),
             met: self.directories.met().clone(),
-            is_store_unused: self.history.iter().all(|(_, command)| command.is_none()),
+            is_store_unused: !self.has_backup && self.commands.is_empty(),
         }
-    }
-
-    pub fn age_ms(&self, now: u64) -> u64 {
-        (now - self.began) * TICK_MS
     }
 
     /// Whether the readiness probe would pass.
@@ -111,15 +116,16 @@ impl Process {
     }
 
     pub fn has(&self, command: &Bytes) -> bool {
-        self.history.iter().any(|(_, applied)| applied.as_ref() == Some(command))
+        self.commands.contains(command)
     }
 
     /// Passes on to the replica what has been decided so far.
     pub fn follow(&mut self, now: u64) {
-        let (local, age_ms) = (self.local(LATEST), self.age_ms(now));
+        let local = self.local(LATEST, now);
         self.survey.check(&local);
-        self.participation = self.survey.participation(&local.log, age_ms);
-        self.replica.handle(Event::Participate(self.participation));
+        self.participation = self.survey.participation(&local);
+        let floor = self.survey.floor(&local);
+        self.replica.handle(Event::Participate { extent: self.participation, floor });
     }
 
     /// A tick, and everything that follows from it and from the events before it.
@@ -159,6 +165,7 @@ impl Process {
                 for (entry, reply) in entries {
                     let (id, command) = summary(&entry);
                     out.acknowledged.extend(reply.and(command.clone()));
+                    self.commands.extend(command.clone());
                     self.history.push((id, command));
                 }
                 let index = Index(self.history.len() as u64);

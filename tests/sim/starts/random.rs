@@ -4,10 +4,10 @@
 use libtest_mimic::Failed;
 
 use super::process::LATEST;
-use super::world::World;
+use super::world::{Color, World};
 
 /// Seeds of each test. `START_SEEDS` sets another number.
-fn seeds() -> u64 {
+pub(super) fn seeds() -> u64 {
     std::env::var("START_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number of seeds"))
 }
 
@@ -40,7 +40,7 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     let all: Vec<String> = world.hosts.iter().map(|host| host.listens.clone()).collect();
     for (at, host) in world.hosts.iter_mut().enumerate() {
         if knows_all || at >= initial {
-            host.join.clone_from(&all);
+            host.env.join.clone_from(&all);
         }
     }
     Ok((world, members))
@@ -48,8 +48,8 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
 
 /// Every member that is ready has the first `count` acknowledged writes.
 pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Failed> {
-    for at in world.ready() {
-        let lost = world.acknowledged[..count].iter().filter(|one| !world.process(at).has(one));
+    for at in world.ready().into_iter().filter(|at| world.hosts[*at].color == Color::Blue) {
+        let lost = world.writes(0)[..count].iter().filter(|one| !world.process(at).has(one));
         if let lost @ 1.. = lost.count() {
             return Err(format!("host {at} is ready without {lost} acknowledged writes").into());
         }
@@ -63,7 +63,9 @@ pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
         let process = world.process(at);
         let addresses = process.survey.addresses(&process.replica.view(LATEST));
         let others = addresses.iter().filter_map(|address| world.reach(at, address));
-        for other in others.filter(|other| world.is_ready(*other)) {
+        for other in others.filter(|other| {
+            world.is_ready(*other) && world.hosts[*other].color == world.hosts[at].color
+        }) {
             if process.history.iter().zip(&world.process(other).history).any(|(a, b)| a != b) {
                 return Err(format!("hosts {at} and {other} are ready with two histories").into());
             }
@@ -77,7 +79,7 @@ pub(super) fn assert_recovers(world: &mut World, members: &[usize]) -> Result<()
     world.settle(members)?;
     world.run_ms(3000);
     world.settle(members)?;
-    let count = world.acknowledged.len();
+    let count = world.writes(0).len();
     world.run_ms(500);
     assert_nothing_lost(world, count)?;
     assert_one_history(world)
@@ -121,7 +123,7 @@ pub fn diverged_histories_never_both_serve_after_contact() -> Result<(), Failed>
         }
         world.run_ms(1000);
         let only_empties = world.rng.one_in(2);
-        let (before, survivor) = (world.acknowledged.len(), world.rng.pick(&members));
+        let (before, survivor) = (world.writes(0).len(), world.rng.pick(&members));
         let (mut bad, mut good) = (Vec::new(), Vec::new());
         for (at, copy) in copies {
             match world.rng.below(if only_empties { 2 } else { 4 }) {

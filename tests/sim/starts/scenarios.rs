@@ -1,25 +1,29 @@
 //! One story for each rule of the start. Host `n` is member `n + 1`.
 
 use libtest_mimic::Failed;
-use raft_node::node::survey::{Formation, Warning};
+use raft_node::node::survey::{Finding, Formation};
 use raft_node::storage::FenceReason;
 
 use super::random::{assert_nothing_lost, assert_one_history, assert_recovers, with_seeds};
 use super::world::World;
 
-const SEEDS: u64 = 4;
+pub(super) const SEEDS: u64 = 4;
 
-fn ensure(holds: bool, what: &str) -> Result<(), Failed> {
+pub(super) fn ensure(holds: bool, what: &str) -> Result<(), Failed> {
     if holds { Ok(()) } else { Err(what.into()) }
 }
 
-fn assert_fenced(world: &World, hosts: &[usize], reason: FenceReason) -> Result<(), Failed> {
+pub(super) fn assert_fenced(
+    world: &World,
+    hosts: &[usize],
+    reason: FenceReason,
+) -> Result<(), Failed> {
     let found: Vec<_> = hosts.iter().map(|at| world.fence(*at)).collect();
     ensure(found.iter().all(|found| *found == Some(reason)), &format!("not {reason:?}: {found:?}"))
 }
 
 /// A cluster of one that has grown to three.
-fn grown(seed: u64) -> Result<(World, Vec<usize>), Failed> {
+pub(super) fn grown(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     let (mut world, mut members) = (World::formed(seed, 1)?, vec![0]);
     world.grow(&mut members)?;
     world.grow(&mut members)?;
@@ -27,7 +31,7 @@ fn grown(seed: u64) -> Result<(World, Vec<usize>), Failed> {
 }
 
 /// The leader of three, and its followers.
-fn roles(world: &World) -> Result<[usize; 3], Failed> {
+pub(super) fn roles(world: &World) -> Result<[usize; 3], Failed> {
     let leader = world.leader().ok_or("nobody leads")?;
     Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
 }
@@ -36,7 +40,7 @@ fn roles(world: &World) -> Result<[usize; 3], Failed> {
 pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
-        let first = world.acknowledged[0].clone();
+        let first = world.writes(0)[0].clone();
         world.wipe(0);
         for _ in 0..300 {
             world.run_ms(10);
@@ -53,7 +57,7 @@ pub fn a_removed_founder_forms_no_second_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = grown(seed)?;
         world.shrink(&mut members, 0)?;
-        world.hosts[0].join = vec![world.hosts[1].listens.clone()];
+        world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
         world.wipe(0);
         world.run_ms(3000);
         ensure(world.ready() == members, "it serves")
@@ -150,7 +154,7 @@ pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
 pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, _) = grown(seed)?;
-        let (before, mut newer) = (world.acknowledged.len(), vec![0]);
+        let (before, mut newer) = (world.writes(0).len(), vec![0]);
         world.cut(&[0], &[1, 2]);
         world.wipe(0);
         world.grow(&mut newer)?;
@@ -166,13 +170,13 @@ pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
 pub fn a_rolled_back_follower_is_reported_and_rebuilt() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
-        let [_, follower, _] = roles(&world)?;
+        let [leader, follower, _] = roles(&world)?;
         let copy = world.copy(follower);
         world.run_ms(1000);
         world.first_survey_ticks = 20;
         world.put_back(follower, copy);
         assert_recovers(&mut world, &[0, 1, 2])?;
-        ensure(world.warnings.contains(&Warning::RolledBack), "the leader says nothing")?;
+        ensure(world.has_found(leader, Finding::RolledBack), "the leader says nothing")?;
         ensure(world.rebuilds(follower) == 1, "it votes with what it has forgotten")
     })
 }
@@ -224,7 +228,7 @@ pub fn a_clone_that_reaches_the_original_stops() -> Result<(), Failed> {
         let mut world = World::formed(seed, 1)?;
         let clone = world.clone_host(0);
         assert_recovers(&mut world, &[0])?;
-        ensure(world.warnings.contains(&Warning::Clone), "the original says nothing")?;
+        ensure(world.has_found(0, Finding::Clone), "the original says nothing")?;
         assert_fenced(&world, &[clone], FenceReason::Cloned)
     })
 }
@@ -264,10 +268,10 @@ fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
     (world.hosts[a].sync_ticks, world.hosts[b].sync_ticks) = (one, other);
     world.kill(leader);
     world.run_ms(100);
-    let written = world.acknowledged.len();
-    world.until("a write", |world| world.acknowledged.len() > written)?;
+    let written = world.writes(0).len();
+    world.until("a write", |world| world.writes(0).len() > written)?;
     world.run_ms(30_000);
-    ensure(world.acknowledged.len() > written + 20, "the writes do not go on")?;
+    ensure(world.writes(0).len() > written + 20, "the writes do not go on")?;
     Ok(term(&world) - before)
 }
 

@@ -7,27 +7,34 @@ use bytes::Bytes;
 use libtest_mimic::Failed;
 use raft_node::kv::{Command, Envelope, Origin, PutRequest};
 use raft_node::node::Event;
-use raft_node::node::survey::{Directory, Formation, Route, Settings, Verdict, Warning, route};
-use raft_node::raft::{
-    Attributes, Change, Configuration, DirectoryId, Message, NodeId, Role, TargetRole,
-};
+use raft_node::node::survey::{Finding, Formation, Verdict};
+use raft_node::raft::{Attributes, Change, DirectoryId, Message, NodeId, Role};
 use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, Fence, FenceReason, Identity, PeerDirectories, Rejoined};
+use raft_node::storage::{self, Fence, FenceReason};
 
 use crate::hosts;
 use crate::member::process::CallId;
 use crate::plan::Plan;
 use crate::rng::Rng;
-use crate::simulator::{CLUSTER, Simulator};
+use crate::simulator::Simulator;
 
-use super::process::{self, LATEST, Process, TICK_MS};
+use super::process::{LATEST, Process, TICK_MS};
+use super::start::Env;
 
 /// Longer than any recovery takes.
 const PATIENCE_TICKS: u64 = 6000;
 /// Between two attempts to start, to join, or to publish a name.
 const RETRY_TICKS: u64 = 10;
 
+/// The cluster for which its operator has set up a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Color {
+    Blue,
+    Green,
+}
+
 pub struct Host {
+    pub color: Color,
     pub id: NodeId,
     /// Where it is reached. A clone listens elsewhere than its member's address.
     pub listens: String,
@@ -35,11 +42,12 @@ pub struct Host {
     pub process: Option<Process>,
     /// Whether the supervisor starts it.
     pub is_wanted: bool,
-    /// `RAFT_JOIN`.
-    pub join: Vec<String>,
+    pub env: Env,
+    /// A copy for a drill, to which no client writes.
+    pub is_copy: bool,
     pub sync_ticks: u64,
     /// The directory with which it asks to rejoin.
-    next_directory: Option<DirectoryId>,
+    pub(super) next_directory: Option<DirectoryId>,
 }
 
 pub struct World {
@@ -51,21 +59,25 @@ pub struct World {
     /// The delay from a process's Raft connections to its first survey.
     pub first_survey_ticks: u64,
     pub is_writing: bool,
-    pub acknowledged: Vec<Bytes>,
-    pub warnings: BTreeSet<Warning>,
+    /// Every fence that was written, and its host.
+    pub stops: Vec<(usize, FenceReason)>,
+    /// By color.
+    acknowledged: [Vec<Bytes>; 2],
+    pub(super) findings: BTreeSet<(usize, Finding)>,
     pub(super) now: u64,
     /// Pairs of dialler and acceptor, oldest first.
     pub(super) connections: Vec<(usize, usize)>,
     pub(super) in_flight: Vec<(usize, usize, Message)>,
     cuts: BTreeSet<(usize, usize)>,
-    initial: usize,
-    plan: Plan,
+    pub(super) plan: Plan,
     /// Numbers writes and directories.
-    count: u64,
+    pub(super) count: u64,
 }
 
-pub fn address(id: NodeId) -> String {
-    format!("node{id}:5001")
+pub const TOKEN: u64 = 1;
+
+fn address(color: Color, id: NodeId) -> String {
+    format!("{color:?}{id}:5001")
 }
 
 impl World {
@@ -85,19 +97,17 @@ impl World {
             answers_surveys: true,
             first_survey_ticks: 0,
             is_writing: true,
-            acknowledged: Vec::new(),
-            warnings: BTreeSet::new(),
+            stops: Vec::new(),
+            acknowledged: Default::default(),
+            findings: BTreeSet::new(),
             now: 0,
             connections: Vec::new(),
             in_flight: Vec::new(),
             cuts: BTreeSet::new(),
             count: 1,
-            initial,
             plan,
         };
-        for at in 0..initial {
-            world.add_host(Simulator::id(at), &[]);
-        }
+        world.found(Color::Blue, TOKEN, initial);
         world
     }
 
@@ -108,32 +118,57 @@ impl World {
         Ok(world)
     }
 
-    fn add_host(&mut self, id: NodeId, join: &[usize]) -> usize {
-        let join = join.iter().map(|at| self.hosts[*at].listens.clone()).collect();
-        let (listens, disk) = (address(id), SimDisk::new(self.rng.next()));
-        let (process, next_directory) = (None, None);
-        let is_wanted = true;
+    /// Adds the `size` founders of a second cluster, and returns their hosts.
+    pub fn found(&mut self, color: Color, token: u64, size: usize) -> Vec<usize> {
+        let ids = (0..size).map(Simulator::id);
+        let peers: BTreeMap<_, _> = ids.map(|id| (id, address(color, id))).collect();
+        let env = |address: &String| Env::new(token, address, peers.clone(), Vec::new());
+        peers.iter().map(|(id, address)| self.add_host(color, *id, env(address))).collect()
+    }
+
+    pub fn add_host(&mut self, color: Color, id: NodeId, env: Env) -> usize {
         self.hosts.push(Host {
+            color,
             id,
-            listens,
-            disk,
-            process,
-            is_wanted,
-            join,
+            listens: env.advertise.clone(),
+            env,
+            disk: SimDisk::new(self.rng.next()),
+            process: None,
+            is_copy: false,
+            is_wanted: true,
             sync_ticks: 0,
-            next_directory,
+            next_directory: None,
         });
         self.hosts.len() - 1
     }
 
-    /// Starts a machine with a new id that joins by way of `via`.
-    pub fn join(&mut self, via: &[usize]) -> usize {
-        self.add_host(Simulator::id(self.hosts.len()), via)
+    /// Starts a machine with a new id that joins by way of `via`, at `reused` or a new address.
+    pub fn join(&mut self, via: &[usize], reused: Option<String>) -> usize {
+        let Host { color, env: Env { token, .. }, .. } = self.hosts[via[0]];
+        let ids = self.hosts.iter().filter(|host| host.color == color).map(|host| host.id.get());
+        let id = Simulator::id(ids.max().unwrap_or_default() as usize);
+        let join = via.iter().map(|at| self.hosts[*at].listens.clone()).collect();
+        let advertise = reused.unwrap_or_else(|| address(color, id));
+        self.add_host(color, id, Env::new(token, &advertise, BTreeMap::new(), join))
+    }
+
+    /// The writes that the members of the same color as `at` have acknowledged.
+    pub fn writes(&self, at: usize) -> &[Bytes] {
+        &self.acknowledged[self.hosts[at].color as usize]
+    }
+
+    /// An operator gives up the writes of the cluster of `at`, except `kept`.
+    pub fn keep_writes(&mut self, at: usize, kept: &BTreeSet<Bytes>) {
+        self.acknowledged[self.hosts[at].color as usize].retain(|write| kept.contains(write));
+    }
+
+    pub fn has_found(&self, at: usize, finding: Finding) -> bool {
+        self.findings.contains(&(at, finding))
     }
 
     /// Adds a voter to `members`, which are running.
     pub fn grow(&mut self, members: &mut Vec<usize>) -> Result<usize, Failed> {
-        let new = self.join(members);
+        let new = self.join(members, None);
         members.push(new);
         self.settle(members)?;
         Ok(new)
@@ -158,10 +193,10 @@ impl World {
 
     /// Starts a second machine on a copy of the volume.
     pub fn clone_host(&mut self, at: usize) -> usize {
-        let clone = self.add_host(self.hosts[at].id, &[]);
+        let Host { color, id, ref env, .. } = self.hosts[at];
+        let clone = self.add_host(color, id, env.clone());
         self.hosts[clone].listens = format!("clone{clone}:5001");
         self.hosts[clone].disk = self.copy(at);
-        self.hosts[clone].join = self.hosts[at].join.clone();
         clone
     }
 
@@ -249,9 +284,8 @@ impl World {
                 return Ok(());
             }
         }
-        let fences: Vec<_> = (0..self.hosts.len()).map(|at| self.fence(at)).collect();
-        Err(format!("waited in vain for {what}: ready {:?}, fences {fences:?}", self.ready())
-            .into())
+        let (ready, stops) = (self.ready(), &self.stops);
+        Err(format!("waited in vain for {what}: ready {ready:?}, stops {stops:?}").into())
     }
 
     /// Waits until `members` are ready and known by name, and have acknowledged more writes.
@@ -264,9 +298,9 @@ impl World {
         };
         let what = format!("{members:?} to be ready");
         self.until(&what, |world| members.iter().all(|at| is_settled(world, *at)))?;
-        let (before, delay_ms) = (self.acknowledged.len(), self.rng.below(600));
+        let (before, delay_ms) = (self.writes(members[0]).len(), self.rng.below(600));
         self.run_ms(600 + delay_ms);
-        self.until("writes", |world| world.acknowledged.len() > before + 3)
+        self.until("writes", |world| world.writes(members[0]).len() > before + 3)
     }
 
     fn step(&mut self) {
@@ -292,7 +326,7 @@ impl World {
             self.use_member(at);
         }
         let output = self.process_mut(at).step(now, sync_ticks);
-        self.acknowledged.extend(output.acknowledged);
+        self.acknowledged[self.hosts[at].color as usize].extend(output.acknowledged);
         for peer in output.replaced {
             let ids: Vec<NodeId> = self.hosts.iter().map(|host| host.id).collect();
             self.disconnect(|own, other| own == at && ids[other] == peer && peer != id);
@@ -302,6 +336,7 @@ impl World {
         match self.process(at).survey.verdict().cloned() {
             Some(Verdict::Fenced(fence)) => {
                 fence.write(&self.hosts[at].disk).expect("a sound disk");
+                self.stops.push((at, fence.reason));
                 self.survey(at, true);
                 self.kill(at);
                 self.start(at);
@@ -315,18 +350,22 @@ impl World {
     /// What the process and its clients do regularly.
     fn use_member(&mut self, at: usize) {
         let (id, process) = (self.hosts[at].id, self.process(at));
-        let origin_ms = process.survey.origin_ms();
-        if storage::ORIGIN.read(&self.hosts[at].disk).expect("a sound disk") != origin_ms {
-            storage::ORIGIN.write(&self.hosts[at].disk, origin_ms).expect("a sound disk");
+        let (lineage, disk) = (process.survey.lineage(), &self.hosts[at].disk);
+        let family = lineage.family.unwrap_or_default();
+        for (file, number) in [(storage::ORIGIN, lineage.origin_ms), (storage::FAMILY, family)] {
+            if file.read(disk).expect("a sound disk") != number {
+                file.write(disk, number).expect("a sound disk");
+            }
         }
         if !process.is_ready() {
             return;
         }
         if !process.replica.raft().membership().attributes.contains_key(&id) {
-            let attributes = Attributes { name: id.to_string(), client_addr: address(id) };
+            let attributes =
+                Attributes { name: id.to_string(), client_addr: String::from("client:2379") };
             self.change(at, Change::Publish { id, attributes });
         }
-        if self.is_writing {
+        if self.is_writing && !self.hosts[at].is_copy {
             self.count += 1;
             let put = PutRequest { key: self.count.to_string().into(), ..PutRequest::default() };
             let data = Envelope { origin: Origin::Member, command: Command::Put(put) }.encode();
@@ -334,112 +373,9 @@ impl World {
         }
     }
 
-    fn change(&mut self, at: usize, change: Change) {
+    pub fn change(&mut self, at: usize, change: Change) {
         if let Some(process) = &mut self.hosts[at].process {
             process.replica.handle(Event::Change { changes: vec![change], reply: CallId(0) });
         }
-    }
-
-    /// The initial members and their addresses, if the host is one of them.
-    fn initial_members(&self, at: usize) -> BTreeMap<NodeId, String> {
-        let is_initial = Simulator::place(self.hosts[at].id) < self.initial;
-        let ids = (0..self.initial).filter(|_| is_initial).map(Simulator::id);
-        ids.map(|id| (id, address(id))).collect()
-    }
-
-    /// The addresses of other members in the environment of a host.
-    fn configured(&self, at: usize) -> BTreeSet<String> {
-        let all = self.initial_members(at).into_values().chain(self.hosts[at].join.clone());
-        all.filter(|other| *other != address(self.hosts[at].id)).collect()
-    }
-
-    fn next_directory(&mut self) -> DirectoryId {
-        self.count += 1;
-        DirectoryId::new(0, self.count)
-    }
-
-    fn try_start(&mut self, at: usize) {
-        self.hosts[at].disk.kill();
-        let disk = self.hosts[at].disk.for_process();
-        self.hosts[at].disk = disk.clone();
-        let (initial, configured) = (self.initial_members(at), self.configured(at));
-        let directory = Directory::read(&disk).expect("a sound disk");
-        match route(directory, !initial.is_empty(), !configured.is_empty()) {
-            Route::Refuse(_) => self.hosts[at].is_wanted = false,
-            Route::OpenInitial => {
-                self.open(at, &Configuration::of_voters(initial.keys().copied()), initial);
-            }
-            Route::OpenAccepted => self.open(at, &Configuration::default(), initial),
-            Route::Join | Route::RepeatRejoin => self.ask_to_join(at, &configured),
-            Route::Rejoin(fence) => {
-                self.ask_to_rejoin(at, &fence.contacts.into_iter().chain(configured).collect());
-            }
-        }
-    }
-
-    /// A member at one of `addresses` that can answer a request to join.
-    fn sponsor(&self, at: usize, addresses: &BTreeSet<String>) -> Option<(usize, Configuration)> {
-        let mut reached = addresses.iter().filter_map(|address| self.reach(at, address));
-        let via = reached.find(|via| self.is_ready(*via))?;
-        let replica = &self.process(via).replica;
-        Some((via, replica.raft().membership_at(replica.applied()).clone()))
-    }
-
-    fn open_accepted(&mut self, at: usize, config: &Configuration) {
-        let members = config.members().into_iter().map(|id| (id, address(id)));
-        self.open(at, &Configuration::default(), members.collect());
-    }
-
-    fn ask_to_join(&mut self, at: usize, addresses: &BTreeSet<String>) {
-        let id = self.hosts[at].id;
-        let Some((via, config)) = self.sponsor(at, addresses) else { return };
-        if config.is_member(id) {
-            return self.open_accepted(at, &config);
-        }
-        let role = TargetRole::Voter { replaces: None };
-        self.change(via, Change::Add { id, address: address(id), role });
-    }
-
-    fn ask_to_rejoin(&mut self, at: usize, addresses: &BTreeSet<String>) {
-        let (id, fresh) = (self.hosts[at].id, self.next_directory());
-        let directory = *self.hosts[at].next_directory.get_or_insert(fresh);
-        let Some((via, config)) = self.sponsor(at, addresses) else { return };
-        let named =
-            config.directories.get(&id).filter(|named| named.random() == directory.random());
-        let Some(named) = named else { return self.change(via, Change::Rejoin { id, directory }) };
-        let rejoined =
-            Rejoined { cluster_id: CLUSTER, term: self.process(via).replica.seen().term };
-        storage::begin_again(&self.hosts[at].disk, *named, rejoined).expect("a sound disk");
-        self.hosts[at].next_directory = None;
-        self.open_accepted(at, &config);
-    }
-
-    fn open(&mut self, at: usize, first: &Configuration, addresses: BTreeMap<NodeId, String>) {
-        let (id, disk, fresh) =
-            (self.hosts[at].id, self.hosts[at].disk.clone(), self.next_directory());
-        let identity = Identity { cluster_id: CLUSTER, node_id: id };
-        let replayed = process::replay(&disk, identity, self.plan.sizes.options, first);
-        let directories = PeerDirectories::open(&disk, fresh).expect("a sound disk");
-        if !storage::has_data(&disk) {
-            storage::ORIGIN.write(&disk, self.now * TICK_MS).expect("a sound disk");
-        }
-        let settings = Settings {
-            id,
-            address: address(id),
-            cluster_id: CLUSTER,
-            family: (Simulator::place(id) < self.initial).then_some(CLUSTER),
-            left: Vec::new(),
-            directory: directories.own(),
-            process: self.rng.next(),
-            origin_ms: storage::ORIGIN.read(&disk).expect("a sound disk"),
-            initial: first.voters.clone(),
-            configured: self.configured(at),
-            formation: self.formation,
-            forms_at_once: false,
-        };
-        let whose = (id, directories.own());
-        let config = self.plan.replica(whose, replayed.restarts, self.rng.next(), addresses);
-        let process = Process::new(replayed, directories, config, settings, self.now);
-        self.hosts[at].process = Some(process);
     }
 }

@@ -1,0 +1,202 @@
+//! Evaluates the report of another process.
+
+use std::collections::BTreeSet;
+
+use crate::storage::{Fence, FenceReason, Witness};
+use crate::testpoints::mutate;
+
+use super::report::Report;
+use super::types::{Finding, Local, Source, Verdict};
+use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, witness};
+
+impl Survey {
+    /// Another process has sent its report. `local` was taken after that, with its probe.
+    pub fn on_report(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Finding> {
+        let asked = match from {
+            Source::Asked(address) => Some(address),
+            Source::Called => None,
+        };
+        if let Some(address) = asked {
+            self.on_silence(address);
+        }
+        if self.verdict.is_some() || theirs.process == self.settings.process {
+            return None;
+        }
+        let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));
+        let (caller, callee) = if asked.is_some() { (&own, theirs) } else { (theirs, &own) };
+        let is_listed = caller.targets.contains(&callee.id);
+        let stranger = witness::are_apart(&own, theirs).then_some(Finding::Stranger);
+        if theirs.id == own.id {
+            return self.on_own_id(&own, theirs, asked.is_some() && is_listed).or(stranger);
+        }
+        // An empty member has nothing to lose. Before it forms a cluster, any place that it asks
+        // can show that one exists.
+        let may_form = !self.settings.initial.is_empty();
+        let is_heeded = asked.is_some() && !own.has_history() && (is_listed || may_form);
+        if is_listed && stranger.is_some() {
+            self.displaced_ms = Some(local.now_ms);
+        }
+        if !is_heeded && !witness::are_compared(caller, callee) {
+            return stranger;
+        }
+        // From here on `asked` is the address that this member has for the sender.
+        let asked = asked.filter(|_| is_listed);
+        if asked.is_some() && self.clones.on_answer(&own, theirs) {
+            self.fence(FenceReason::Cloned, &own, theirs);
+            return None;
+        }
+        if self.is_removed(&own, theirs, is_listed) {
+            self.verdict = Some(Verdict::Removed);
+            return None;
+        }
+        if let Some(reason) = compare::reason_to_stop(&own, theirs) {
+            return self.on_reason(reason, &own, theirs, asked.is_some(), local.now_ms);
+        }
+        if own.cluster_id == theirs.cluster_id && compare::reason_to_stop(theirs, &own).is_some() {
+            return theirs.has_history().then_some(Finding::OtherHistory);
+        }
+        if stranger.is_some() || theirs.superseded_by.is_some() {
+            return stranger;
+        }
+        let recreated = asked.and_then(|address| self.on_peer(address, &own, theirs));
+        self.on_same_history(local, &own, theirs).or(recreated)
+    }
+
+    /// `is_at_own_address`: the sender answers where this member should be.
+    fn on_own_id(
+        &mut self,
+        own: &Report,
+        theirs: &Report,
+        is_at_own_address: bool,
+    ) -> Option<Finding> {
+        mutate!(CloneUnnoticed => return None);
+        let is_related =
+            own.cluster_id == theirs.cluster_id || own.has_left(theirs) || theirs.has_left(own);
+        if !is_related || own.directory != theirs.directory {
+            return None;
+        }
+        if is_at_own_address {
+            let is_left = theirs.has_left(own);
+            let reason = if is_left { FenceReason::ClusterLeft } else { FenceReason::Cloned };
+            self.fence(reason, own, theirs);
+        }
+        Some(Finding::Clone)
+    }
+
+    fn is_removed(&self, own: &Report, theirs: &Report, is_listed: bool) -> bool {
+        // A sole founder lists nobody.
+        let is_peer = is_listed || self.settings.initial.len() == 1;
+        let is_own_history = own.is_unused || own.shares_a_directory(theirs);
+        own.cluster_id == theirs.cluster_id
+            && theirs.removed.contains(&own.id)
+            && (is_peer && is_own_history)
+    }
+
+    /// `is_at_its_address`: the witness has answered where this member expects it.
+    fn on_reason(
+        &mut self,
+        reason: FenceReason,
+        own: &Report,
+        theirs: &Report,
+        is_at_its_address: bool,
+        now_ms: u64,
+    ) -> Option<Finding> {
+        let stop = if own.is_unused { FenceReason::Emptied } else { reason };
+        let may_be_copy = reason == FenceReason::ClusterLeft && own.has_history();
+        mutate!(ForcedCopyObeyed => let may_be_copy = false);
+        if may_be_copy && !is_at_its_address {
+            if self.peers.get(theirs.id).is_none() {
+                let since_ms = self.forced.as_ref().map_or(now_ms, |known| known.since_ms);
+                let fence = fence(stop, own, theirs);
+                self.forced = Some(Suspicion { fence, since_ms, latest_ms: now_ms });
+            }
+            return Some(Finding::Forced);
+        }
+        if reason == FenceReason::Superseded {
+            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.origin_ms));
+        }
+        self.fence(stop, own, theirs);
+        None
+    }
+
+    /// A member of this history has answered at its address.
+    fn on_peer(&mut self, address: &str, own: &Report, theirs: &Report) -> Option<Finding> {
+        self.peers.on_answer(address, theirs);
+        if theirs.has_history() {
+            self.empty.remove(&theirs.id);
+        } else {
+            self.empty.insert(theirs.id);
+        }
+        let is_forming = !own.has_history() && !self.settings.initial.is_empty();
+        let is_new = own.directory_of(theirs.id).is_some_and(|known| known != theirs.directory);
+        let has_lost_data = self.cluster_exists && !theirs.has_history();
+        mutate!(RecreatedRefused => return None);
+        (is_forming && is_new && !has_lost_data).then_some(Finding::Recreated)
+    }
+
+    fn on_same_history(&mut self, local: &Local, own: &Report, theirs: &Report) -> Option<Finding> {
+        self.cluster_exists |= theirs.has_history();
+        if !own.has_history() && theirs.has_history() && self.must_ask_again(local, own, theirs) {
+            self.fence(FenceReason::Emptied, own, theirs);
+            return None;
+        }
+        if compare::logs_differ(own, theirs) {
+            if theirs.leads {
+                self.fence(FenceReason::Contradicted, own, theirs);
+            }
+            return own.leads.then_some(Finding::Contradicts);
+        }
+        if own.knows(theirs) && theirs.knows(own) {
+            let lineage = &mut self.settings.lineage;
+            lineage.origin_ms = own.origin_ms.min(theirs.origin_ms);
+            mutate!(FamilyNotLearned if !own.is_founder => return None);
+            lineage.family = own.family.or(theirs.family);
+        }
+        if self.rollback.is_none() && compare::is_rolled_back(own, theirs) {
+            let fence = fence(FenceReason::RolledBack, own, theirs);
+            self.rollback =
+                Some(Rollback { fence, committed: theirs.committed, confirmed_ms: None });
+        }
+        let is_member = theirs.answers.get(&own.id).is_some_and(|one| one.process == own.process);
+        mutate!(CloneRebuilt => let is_member = true);
+        if let Some(Rollback { confirmed_ms: confirmed @ None, .. }) = &mut self.rollback
+            && is_member
+        {
+            *confirmed = Some(local.now_ms);
+            // The peers may have been rolled back too, since their last answers.
+            self.peers.forget_reports();
+            return Some(Finding::Ahead);
+        }
+        (theirs.is_rolled_back && own.knows(theirs)).then_some(Finding::RolledBack)
+    }
+
+    /// Whether this empty member gets the data of `theirs` only by asking to rejoin.
+    fn must_ask_again(&self, local: &Local, own: &Report, theirs: &Report) -> bool {
+        // The sole founder is empty but a peer has data: the founder lost its disk.
+        if !self.settings.initial.is_empty() {
+            return self.settings.initial.len() == 1;
+        }
+        mutate!(StrandedWaits => return false);
+        // The members that it knows were replaced, and it follows no member that it does not know.
+        let is_stranded = local.now_ms >= SETTLE_MS
+            && self.led_ms.is_none()
+            && self.peers.is_empty()
+            && !local.log.peers.contains_key(&theirs.id);
+        is_stranded && theirs.knows(own) && theirs.has_leader != Some(false)
+    }
+
+    fn fence(&mut self, reason: FenceReason, own: &Report, witness: &Report) {
+        self.verdict = Some(Verdict::Fenced(fence(reason, own, witness)));
+    }
+}
+
+fn fence(reason: FenceReason, own: &Report, witness: &Report) -> Fence {
+    let mut contacts: BTreeSet<&String> = witness.members.values().collect();
+    if contacts.is_empty() {
+        contacts.extend(&witness.addresses);
+    }
+    contacts.remove(&own.address);
+    let newer = compare::newer(reason, own, witness);
+    let witness = Witness { id: witness.id, address: witness.address.clone(), newer };
+    Fence { reason, contacts: contacts.into_iter().cloned().collect(), witness: Some(witness) }
+}

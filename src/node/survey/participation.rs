@@ -1,0 +1,86 @@
+//! How far a member takes part in Raft, given what its surveys have shown.
+
+use crate::raft::{EntryId, is_quorum};
+use crate::testpoints::mutate;
+
+use super::report::LogView;
+use super::types::{Formation, Local, Participation, Settings};
+use super::{Rollback, SETTLE_MS, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Survey};
+
+/// How long an empty initial member listens before it forms a cluster. The members of an existing
+/// cluster survey it within this time, even if it knows none of them.
+const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
+/// How long a member that forms no cluster waits for addresses that are silent.
+const FIRST_ROUND_MS_MAX: u64 = 500;
+
+impl Survey {
+    /// How far the member may take part.
+    pub fn participation(&self, local: &Local) -> Participation {
+        let Local { now_ms, log, .. } = local;
+        let has_asked = self.pending.is_empty();
+        mutate!(FirstRoundSkipped => let has_asked = true);
+        if self.verdict.is_some() {
+            Participation::Stopped
+        } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.forced.is_some() {
+            Participation::Waiting
+        } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
+            // It has lost its votes and request numbers too, so a rebuild is the better repair.
+            let is_needed = confirmed_ms.is_some_and(|since| now_ms - since >= SETTLE_MS);
+            if is_needed { Participation::Replicating } else { Participation::Waiting }
+        } else if self.is_displaced(log) {
+            Participation::Replicating
+        } else if log.has_history() || self.settings.initial.is_empty() {
+            let is_newest = self.led_ms.is_none() && self.peers.are_behind(log);
+            self.full(log, is_newest)
+        } else if self.cluster_exists {
+            Participation::Following
+        } else if has_asked && self.may_form(*now_ms) {
+            let Settings { id, initial, forms_at_once, .. } = &self.settings;
+            self.full(log, *forms_at_once && initial.first() == Some(id))
+        } else {
+            Participation::Waiting
+        }
+    }
+
+    fn full(&self, log: &LogView, campaigns: bool) -> Participation {
+        let id = self.settings.id;
+        let is_sole_voter = is_quorum(&log.config, |voter| voter == id);
+        if log.config.is_voter(id) && (campaigns || is_sole_voter) {
+            Participation::Campaigning
+        } else {
+            Participation::Full
+        }
+    }
+
+    fn may_form(&self, now_ms: u64) -> bool {
+        let is_allowed = match self.settings.formation {
+            Formation::Majority => true,
+            Formation::All => self.missing().next().is_none(),
+            Formation::Never => false,
+        };
+        mutate!(FormationIgnored => let is_allowed = true);
+        let has_listened = now_ms >= LISTEN_MS || self.settings.forms_at_once;
+        mutate!(CallersUnheard => let has_listened = true);
+        is_allowed && has_listened
+    }
+
+    /// Whether its cluster is without a leader, while another one has taken its place. Clients of
+    /// the other cluster may reach this member, and must not read its data.
+    fn is_displaced(&self, log: &LogView) -> bool {
+        mutate!(DisplacedServes => return false);
+        let is_lasting = |at_ms| self.led_ms.is_none_or(|led_ms| at_ms > led_ms + SETTLE_MS);
+        log.has_history() && self.displaced_ms.is_some_and(is_lasting)
+    }
+
+    /// The oldest log for which the member votes, its own included.
+    pub fn floor(&self, local: &Local) -> EntryId {
+        let Local { now_ms, log, .. } = local;
+        let lost = self.rollback.as_ref().map(|rollback| rollback.committed).unwrap_or_default();
+        mutate!(RolledBackVotes => let lost = EntryId::default());
+        if self.led_ms.is_some() || !log.has_history() {
+            return lost;
+        }
+        let is_assembling = !self.settings.forms_at_once && self.peers.is_assembling(log, *now_ms);
+        lost.max(self.peers.floor(log, *now_ms, is_assembling))
+    }
+}

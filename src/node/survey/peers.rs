@@ -1,0 +1,113 @@
+//! Whole data means service: the logs of the peers that answer now, and who may lead with them.
+//!
+//! Raft elects any member whose log is as new as a majority's. That keeps every committed entry
+//! only while no disk goes back in time. After all volumes were restored from snapshots, an entry
+//! may be left on one member alone. So a member that has just started votes for the newest log that
+//! it can reach. Withholding a vote is always safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::raft::{EntryId, Index, NodeId, Term, is_quorum};
+use crate::testpoints::mutate;
+
+use super::report::{LogView, Report};
+
+/// How long members that have all just started wait for the other voters before they elect.
+const ASSEMBLY_MS: u64 = 3000;
+/// How long they insist on entries that no member knows to be committed. The member that has those
+/// may be unable to win.
+const UNCOMMITTED_MS: u64 = 10_000;
+/// No log reaches this entry.
+const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
+
+/// The latest answer at each peer's address, if it came from this member's history.
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    reports: BTreeMap<String, Report>,
+    /// The addresses of members of release 0.1.0, which answer no survey.
+    unsurveyed: BTreeSet<String>,
+}
+
+impl Peers {
+    pub(super) fn on_answer(&mut self, address: &str, report: &Report) {
+        self.reports.insert(address.to_owned(), report.clone());
+    }
+
+    pub(super) fn on_unsupported(&mut self, address: &str) {
+        self.unsurveyed.insert(address.to_owned());
+    }
+
+    /// What answered at `address` is no longer known to be there.
+    pub(super) fn forget(&mut self, address: &str) {
+        self.reports.remove(address);
+        self.unsurveyed.remove(address);
+    }
+
+    pub(super) fn forget_reports(&mut self) {
+        self.reports.clear();
+    }
+
+    pub(super) fn retain(&mut self, log: &LogView) {
+        let is_dialled = |address: &String| log.peers.values().any(|known| known == address);
+        self.reports.retain(|address, _| is_dialled(address));
+        self.unsurveyed.retain(is_dialled);
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&Report> {
+        self.reports.values().find(|report| report.id == id)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.reports.is_empty() && self.unsurveyed.is_empty()
+    }
+
+    pub(super) fn is_unsurveyed(&self, log: &LogView, id: NodeId) -> bool {
+        log.peers.get(&id).is_some_and(|address| self.unsurveyed.contains(address))
+    }
+
+    fn voters(&self, log: &LogView) -> impl Iterator<Item = &Report> {
+        self.reports.values().filter(|peer| log.config.is_voter(peer.id))
+    }
+
+    /// Whether voters are missing that may be starting too. A peer that has had a leader since its
+    /// own start shows that not all volumes were restored.
+    pub(super) fn is_assembling(&self, log: &LogView, now_ms: u64) -> bool {
+        mutate!(AssemblySkipped => return false);
+        let is_missing = |id: &NodeId| log.config.is_voter(*id) && self.get(*id).is_none();
+        now_ms < ASSEMBLY_MS
+            && log.peers.keys().any(is_missing)
+            && self.unsurveyed.is_empty()
+            && self.reports.values().all(|peer| peer.is_starting)
+    }
+
+    /// The oldest log for which a member that has just started votes.
+    pub(super) fn floor(&self, log: &LogView, now_ms: u64, is_assembling: bool) -> EntryId {
+        if is_assembling {
+            return UNREACHED;
+        }
+        mutate!(NewestLogIgnored => return EntryId::default());
+        let insists = now_ms < UNCOMMITTED_MS && !self.have_leader();
+        let ends = self.voters(log).map(|peer| if insists { peer.last } else { peer.committed });
+        ends.max().unwrap_or_default()
+    }
+
+    /// Whether this member's log is newer than that of every voter that answers.
+    pub(super) fn are_behind(&self, log: &LogView) -> bool {
+        let newest = self.voters(log).map(|peer| peer.last).max();
+        !self.have_leader() && newest.is_some_and(|newest| newest < log.last)
+    }
+
+    fn have_leader(&self) -> bool {
+        self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
+    }
+
+    /// Whether the others can rebuild the member `own` now. Rolled-back members take turns, since
+    /// each may be needed for the quorum that rebuilds the other.
+    pub(super) fn can_rebuild(&self, own: NodeId, log: &LogView) -> bool {
+        mutate!(RebuiltWithoutQuorum => return true);
+        let is_next = !self.reports.values().any(|peer| peer.is_rolled_back && peer.id < own);
+        mutate!(RebuiltTogether => let is_next = true);
+        let follows = |id| self.get(id).is_some_and(|peer| peer.has_leader != Some(false));
+        is_next && is_quorum(&log.config, |id| follows(id) || self.is_unsurveyed(log, id))
+    }
+}

@@ -1,0 +1,186 @@
+//! No outsider stops a healthy cluster, and whole data means service. The simulator has the rules
+//! (`tests/sim/starts`); these tests show that the binary follows them, and run the manual's steps.
+
+use std::fs;
+
+use crate::common::{Cluster, Member, Options, PATIENCE};
+
+use super::histories::{assert_fenced, backup, copy, empty, move_away, roll_back, snapshot, write};
+use super::lost_majority::confirmation;
+
+/// Blue has replaced its member 3, whose address stays in `RAFT_PEERS`. Green's member 5 has it.
+async fn freed_address_reused(token: &str) -> (Cluster, Cluster) {
+    let mut blue = Cluster::start(Options::default()).await;
+    let mut green = Cluster::start(Options::default().env("RAFT_CLUSTER_TOKEN", token)).await;
+    blue.client(1).surely_put("color", "blue").await;
+    green.client(1).surely_put("color", "green").await;
+    blue.kill(3);
+    blue.join(4, &[1], &[("RAFT_REPLACES", "3")]);
+    blue.voters(&[1, 2, 4], 1).await;
+    let freed = blue.member(3).peer_addr.clone();
+    green.join(5, &[1], &[("RAFT_PEER_LISTEN", &freed), ("RAFT_PEER_ADVERTISE", &freed)]);
+    green.voters(&[1, 2, 3, 5], 1).await;
+    (blue, green)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_cluster_at_a_freed_address_stops_nobody() {
+    let (mut blue, mut green) = freed_address_reused("green").await;
+    for member in [blue.member(1), green.member(5)] {
+        member.logged("a member of another cluster was met").await;
+    }
+    blue.settled_among(&[1, 2, 4]).await;
+    // Green refuses to take blue's member back, and that must not end the attempt.
+    let others = [green.member(1), blue.member(2)].map(|member| member.peer_addr.clone());
+    blue.kill(4);
+    fs::write(blue.member(4).data_dir.join("identity"), "nonsense").expect("damage it");
+    blue.member(4).set("RAFT_JOIN", &others.join(","));
+    blue.restart(4);
+    blue.settled_among(&[1, 2, 4]).await;
+    assert_eq!(blue.client(4).sure_value("color").await, Some(b"blue".to_vec()));
+    assert_eq!(green.client(5).sure_value("color").await, Some(b"green".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_fenced_by_an_earlier_release_returns_with_its_data() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.client(1).surely_put("k", "v").await;
+    cluster.kill(1);
+    let fence = cluster.member(1).data_dir.join("fence");
+    fs::write(&fence, include_str!("../../fixtures/fence-fb6fc0d")).expect("write the fence");
+    cluster.restart(1);
+    assert_fenced(cluster.member(1), "An earlier release wrote this fence").await;
+    fs::remove_file(fence).expect("delete the fence");
+    cluster.restart(1);
+    cluster.settled().await;
+    assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_quorum_outlives_an_old_machine() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("base", "v").await;
+    let file = backup(&cluster).await;
+    cluster.client(3).surely_put("after the backup", "v").await;
+    for id in [3, 2, 1] {
+        cluster.kill(id);
+    }
+    for id in [1, 2] {
+        empty(&mut cluster, id);
+        cluster.member(id).set("RAFT_RESTORE", &file);
+        cluster.restart(id);
+    }
+    cluster.settled_among(&[1, 2]).await;
+    cluster.client(1).surely_put("new", "data").await;
+    cluster.restart(3);
+    assert_fenced(cluster.member(3), "The other side has the newer data").await;
+    let witnesses = [1, 2].map(|id| format!("member {id} at {}", cluster.member(id).peer_addr));
+    let log = cluster.member(3).log();
+    assert!(witnesses.iter().any(|witness| log.contains(witness)), "{log}");
+    cluster.client(1).surely_put("still", "serving").await;
+    move_away(&mut cluster, 3);
+    cluster.restart(3);
+    cluster.settled().await;
+    assert_eq!(cluster.client(3).sure_value("new").await, Some(b"data".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forced_copy_stops_itself() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("k", "v").await;
+    for id in [3, 2, 1] {
+        cluster.kill(id);
+    }
+    let confirmed = confirmation(&mut cluster, 1).await;
+    cluster.member(1).unset("RAFT_FORCE_NEW_CLUSTER");
+    let root = tempfile::tempdir().expect("a directory");
+    let mut drill = Member::new(1, root.path(), Vec::new());
+    let peers = [1, 2, 3].map(|id| format!("{id}={}", cluster.member(id).peer_addr));
+    drill.set("RAFT_PEERS", &peers.join(","));
+    drill.set("RAFT_FORCE_NEW_CLUSTER", &confirmed);
+    copy(&cluster.member(1).data_dir, &drill.data_dir);
+    drill.start();
+    drill.logged("this member continues alone").await;
+    drill.kill();
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    cluster.settled().await;
+    drill.start();
+    assert_fenced(&mut drill, "is a clone").await;
+    cluster.settled().await;
+    cluster.client(2).surely_put("still", "serving").await;
+
+    // Cut off from the cluster, the copy can be used.
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+    fs::remove_file(drill.data_dir.join("fence")).expect("delete the fence");
+    drill.clear_log();
+    drill.start();
+    drill.logged("serving").await;
+    drill.terminate();
+    assert_eq!(drill.exit(PATIENCE).await.code(), Some(0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_rolled_back_followers_are_rebuilt() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let followers = cluster.others(lead.id);
+    let volumes: Vec<_> = followers.iter().map(|id| snapshot(&mut cluster, *id)).collect();
+    write(&cluster, lead.id, "acknowledged").await;
+    for id in &followers {
+        cluster.kill(*id);
+    }
+    for (id, volume) in followers.iter().zip(volumes) {
+        roll_back(&mut cluster, *id, &volume);
+        cluster.restart(*id);
+    }
+    for id in followers {
+        cluster.member(id).logged("begins again with an empty directory").await;
+    }
+    cluster.settled().await;
+    for id in cluster.ids() {
+        assert_eq!(cluster.client(id).sure_value("acknowledged 19").await, Some(b"v".to_vec()));
+    }
+}
+
+/// The member with the newest snapshot starts first, and has the longest election timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn volume_snapshots_of_all_members_keep_the_newest_data() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    let mut volumes = Vec::new();
+    for id in cluster.ids() {
+        write(&cluster, id, &format!("before {id}")).await;
+        volumes.push((id, snapshot(&mut cluster, id)));
+    }
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+    cluster.member(3).set("RAFT_ELECTION_TIMEOUT_MIN_MS", "5000");
+    cluster.member(3).set("RAFT_ELECTION_TIMEOUT_MAX_MS", "6000");
+    for (id, volume) in volumes.into_iter().rev() {
+        roll_back(&mut cluster, id, &volume);
+        cluster.member(id).clear_log();
+        cluster.restart(id);
+        cluster.member(id).logged("serving").await;
+    }
+    cluster.settled().await;
+    assert_eq!(cluster.client(1).sure_value("before 3 19").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recreated_empty_member_does_not_block_the_formation() {
+    let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
+    for id in [1, 2] {
+        cluster.restart(id);
+    }
+    cluster.member(1).logged("peer connected to us").await;
+    cluster.kill(2);
+    empty(&mut cluster, 2);
+    cluster.restart(2);
+    cluster.member(1).logged("a peer got a new data directory").await;
+    cluster.restart(3);
+    cluster.settled().await;
+}

@@ -1,0 +1,333 @@
+//! One story for each rule of "do no harm": other clusters, restores, forced copies, and starts
+//! with whole data. Host `n` is the blue member `n + 1`, until green ones are added.
+
+use libtest_mimic::Failed;
+use raft_node::node::survey::{Finding, Formation};
+use raft_node::raft::Change;
+use raft_node::storage::FenceReason;
+
+use super::random::{assert_recovers, with_seeds};
+use super::scenarios::{SEEDS, assert_fenced, ensure, grown, roles};
+use super::world::{Color, TOKEN, World};
+
+const BLUE: [usize; 3] = [0, 1, 2];
+
+/// Two clusters of three, with equal tokens for even seeds.
+pub(super) fn two_clusters(seed: u64) -> Result<(World, Vec<usize>), Failed> {
+    let mut world = World::formed(seed, 3)?;
+    let green = world.found(Color::Green, TOKEN + seed % 2, 3);
+    world.settle(&green)?;
+    Ok((world, green))
+}
+
+fn assert_unharmed(world: &mut World, clusters: [&[usize]; 2]) -> Result<(), Failed> {
+    world.run_ms(3000);
+    clusters.into_iter().try_for_each(|members| world.settle(members))?;
+    ensure(world.stops.is_empty(), &format!("{:?} were stopped", world.stops))
+}
+
+pub(super) fn serves_data(world: &World, at: usize) -> bool {
+    world.hosts[at].process.as_ref().is_some_and(|process| !process.replica.lacks_data())
+}
+
+pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
+        world.shrink(&mut blue, 2)?;
+        world.grow(&mut blue)?;
+        let joiner = world.join(&green, Some(world.hosts[2].listens.clone()));
+        green.push(joiner);
+        assert_unharmed(&mut world, [&blue, &green])?;
+        let is_logged = [0, joiner].iter().all(|at| world.has_found(*at, Finding::Stranger));
+        ensure(is_logged, "the meeting is not logged on both sides")
+    })
+}
+
+/// The address stays in blue's `RAFT_PEERS`, and the founder there has the id that blue removed.
+pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut blue) = (World::formed(seed, 3)?, BLUE.to_vec());
+        world.shrink(&mut blue, 2)?;
+        let (green, freed) = (world.found(Color::Green, TOKEN, 3), world.hosts[2].listens.clone());
+        let third = world.hosts[green[2]].id;
+        for at in &green {
+            world.hosts[*at].env.peers.insert(third, freed.clone());
+        }
+        world.hosts[green[2]].listens.clone_from(&freed);
+        world.hosts[green[2]].env.advertise = freed;
+        assert_unharmed(&mut world, [&blue, &green])
+    })
+}
+
+/// Both clusters list a member 4 at that address.
+pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
+        let dead = world.grow(&mut blue)?;
+        world.kill(dead);
+        green.push(world.join(&green, Some(world.hosts[dead].listens.clone())));
+        assert_unharmed(&mut world, [&BLUE, &green])
+    })
+}
+
+/// Green moves its dead members to the addresses of blue's, and is left without a quorum.
+pub fn mistyped_member_addresses_stop_nobody() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, green) = two_clusters(seed)?;
+        for at in [1, 2] {
+            let (id, mistyped) = (world.hosts[at].id, world.hosts[at].listens.clone());
+            world.kill(green[at]);
+            world.hosts[green[0]].env.peers.insert(id, mistyped);
+        }
+        world.kill(green[0]);
+        world.start(green[0]);
+        assert_unharmed(&mut world, [&BLUE, &BLUE])?;
+        ensure(world.hosts[green[0]].process.is_some(), "the green member has exited")
+    })
+}
+
+/// Restores `hosts` from a backup, while all other machines are down.
+pub(super) fn restore(world: &mut World, hosts: &[usize], backup: u64) -> Result<(), Failed> {
+    for at in hosts {
+        world.hosts[*at].env.restore = Some(backup);
+        world.wipe(*at);
+    }
+    world.keep_writes(hosts[0], &[].into());
+    world.settle(hosts)
+}
+
+pub fn restored_quorum_outlives_an_old_machine() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        world.kill(2);
+        restore(&mut world, &[0, 1], 1)?;
+        world.start(2);
+        assert_recovers(&mut world, &[0, 1])?;
+        ensure(world.stops == [(2, FenceReason::Replaced)], "the wrong side has stopped")?;
+        world.wipe(2);
+        assert_recovers(&mut world, &BLUE)
+    })
+}
+
+/// With a new token the old machine is a stranger, so nothing fences it.
+pub fn old_machine_serves_nothing_beside_another_cluster() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        world.kill(2);
+        for at in [0, 1] {
+            world.hosts[at].env.token += 1;
+        }
+        restore(&mut world, &[0, 1], 1)?;
+        world.start(2);
+        assert_unharmed(&mut world, [&[0, 1], &[0, 1]])?;
+        ensure(!serves_data(&world, 2), "the old machine answers reads")
+    })
+}
+
+/// The operator has undone a restore, and forgotten one machine.
+pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let volumes = [0, 1].map(|at| (at, world.copy(at)));
+        restore(&mut world, &BLUE, 1)?;
+        for at in BLUE {
+            world.kill(at);
+        }
+        for (at, volume) in volumes {
+            world.put_back(at, volume);
+        }
+        world.start(2);
+        assert_unharmed(&mut world, [&[0, 1], &[0, 1]])?;
+        ensure(!serves_data(&world, 2), "the restored machine answers reads")
+    })
+}
+
+/// Only members that joined have the data, and the founder's `RAFT_RESTORE` is unset.
+pub fn emptied_founder_of_a_restored_cluster_yields() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = (World::new(seed, 1), vec![0]);
+        restore(&mut world, &[0], 1)?;
+        world.grow(&mut members)?;
+        world.grow(&mut members)?;
+        world.cut(&[0], &[1, 2]);
+        world.hosts[0].env.restore = None;
+        world.wipe(0);
+        world.run_ms(3000);
+        world.heal();
+        world.run_ms(2000);
+        ensure(world.stops == [(0, FenceReason::Superseded)], "the accident goes on")
+    })
+}
+
+/// Forces a cluster from a copy of `original`, cut off from all others.
+pub(super) fn forced_copy(world: &mut World, original: usize) -> usize {
+    let copy = world.clone_host(original);
+    world.hosts[copy].env.forces = true;
+    world.hosts[copy].is_copy = true;
+    world.cut(&[copy], &(0..copy).collect::<Vec<_>>());
+    world.run_ms(2000);
+    copy
+}
+
+pub fn forced_copy_stops_itself() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let copy = forced_copy(&mut world, 0);
+        ensure(world.is_ready(copy), "the copy does not serve")?;
+        world.heal();
+        if seed % 2 == 0 {
+            world.cut(&[copy], &[0]);
+        }
+        if seed % 4 >= 2 {
+            world.kill(0);
+            world.run_ms(2000);
+            world.start(0);
+        }
+        assert_recovers(&mut world, &BLUE)?;
+        ensure(world.stops == [(copy, FenceReason::Cloned)], &format!("{:?}", world.stops))
+    })
+}
+
+/// At the member's address, or on another machine.
+pub fn forced_member_stops_those_it_left() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        for at in BLUE {
+            world.kill(at);
+        }
+        let forced = if seed % 2 == 0 { 0 } else { world.clone_host(0) };
+        world.hosts[forced].env.forces = true;
+        world.start(forced);
+        world.settle(&[forced])?;
+        world.start(1);
+        world.start(2);
+        world.run_ms(7000);
+        assert_fenced(&world, &[1, 2], FenceReason::ClusterLeft)?;
+        ensure(world.ready() == [forced], "the forced cluster does not go on alone")
+    })
+}
+
+pub fn two_rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
+    with_seeds(2 * SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let [_, a, b] = roles(&world)?;
+        let volumes = [a, b].map(|at| (at, world.copy(at)));
+        world.run_ms(1000);
+        for (at, volume) in volumes {
+            world.put_back(at, volume);
+        }
+        world.run_ms(4000);
+        let is_sound = |at| world.rebuilds(at) == 1;
+        let serves = [a, b].into_iter().any(|at| serves_data(&world, at) && !is_sound(at));
+        ensure(!serves, "a member serves with request numbers that it has used before")?;
+        assert_recovers(&mut world, &BLUE)?;
+        ensure([a, b].iter().all(|at| world.rebuilds(*at) == 1), "one is not rebuilt")
+    })
+}
+
+/// The leader dies before the member has caught up, and the third member lacks the writes too.
+pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let [leader, rolled_back, absent] = roles(&world)?;
+        let volume = world.copy(rolled_back);
+        world.kill(absent);
+        world.run_ms(1000);
+        world.put_back(rolled_back, volume);
+        world.until("the finding", |world| world.has_found(rolled_back, Finding::Ahead))?;
+        world.kill(leader);
+        world.start(absent);
+        world.run_ms(6000);
+        ensure(world.ready().is_empty(), "a leader without acknowledged writes was elected")?;
+        world.start(leader);
+        assert_recovers(&mut world, &BLUE)
+    })
+}
+
+/// Puts all `members` back to snapshots that were taken one after the other. The newest starts last,
+/// and is returned.
+pub(super) fn roll_back_all(world: &mut World, members: &[usize], delay_ms: u64) -> usize {
+    let (mut volumes, mut kept) = (Vec::new(), [].into());
+    let first = world.rng.below(members.len() as u64) as usize;
+    for at in members.iter().cycle().skip(first).take(members.len()) {
+        world.run_ms(300);
+        volumes.push((*at, world.copy(*at)));
+        kept = world.process(*at).commands.clone();
+    }
+    world.run_ms(300);
+    for at in members {
+        world.kill(*at);
+    }
+    world.keep_writes(members[0], &kept);
+    let (newest, volume) = volumes.pop().expect("a member");
+    for (at, volume) in volumes {
+        world.put_back(at, volume);
+    }
+    world.run_ms(delay_ms);
+    world.put_back(newest, volume);
+    newest
+}
+
+pub fn newest_volume_snapshot_is_elected() -> Result<(), Failed> {
+    with_seeds(2 * SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let newest = roll_back_all(&mut world, &BLUE, seed % 2 * 2000);
+        // On a slow disk it loses every race for votes.
+        world.hosts[newest].sync_ticks = 60;
+        world.run_ms(4000);
+        world.hosts[newest].sync_ticks = 0;
+        assert_recovers(&mut world, &BLUE)?;
+        ensure(world.stops.is_empty(), &format!("{:?} were stopped", world.stops))
+    })
+}
+
+pub fn recreated_empty_member_does_not_block_the_formation() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::new(seed, 3);
+        world.formation = Formation::All;
+        world.kill(2);
+        world.run_ms(2000);
+        world.wipe(1);
+        world.run_ms(2000);
+        world.start(2);
+        assert_unharmed(&mut world, [&BLUE, &BLUE])
+    })
+}
+
+/// The founder knows no address but its own and that of a removed member.
+pub fn interrupted_rebuild_resumes_with_unknown_peers() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, mut members) = (World::formed(seed, 2)?, vec![0, 1]);
+        world.grow(&mut members)?;
+        world.grow(&mut members)?;
+        world.shrink(&mut members, 1)?;
+        world.wipe(0);
+        for _ in 0..3000 {
+            if world.hosts[0].process.is_some() && world.rebuilds(0) == 1 {
+                world.kill(0);
+                world.start(0);
+                return assert_recovers(&mut world, &members);
+            }
+            world.run_ms(10);
+        }
+        Err("it was never accepted".into())
+    })
+}
+
+/// The nearest ordinary case to a stranger: a member of the same cluster moves.
+pub fn moved_member_is_no_stranger() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, members) = grown(seed)?;
+        let (id, address) = (world.hosts[2].id, "moved:5001".to_owned());
+        world.kill(2);
+        world.until("the new address", |world| {
+            world.change(0, Change::UpdateAddress { id, address: address.clone() });
+            world.process(0).table.peers.get(&id) == Some(&address)
+        })?;
+        world.hosts[2].listens.clone_from(&address);
+        world.hosts[2].env.advertise = address;
+        world.start(2);
+        assert_unharmed(&mut world, [&members, &members])?;
+        ensure(!members.iter().any(|at| world.has_found(*at, Finding::Stranger)), "a false alarm")
+    })
+}
