@@ -75,12 +75,17 @@ pub mod compat;
 pub mod testpoints;
 
 #[doc(hidden)]
+pub mod process;
+
+#[doc(hidden)]
+pub mod start;
+
+#[doc(hidden)]
 pub mod app;
 
 mod cli;
 mod moved;
 mod platform;
-mod start;
 mod sync;
 mod tasks;
 

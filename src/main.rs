@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_node::app::{self, exit, log};
+use raft_node::app;
 use raft_node::compat::{self, Launch};
 use raft_node::config::{self, Config};
+use raft_node::process::{exit, log};
 
 /// glibc's allocator retains freed memory, so a member whose data shrank would stay at its peak
 /// size. mimalloc returns free pages within seconds. It is built without transparent huge pages:

@@ -10,9 +10,8 @@ use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::raft::NodeId;
+use crate::start::error::StartError;
 use crate::storage;
-
-use super::error::StartError;
 
 /// The instruction for data of a later release.
 const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
@@ -129,8 +128,8 @@ mod tests {
     use std::io;
 
     use super::*;
-    use crate::app::exit;
     use crate::kv::{DecodeError, SnapshotError};
+    use crate::process::exit;
     use crate::raft::{EntryId, Index, Term};
     use crate::storage::Identity;
 

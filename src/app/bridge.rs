@@ -15,6 +15,7 @@ use crate::node::driver::PeerSender;
 use crate::node::workers::received::Receiving;
 use crate::node::{Event, Members, PeerTable, ReplyChannels};
 use crate::platform::threads::off_loop;
+use crate::process::exit;
 use crate::proto::raft::LeaseQuestion;
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::{DirectoryId, Index, Message, NodeId, SnapshotMeta};
@@ -27,8 +28,8 @@ use crate::transport::{
 
 use super::advice::Advice;
 use super::host::Host;
+use super::peer_calls;
 use super::round_trips::RoundTrips;
-use super::{exit, peer_calls};
 use crate::tasks::survey::Rejection;
 
 /// The recorded data directories of the members. Both directions share them.

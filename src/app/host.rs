@@ -3,10 +3,9 @@
 
 use tokio::sync::mpsc;
 
+use crate::process::exit;
 use crate::storage::Options;
 use crate::testpoints::{self, FORM_AT_ONCE};
-
-use super::exit;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Host {

@@ -52,9 +52,9 @@
 //! | clients → driver | requests | [`REQUESTS_MAX`](settings::REQUESTS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | clients → responses | lists to sort or free | [`RESPONSE_WORK_MAX`](serve::RESPONSE_WORK_MAX) | `clients` does it itself |
 //! | clients → passwords | logins, new passwords | [`PASSWORDS_MAX`](authentication::PASSWORDS_MAX) | `RESOURCE_EXHAUSTED` to the client |
-//! | transport → driver | messages | [`MESSAGES_MAX`](start::MESSAGES_MAX) | the peer's stream waits |
+//! | transport → driver | messages | [`MESSAGES_MAX`](node::MESSAGES_MAX) | the peer's stream waits |
 //! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](crate::tasks::survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
-//! | threads → driver | completions | [`COMPLETIONS_MAX`](start::COMPLETIONS_MAX) | the thread waits |
+//! | threads → driver | completions | [`COMPLETIONS_MAX`](node::COMPLETIONS_MAX) | the thread waits |
 //! | clients → exporter of traces | traced calls | 1024 | the trace is lost, and counted |
 //! | applier, driver → reply batcher | outcomes of commands | the proposals that wait | – |
 //! | applier → watches | the newest revision | one | the newest replaces it |
@@ -71,19 +71,13 @@
 mod advice;
 mod authentication;
 pub(crate) mod bridge;
-pub(crate) mod error;
-pub mod exit;
-mod fence;
 pub(crate) mod host;
-pub(crate) mod listeners;
-pub mod log;
+mod node;
 mod peer_calls;
 mod round_trips;
 mod scrape;
-pub(crate) mod security;
 pub(crate) mod serve;
 pub(crate) mod settings;
-mod start;
 mod stop;
 pub(crate) mod supervisor;
 mod unused;
@@ -105,15 +99,16 @@ use crate::net::tls::Dialling;
 use crate::node::survey::{FIRST_INDEX, Verdict};
 use crate::storage::{Fence, FenceReason, RealDisk};
 
-use crate::start::{Bootstrap, Lost};
+use crate::start::security::{self, Security};
+use crate::start::{Bootstrap, Lost, fence};
 use advice::Advice;
 use host::Host;
-use security::Security;
 use settings::VERSIONS;
 
 pub use crate::cli::inspect::inspect;
-pub use error::StartError;
-pub use start::Node;
+pub use crate::process::{exit, log};
+pub use crate::start::error::StartError;
+pub use node::Node;
 
 /// The version of this program and of the API that it serves, in one line.
 pub fn version() -> String {
@@ -139,7 +134,7 @@ pub fn run(config: &Config) -> ExitCode {
         Err(error) => exit::fatal(exit::BUG, &format!("signals cannot be received: {error}")),
     };
     security::warn_of_open_ports(config);
-    let security = match Security::load(config) {
+    let security = match Security::load(config, authentication::faults(config)) {
         Ok(security) => security,
         Err(error) => {
             let text = error.to_string();

@@ -6,10 +6,9 @@ use std::sync::{Arc, OnceLock};
 use crate::kv;
 use crate::net::tls;
 use crate::server;
+use crate::start::security::Security;
 use crate::telemetry::metrics::{self, Metrics};
 use crate::transport::{self, PeerCalls};
-
-use super::security::Security;
 
 /// The function that updates and writes the metrics.
 pub(super) fn scrape(

@@ -15,8 +15,8 @@ use crate::node::{Event, Handle, Member};
 use crate::platform::threads::start_thread;
 use crate::raft::{NodeId, Role};
 
+use super::node::Node;
 use super::serve::{Clients, Consensus};
-use super::start::Node;
 use super::workers::Workers;
 
 /// How long the log line about the transfer waits until the new leader is known.

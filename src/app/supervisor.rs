@@ -11,9 +11,11 @@ use crate::config::Config;
 use crate::node::Status;
 use crate::node::survey::Verdict;
 use crate::platform::threads::{runtime, start_thread};
+use crate::start::error::StartError;
+use crate::start::fence;
 
+use super::Node;
 use super::host::Host;
-use super::{Node, StartError, fence};
 
 /// How long a stop waits for the transfer of leadership and for the requests in progress.
 const GRACE: Duration = Duration::from_secs(1);

@@ -15,13 +15,13 @@ use crate::node::workers::persister::{self, Persister, WalHandle};
 use crate::node::workers::snapshotter::Snapshotter;
 use crate::node::{DiskSpace, Event, ReplyChannels};
 use crate::platform::threads::{SystemError, start_thread};
+use crate::process::exit;
 use crate::raft::{Configuration, EntryId};
+use crate::start::error::StartError;
 use crate::storage::{RealDisk, SnapshotStore, Wal};
 use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
-use super::error::StartError;
-use super::exit;
 use super::host::Host;
 
 /// Maximum number of removed files queued for freeing: 2 GiB of log. Each holds a descriptor.

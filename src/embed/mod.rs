@@ -28,9 +28,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
-use crate::app::StartError;
 use crate::config::{Config, Faults};
 use crate::raft::Role;
+use crate::start::error::StartError;
 
 pub use member::Member;
 

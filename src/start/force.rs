@@ -17,13 +17,13 @@ use tokio::runtime::Builder;
 use tracing::{info, warn};
 
 use crate::api::health_client;
-use crate::app::error::{NewClusterError, StartError, list};
-use crate::app::security::Security;
 use crate::config::{Config, ForceNewCluster, LastMember, Peer};
 use crate::net::address::HostPort;
 use crate::node::replay::Replayed;
 use crate::platform::threads::{end_runtime, runtime};
 use crate::raft::{Configuration, DirectoryId, NodeId};
+use crate::start::error::{NewClusterError, StartError, list};
+use crate::start::security::Security;
 use crate::storage::{self, NewCluster, PeerDirectories, RealDisk};
 
 /// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a

@@ -9,12 +9,12 @@ use std::num::NonZeroU64;
 use tonic::Request;
 use tracing::{info, warn};
 
-use crate::app::security::Security;
 use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::net::backoff::Backoff;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
+use crate::start::security::Security;
 use crate::storage::{self, RealDisk};
 
 use super::{ASK_TIMEOUT, BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};

@@ -10,11 +10,16 @@
 //! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
 //! has data, it repeats the request. [`route`] decides which of these a start is.
 
+pub(crate) mod error;
+pub(crate) mod fence;
 pub(crate) mod force;
 pub(crate) mod identify;
 pub(crate) mod import;
+pub(crate) mod listeners;
 pub(crate) mod open;
 pub(crate) mod restore;
+pub mod route;
+pub(crate) mod security;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,17 +31,17 @@ use crate::backup::data_dir::Outcome;
 use crate::config::{Config, Peer};
 use crate::net::address::HostPort;
 use crate::net::backoff::Backoff;
-use crate::node::survey::{Directory, Route, route};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::raft::{Configuration, DirectoryId, NodeId, Term};
 use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
 
-use crate::app::error::StartError;
-use crate::app::listeners::Listeners;
-use crate::app::security::Security;
+use crate::start::error::StartError;
+use crate::start::listeners::Listeners;
+use crate::start::security::Security;
 
 use restore::{Restore, etcd_directory};
+use route::{Directory, Route, route};
 
 /// The time limit for the response of one member. It needs a leader and a quorum for that.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);

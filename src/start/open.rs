@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use tracing::info;
 
-use crate::app::error::StartError;
 use crate::app::host::Host;
-use crate::app::security::Security;
 use crate::config::Config;
 use crate::node::replay::{self, Replayed};
 use crate::raft::{DirectoryId, NodeId};
+use crate::start::error::StartError;
+use crate::start::security::Security;
 use crate::storage::{Identity, PeerDirectories, RealDisk};
 
 use super::{Bootstrap, force};

@@ -20,11 +20,11 @@ use rand::random_range;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use crate::app::error::StartError;
 use crate::config::Config;
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform;
 use crate::platform::threads::start_thread;
+use crate::start::error::StartError;
 use crate::storage::{self, Disk as _, RealDisk, inspect};
 use crate::telemetry::metrics::Metrics;
 

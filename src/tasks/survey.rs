@@ -30,9 +30,9 @@ use crate::sync::MutexExt;
 use crate::transport;
 
 use crate::app::bridge::SharedDirectories;
-use crate::app::error::list;
 use crate::app::host::Host;
 use crate::start::Bootstrap;
+use crate::start::error::list;
 
 /// The capacity of the task's queues for calls and for rejections.
 pub(crate) const QUEUE_MAX: usize = 64;

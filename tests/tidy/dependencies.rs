@@ -73,6 +73,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("backup", &[&["kv", "proto"]]),
     ("compat", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
+    ("process", &[&["config", "moved", "platform", "storage::error", "telemetry::metrics"]]),
     ("proto", &[]),
     ("platform", &[]),
     ("sync", &[]),

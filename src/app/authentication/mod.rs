@@ -19,11 +19,10 @@ use crate::api;
 use crate::config::{AuditLog, Config, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind};
 use crate::net::dial::Dialer;
 use crate::platform::threads::{SystemError, off_loop, start_thread};
+use crate::process::log;
 use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
+use crate::start::error::StartError;
 use crate::sync::MutexExt;
-
-use super::error::StartError;
-use super::log;
 
 use clocks::Clocks;
 

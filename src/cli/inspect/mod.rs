@@ -11,9 +11,9 @@ use std::{fs, io};
 
 use serde::Serialize;
 
-use crate::app::{exit, log};
 use crate::backup::Content;
 use crate::config::{self, Config};
+use crate::process::{exit, log};
 use crate::start::restore::OnDisk;
 use crate::storage::{self, RealDisk, inspect};
 

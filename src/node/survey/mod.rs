@@ -24,7 +24,6 @@ mod participation;
 mod peers;
 mod rejections;
 mod report;
-mod route;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -42,7 +41,6 @@ use peers::Peers;
 
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
-pub use route::{Directory, Route, route};
 pub use types::{Finding, Formation, Lineage, Local, Participation, Settings, Source, Verdict};
 
 /// The time between two surveys of an address that answers.

@@ -6,7 +6,6 @@ use std::time::{Instant, SystemTime};
 use tracing::{info, warn};
 
 use crate::api::etcd::convert;
-use crate::app::error::StartError;
 use crate::backup::CHUNK_BYTES;
 use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
 use crate::config::{self, Config};
@@ -16,6 +15,7 @@ use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, NodeId, Term};
+use crate::start::error::StartError;
 use crate::storage::{self, Identity, Options, RealDisk};
 
 use super::record::Record;

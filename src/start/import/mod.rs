@@ -19,13 +19,13 @@ use std::path::Path;
 use tracing::{info, warn};
 
 use crate::api::peer::import::{ImportService, ImportState};
-use crate::app::error::StartError;
-use crate::app::security::Security;
 use crate::backup::data_dir::{self, DataDir, Outcome, Paths};
 use crate::config::{BootstrapPolicy, Config};
 use crate::platform::threads::off_loop;
 use crate::proto::raft::import_server::ImportServer;
 use crate::raft::{Configuration, NodeId};
+use crate::start::error::StartError;
+use crate::start::security::Security;
 use crate::storage::{self, RealDisk};
 
 use offers::{Notice, OfferServer};

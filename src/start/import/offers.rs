@@ -12,9 +12,6 @@ use tonic::metadata::MetadataMap;
 use tracing::{error, info, warn};
 
 use crate::api::peer::import::{self as service, ImportService, ImportState};
-use crate::app::error::StartError;
-use crate::app::listeners::Listeners;
-use crate::app::security::Security;
 use crate::app::serve::peer_connection;
 use crate::backup::data_dir::{DataDir, Member, Offer, Outcome, Turn};
 use crate::config::Config;
@@ -22,6 +19,9 @@ use crate::net::address::HostPort;
 use crate::net::listener::{ConnectionLimits, Connections, Incoming, IntakeLimits};
 use crate::platform::threads::{end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
+use crate::start::error::StartError;
+use crate::start::listeners::Listeners;
+use crate::start::security::Security;
 use crate::telemetry::metrics::PortMetrics;
 use crate::transport;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use crate::app::error::StartError;
 use crate::config::Config;
+use crate::start::error::StartError;
 use crate::start::import;
 
 const DATABASE: &str = "member/snap/db";

@@ -13,11 +13,11 @@ use std::path::Path;
 
 use tracing::{info, warn};
 
-use crate::app::error::{RestoreError, StartError};
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::kv::SnapshotError;
 use crate::node::replay::Replayed;
+use crate::start::error::{RestoreError, StartError};
 use crate::storage::{self, RealDisk};
 
 pub(crate) use crate::backup::OnDisk;

@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
-use crate::starts::scenarios;
+use crate::starts::{outsiders, scenarios};
 use crate::{catch_up, hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_node::node::survey::{Directory, Lineage, Route, Settings, route};
+use raft_node::node::survey::{Lineage, Settings};
+use raft_node::start::route::{Directory, Route, route};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::storage::{self, Identity, NewCluster, PeerDirectories, Rejoined};
 

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::storage::{Fence, FenceReason, Newer};
 
 /// The reason in one line. Unless the cluster rebuilds the member, it ends with the remedy.
-pub(super) fn explain(config: &Config, fence: &Fence) -> String {
+pub(crate) fn explain(config: &Config, fence: &Fence) -> String {
     let (id, directory) = (config.node_id, config.data_dir.display());
     let file = config.data_dir.join(Fence::FILE);
     let file = file.display();

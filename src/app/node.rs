@@ -14,13 +14,13 @@ use crate::node::survey::Verdict;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::platform::threads::runtime;
 use crate::raft::{Configuration, NodeId};
+use crate::start::error::StartError;
+use crate::start::listeners::Listeners;
+use crate::start::security::Security;
 use crate::telemetry::metrics::Metrics;
 
 use super::advice::Advice;
-use super::error::StartError;
 use super::host::Host;
-use super::listeners::Listeners;
-use super::security::Security;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
@@ -59,7 +59,7 @@ impl Node {
     }
 
     pub(super) fn start_in(config: &Config, host: &Host) -> Result<Self, StartError> {
-        let security = Security::load(config)?;
+        let security = Security::load(config, super::authentication::faults(config))?;
         let runtime = runtime(Builder::new_current_thread())?;
         let config = &runtime.block_on(start::identify(config, &security))?;
         let bootstrap = runtime.block_on(Bootstrap::find(config, &security))?;

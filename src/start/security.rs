@@ -14,7 +14,6 @@ use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::platform::threads::start_thread;
 use crate::transport::{self, PeerSecret};
 
-use super::authentication;
 use super::error::StartError;
 
 /// How often the files are checked. New ones are used after the second check.
@@ -33,9 +32,9 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Loads the files that `config` names, and reloads them as long as a port uses them. Also
-    /// checks the files of [`authentication`].
-    pub(crate) fn load(config: &Config) -> Result<Self, StartError> {
+    /// Loads the files that `config` names, and reloads them as long as a port uses them. The
+    /// error also lists `other_faults`, so that the operator learns of all files at once.
+    pub(crate) fn load(config: &Config, other_faults: Vec<String>) -> Result<Self, StartError> {
         let mut faults = Vec::new();
         let mut watchers = Vec::new();
         let hosts = own_hosts(config);
@@ -77,7 +76,7 @@ impl Security {
                 None
             }
         };
-        faults.extend(authentication::faults(config));
+        faults.extend(other_faults);
         if !faults.is_empty() {
             return Err(StartError::Security(faults.join("\n")));
         }

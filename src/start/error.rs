@@ -10,10 +10,9 @@ use crate::kv::SnapshotError;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::platform::threads::SystemError;
+use crate::process::exit;
 use crate::raft::{EntryId, NodeId};
 use crate::storage;
-
-use super::exit;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]

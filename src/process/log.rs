@@ -67,12 +67,12 @@ pub fn flush() {
 }
 
 /// A function that takes whole lines.
-pub(super) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
+pub(crate) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
 
 /// Starts a thread with this name that writes lines to `out`. If an earlier node of this process
 /// has started it, that thread continues with its own output. Returns a non-blocking sink, which
 /// drops lines if the buffer is full, like the log.
-pub(super) fn lines(
+pub(crate) fn lines(
     name: &'static str,
     mut out: impl Write + Send + 'static,
 ) -> Result<Sink, SystemError> {
