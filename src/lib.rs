@@ -81,9 +81,11 @@ pub mod process;
 pub mod start;
 
 #[doc(hidden)]
+pub mod cli;
+
+#[doc(hidden)]
 pub mod app;
 
-mod cli;
 mod moved;
 mod platform;
 mod sync;

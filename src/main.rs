@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_node::app;
 use raft_node::compat::{self, Launch};
 use raft_node::config::{self, Config};
 use raft_node::process::{exit, log};
+use raft_node::{app, cli};
 
 /// glibc's allocator retains freed memory, so a member whose data shrank would stay at its peak
 /// size. mimalloc returns free pages within seconds. It is built without transparent huge pages:
@@ -31,10 +31,10 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
         [] => configured(run),
-        ["health"] => configured(|config| app::health(config, "ready")),
-        ["health", service] => configured(|config| app::health(config, service)),
-        ["inspect", arguments @ ..] => app::inspect(arguments),
-        ["--version" | "-V" | "version"] => print(&app::version()),
+        ["health"] => configured(|config| cli::health(config, "ready")),
+        ["health", service] => configured(|config| cli::health(config, service)),
+        ["inspect", arguments @ ..] => cli::inspect(arguments),
+        ["--version" | "-V" | "version"] => print(&cli::version()),
         ["--help" | "-h" | "help"] => print(&config::help()),
         _ => refuse(exit::CONFIGURATION, config::USAGE),
     }
@@ -53,7 +53,7 @@ fn launch(arguments: &[OsString]) -> ExitCode {
         Ok(Launch::Help(text)) => print(&text),
         // Scripts take the version from the first line.
         Ok(Launch::Version) => {
-            print(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, app::version()))
+            print(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, cli::version()))
         }
         Err(faults) => refuse(exit::CONFIGURATION, &faults),
     }

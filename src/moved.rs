@@ -1,12 +1,22 @@
-//! The module paths of release 0.1.0, for `RAFT_LOG`. A log line's target is the path of its
-//! module, and operators' filters name the paths that they know.
+//! The former paths of modules, for `RAFT_LOG`. A log line's target is the path of its module, and
+//! operators' filters name the paths that they know.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-/// Modules that log: the path in 0.1.0, and the present one.
-const MOVED: [(&str, &str); 18] = [
+/// Modules that log: a former path, and the present one. A module may have had several.
+const MOVED: &[(&str, &str)] = &[
     ("api::slow_log", "api::pipeline::slow_log"),
     ("app::backups", "tasks::backups"),
+    ("app::bootstrap", "start::join"),
+    ("app::bootstrap::import", "start::import"),
+    ("app::bootstrap::new_cluster", "start::force"),
+    ("app::bootstrap::node_id", "start::identify"),
+    ("app::bootstrap::recover", "start::open"),
+    ("app::bootstrap::restore", "start::restore"),
+    ("app::cli", "cli"),
+    ("app::exit", "process::exit"),
+    ("app::inspect", "cli::inspect"),
+    ("app::log", "process::log"),
     ("app::memory", "tasks::memory"),
     ("app::new_cluster", "start::force"),
     ("app::port", "net::listener"),
@@ -16,35 +26,48 @@ const MOVED: [(&str, &str); 18] = [
     ("app::recover", "start::open"),
     ("app::restore", "start::restore"),
     ("app::scrub", "tasks::scrub"),
+    ("app::security", "start::security"),
+    ("app::survey", "tasks::survey"),
+    ("app::tasks::backups", "tasks::backups"),
+    ("app::tasks::memory", "tasks::memory"),
+    ("app::tasks::metrics_port", "tasks::metrics_port"),
+    ("app::tasks::preferred_leader", "tasks::preferred_leader"),
+    ("app::tasks::publish", "tasks::publish"),
+    ("app::tasks::scrub", "tasks::scrub"),
+    ("app::tasks::systemd", "tasks::systemd"),
     ("node::applier", "node::workers::applier"),
     ("node::disk_space", "node::workers::disk_space"),
     ("node::persister", "node::workers::persister"),
+    ("node::recovery", "node::replay"),
     ("node::report", "node::status::report"),
     ("node::snapshotter", "node::workers::snapshotter"),
+    ("node::startup", "node::survey"),
     ("node::timeouts", "node::status::timeouts"),
     ("trace", "telemetry::trace"),
 ];
 
 /// Extends `filter`, so that a directive for a module's old path applies to its present path.
 pub(crate) fn with_old_targets(filter: &Targets) -> Targets {
-    let mut added: Vec<(String, LevelFilter)> = Vec::new();
+    let mut added: Vec<(usize, String, LevelFilter)> = Vec::new();
     for (old, new) in MOVED {
         let (old, new) = (format!("raft_node::{old}"), format!("raft_node::{new}"));
         // `Targets` matches by prefix, and lists the longest target first.
         let longest = filter
             .iter()
             .find(|(target, _)| old.starts_with(target) || new.starts_with(target))
-            .filter(|(target, _)| old.starts_with(target));
-        added.extend(longest.map(|(_, level)| (new.clone(), level)));
+            .filter(|(target, _)| !new.starts_with(target));
+        added.extend(longest.map(|(target, level)| (target.len(), new.clone(), level)));
         added.extend(filter.iter().filter_map(|(target, level)| {
             let below = target.strip_prefix(&old)?.strip_prefix("::")?;
-            Some((format!("{new}::{below}"), level))
+            Some((target.len(), format!("{new}::{below}"), level))
         }));
     }
-    // A later directive for the same target replaces an earlier one: the operator's own come last.
+    // A later directive for the same target replaces an earlier one. So the most specific of a
+    // module's old paths comes last, and then the operator's own directives.
+    added.sort_by_key(|(length, ..)| *length);
     Targets::new()
         .with_default(filter.default_level().unwrap_or(LevelFilter::OFF))
-        .with_targets(added)
+        .with_targets(added.into_iter().map(|(_, target, level)| (target, level)))
         .with_targets(filter)
 }
 
@@ -74,6 +97,39 @@ mod tests {
         let filter = "raft_node::node=debug,raft_node::node::applier=warn";
         assert!(!logs_debug(filter, "node::workers::applier"));
         assert!(logs_debug(filter, "node::workers::persister"));
+    }
+
+    #[test]
+    fn each_former_path_selects_the_start_and_the_tasks() {
+        for (target, module) in [
+            ("app", "start::import::offers"),
+            ("app", "process::exit"),
+            ("app::bootstrap", "start::join"),
+            ("app::bootstrap", "start::force"),
+            ("app::bootstrap::new_cluster", "start::force"),
+            ("app::new_cluster", "start::force"),
+            ("app::bootstrap::import::offers", "start::import::offers"),
+            ("app::bootstrap::restore", "start::restore::etcd_directory"),
+            ("app::security", "start::security"),
+            ("app::survey", "tasks::survey"),
+            ("app::tasks", "tasks::scrub"),
+            ("app::tasks::scrub", "tasks::scrub"),
+            ("app::scrub", "tasks::scrub"),
+        ] {
+            assert!(logs_debug(&format!("warn,raft_node::{target}=debug"), module), "{target}");
+            assert!(!logs_debug(&format!("debug,raft_node::{target}=warn"), module), "{target}");
+        }
+        assert!(!logs_debug("warn,raft_node::app::tasks=debug", "tasks::survey"));
+        assert!(!logs_debug("warn,raft_node::app::bootstrap=debug", "start::security"));
+    }
+
+    #[test]
+    fn most_specific_of_several_former_paths_wins() {
+        for target in ["app::scrub", "app::tasks", "app::tasks::scrub"] {
+            let filter = format!("raft_node::app=debug,raft_node::{target}=warn");
+            assert!(!logs_debug(&filter, "tasks::scrub"), "{target}");
+            assert!(logs_debug(&filter, "tasks::survey"), "{target}");
+        }
     }
 
     #[test]

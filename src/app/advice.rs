@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::raft::NodeId;
-use crate::start::error::StartError;
+use crate::start::{Identity, StartError};
 use crate::storage;
 
 /// The instruction for data of a later release.
@@ -26,9 +26,9 @@ pub(crate) struct Advice {
 }
 
 impl Advice {
-    pub(super) fn new(config: &Config) -> Self {
-        let others = config.other_members();
-        Self { id: NodeId::from(config.node_id), directory: config.data_dir.clone(), others }
+    pub(super) fn new(config: &Config, identity: &Identity) -> Self {
+        let others = identity.others.clone();
+        Self { id: identity.node_id(), directory: config.data_dir.clone(), others }
     }
 
     /// The cause and the remedy for a failed start.
@@ -131,7 +131,6 @@ mod tests {
     use crate::kv::{DecodeError, SnapshotError};
     use crate::process::exit;
     use crate::raft::{EntryId, Index, Term};
-    use crate::storage::Identity;
 
     fn advice(peers: &str) -> Advice {
         let environment = [
@@ -140,7 +139,8 @@ mod tests {
             ("RAFT_DATA_DIR", "/data"),
             ("RAFT_CLUSTER_TOKEN", "token"),
         ];
-        Advice::new(&Config::from_pairs(environment).expect("a valid configuration"))
+        let config = Config::from_pairs(environment).expect("a valid configuration");
+        Advice::new(&config, &Identity::configured(&config))
     }
 
     #[test]
@@ -151,7 +151,8 @@ mod tests {
             op: "write",
             source: io::Error::from(kind),
         };
-        let identity = |id| Identity { cluster_id: 7, node_id: NodeId::new(id).expect("positive") };
+        let identity =
+            |id| storage::Identity { cluster_id: 7, node_id: NodeId::new(id).expect("positive") };
         let corrupt =
             storage::Error::Corrupt { path: path(), offset_bytes: 64, what: "rot".to_owned() };
         let foreign = storage::Error::ForeignDirectory {

@@ -2,7 +2,7 @@
 //! other.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::proto::raft::LeaseQuestion;
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::{DirectoryId, Index, Message, NodeId, SnapshotMeta};
 use crate::server::Membership;
-use crate::storage::{Disk, PeerDirectories, RealDisk, SnapshotReader, SnapshotStore};
+use crate::storage::{Disk, SnapshotReader, SnapshotStore};
 use crate::sync::MutexExt;
 use crate::transport::{
     Delivery, Inbox, LeaseReply, SnapshotSink, SnapshotSource, Snapshots, Transport,
@@ -30,10 +30,7 @@ use super::advice::Advice;
 use super::host::Host;
 use super::peer_calls;
 use super::round_trips::RoundTrips;
-use crate::tasks::survey::Rejection;
-
-/// The recorded data directories of the members. Both directions share them.
-pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
+use crate::tasks::survey::{Rejection, SharedDirectories};
 
 /// Receives what the transport reports, and passes it to the driver and to the list of members.
 #[derive(Clone)]

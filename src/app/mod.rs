@@ -1,6 +1,9 @@
 //! Starts all threads and tasks of the process, and creates the channels between its modules. A
 //! module may have further channels of its own.
 //!
+//! `starter` has the one sequence that starts a member, and `stop` the one that ends it. `run` uses
+//! them for the binary, and `supervisor` for an embedded member.
+//!
 //! | thread | runs | receives | from |
 //! |---|---|---|---|
 //! | `consensus` | one-threaded runtime: driver, transport, peer port | events, bounded | all |
@@ -70,246 +73,31 @@
 
 mod advice;
 mod authentication;
-pub(crate) mod bridge;
-pub(crate) mod host;
+mod bridge;
+mod host;
 mod node;
 mod peer_calls;
 mod round_trips;
+mod run;
 mod scrape;
-pub(crate) mod serve;
-pub(crate) mod settings;
+mod serve;
+mod settings;
+mod signals;
+mod starter;
 mod stop;
-pub(crate) mod supervisor;
+mod supervisor;
 mod unused;
 mod workers;
 
-use std::io;
-use std::process::ExitCode;
-use std::time::Duration;
-
-use tokio::runtime::Runtime;
-use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing::{error, info, warn};
-
-use crate::api::health_client;
-use crate::config::Config;
-use crate::kv::Store;
-use crate::net::dial::Dialer;
-use crate::net::tls::Dialling;
-use crate::node::survey::{FIRST_INDEX, Verdict};
-use crate::storage::{Fence, FenceReason, RealDisk};
-
-use crate::start::security::{self, Security};
-use crate::start::{Bootstrap, Lost, fence};
-use advice::Advice;
-use host::Host;
-use settings::VERSIONS;
-
-pub use crate::cli::inspect::inspect;
-pub use crate::process::{exit, log};
-pub use crate::start::error::StartError;
 pub use node::Node;
+pub use run::run;
+pub(crate) use stop::Shutdown;
+pub(crate) use supervisor::{GRACEFUL, Supervisor};
 
-/// The version of this program and of the API that it serves, in one line.
-pub fn version() -> String {
-    format!("raft-node {} (serves the API of etcd {})", VERSIONS.node, VERSIONS.server)
-}
-
-/// Runs a node until a signal stops it, or the cluster has removed it.
-pub fn run(config: &Config) -> ExitCode {
-    info!(
-        version = VERSIONS.node,
-        etcd_api = VERSIONS.server,
-        node_id = (!config.node_id_is_auto).then(|| config.node_id.get()),
-        name = config.node_name,
-        "starting"
-    );
-    config.warnings.iter().for_each(|warning| warn!("{warning}"));
-    crate::tasks::memory::follow_limit(config);
-    crate::net::listener::raise_descriptor_limit(config.client_limits.connections);
-    // This comes early because process 1 of a container ignores signals by default, and one that
-    // arrives while the log is read must not be lost.
-    let mut signals = match Signals::new() {
-        Ok(signals) => signals,
-        Err(error) => exit::fatal(exit::BUG, &format!("signals cannot be received: {error}")),
-    };
-    security::warn_of_open_ports(config);
-    let security = match Security::load(config, authentication::faults(config)) {
-        Ok(security) => security,
-        Err(error) => {
-            let text = error.to_string();
-            let (others, last) = text.rsplit_once('\n').unwrap_or(("", &text));
-            others.lines().for_each(|fault| error!("{fault}"));
-            exit::fatal(error.exit_code(), last)
-        }
-    };
-    let config = &match signals.unless_signalled(crate::start::identify(config, &security)) {
-        Ok(Ok(identified)) => identified,
-        Ok(Err(error)) => fatal(config, &error),
-        Err(signal) => {
-            info!(signal, "stopped before this node was a member");
-            signals.runtime.shutdown_background();
-            return ExitCode::from(exit::CLEAN);
-        }
-    };
-    let mut bootstrap = None;
-    loop {
-        let lost = match run_with_directory(config, &security, &mut signals, bootstrap.take()) {
-            End::Stopped => break,
-            End::DirectoryLost(lost) => lost,
-        };
-        let why = &lost.why;
-        warn!("{why}. The other members are asked to take this one back with an empty directory");
-        match signals.unless_signalled(Bootstrap::rejoin(config, &security, &lost)) {
-            Ok(Ok(rejoined)) => bootstrap = Some(rejoined),
-            Ok(Err(error)) => fatal(config, &error),
-            Err(signal) => {
-                info!(signal, "stopped before the cluster took this member back");
-                break;
-            }
-        }
-    }
-    // Dropping it would wait until every name is resolved.
-    signals.runtime.shutdown_background();
-    ExitCode::from(exit::CLEAN)
-}
-
-/// Why a node has ended.
-enum End {
-    /// A signal stopped it, or it was removed from the cluster.
-    Stopped,
-    /// Its data directory is lost or damaged, and there are other members.
-    DirectoryLost(Lost),
-}
-
-/// Runs a node until it stops or its data directory is lost.
-fn run_with_directory(
-    config: &Config,
-    security: &Security,
-    signals: &mut Signals,
-    bootstrap: Option<Bootstrap>,
-) -> End {
-    let has_others = !config.other_members().is_empty();
-    let lost = |error: &StartError| has_others && error.is_loss();
-    let found_lost = |error: &StartError| {
-        End::DirectoryLost(Lost { why: error.to_string(), is_empty: false, contacts: Vec::new() })
-    };
-    let found = async {
-        match bootstrap {
-            Some(bootstrap) => Ok(bootstrap),
-            None => Bootstrap::find(config, security).await,
-        }
-    };
-    let bootstrap = match signals.unless_signalled(found) {
-        Ok(Ok(bootstrap)) => bootstrap,
-        Ok(Err(StartError::Fenced(fence))) => return fenced(config, &fence),
-        Ok(Err(error)) if lost(&error) => return found_lost(&error),
-        Ok(Err(error)) => fatal(config, &error),
-        Err(signal) => {
-            info!(signal, "stopped before this node joined the cluster");
-            return End::Stopped;
-        }
-    };
-    let node = match Node::start_from(config, &bootstrap, security, &Host::Process) {
-        Ok(node) => node,
-        Err(error) if lost(&error) => return found_lost(&error),
-        Err(error) => fatal(config, &error),
-    };
-    // The wait must not be an argument of the macro, which does not evaluate arguments if the log
-    // level is off.
-    match signals.unless_signalled(node.verdict()) {
-        Err(signal) => info!(signal, "stopping"),
-        Ok(Verdict::Removed) => info!("removed from the cluster: stopping"),
-        Ok(Verdict::Fenced(mut fence)) => {
-            if fence.reason.is_rebuilt() {
-                let handle = node.handle().clone();
-                node.abandon();
-                // A client may have written since the verdict. Then the directory must stay.
-                let is_unused = handle.status().last_index <= FIRST_INDEX
-                    || handle.with_store(Store::is_unused);
-                if fence.reason == FenceReason::Emptied && !is_unused {
-                    fence.reason = FenceReason::Superseded;
-                    let written =
-                        RealDisk::open(&config.data_dir).and_then(|dir| fence.write(&dir));
-                    written.unwrap_or_else(|error| fatal(config, &error.into()));
-                }
-            }
-            return fenced(config, &fence);
-        }
-    }
-    node.stop(Duration::from_millis(config.shutdown_grace_ms));
-    info!("stopped");
-    End::Stopped
-}
-
-fn fatal(config: &Config, error: &StartError) -> ! {
-    exit::fatal(error.exit_code(), &Advice::new(config).on_start(error))
-}
-
-/// Has a fenced directory rebuilt, or ends the process. No orderly shutdown: this member must send
-/// nothing more.
-fn fenced(config: &Config, fence: &Fence) -> End {
-    let why = fence::explain(config, fence);
-    let contacts: Vec<_> = fence.contacts.iter().filter_map(|text| text.parse().ok()).collect();
-    if !fence.reason.is_rebuilt() || (contacts.is_empty() && config.other_members().is_empty()) {
-        exit::fatal(exit::DISK, &why);
-    }
-    End::DirectoryLost(Lost { why, is_empty: fence.reason == FenceReason::Emptied, contacts })
-}
-
-/// The signals that end a node.
-struct Signals {
-    runtime: Runtime,
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let entered = runtime.enter();
-        let terminate = signal(SignalKind::terminate())?;
-        let interrupt = signal(SignalKind::interrupt())?;
-        drop(entered);
-        Ok(Self { runtime, terminate, interrupt })
-    }
-
-    /// The result of `work`, or the name of the signal that came first.
-    fn unless_signalled<T>(&mut self, work: impl Future<Output = T>) -> Result<T, &'static str> {
-        let Self { runtime, terminate, interrupt } = self;
-        runtime.block_on(async {
-            tokio::select! {
-                _ = terminate.recv() => Err("SIGTERM"),
-                _ = interrupt.recv() => Err("SIGINT"),
-                done = work => Ok(done),
-            }
-        })
-    }
-}
-
-/// The command `raft-node health`: asks the node with this configuration whether `service` is
-/// healthy.
-pub fn health(config: &Config, service: &str) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let answer = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
-        let tls = config.client_tls.as_ref().map(Dialling::itself);
-        let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
-        let itself = config.client_loopback();
-        let asked = health_client::health(&dialer, &itself, service);
-        runtime.block_on(asked).map_err(|error| error.to_string())
-    });
-    match answer {
-        Ok(true) => {
-            log::print(&mut io::stdout(), "SERVING");
-            ExitCode::from(exit::CLEAN)
-        }
-        Ok(false) => {
-            log::print(&mut io::stdout(), "NOT_SERVING");
-            ExitCode::from(exit::UNHEALTHY)
-        }
-        Err(why) => {
-            log::print(&mut io::stderr(), &why);
-            ExitCode::from(exit::UNHEALTHY)
-        }
-    }
-}
+// The paths of release 0.1.0.
+#[doc(hidden)]
+pub use crate::{
+    cli::{health, inspect, version},
+    process::{exit, log},
+    start::StartError,
+};

@@ -1,10 +1,9 @@
-//! Starts a node. First the listeners are bound, so that a wrong address is reported before
+//! Assembles a node. First the listeners are bound, so that a wrong address is reported before
 //! anything changes. Then the data directory is read, and then the threads are started, beginning
 //! with those for the disk.
 
 use std::sync::{Arc, RwLock};
 
-use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::Config;
@@ -12,9 +11,8 @@ use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::survey::Verdict;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
-use crate::platform::threads::runtime;
 use crate::raft::{Configuration, NodeId};
-use crate::start::error::StartError;
+use crate::start::StartError;
 use crate::start::listeners::Listeners;
 use crate::start::security::Security;
 use crate::telemetry::metrics::Metrics;
@@ -29,7 +27,7 @@ use super::settings::{
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::start::open::{Opened, open};
-use crate::start::{self, Bootstrap};
+use crate::start::{Bootstrap, Identity};
 use crate::tasks::survey::SurveyParts;
 
 /// Maximum number of peer messages queued for the driver.
@@ -45,42 +43,27 @@ pub struct Node {
     pub(super) clients: Clients,
     pub(super) consensus: Consensus,
     pub(super) workers: Workers,
+    pub(super) host: Host,
 }
 
 impl Node {
-    /// Starts a node. Returns when it serves its ports, which may be before it knows a leader. If
-    /// it has to join a cluster first, this waits until the cluster accepts it.
-    ///
-    /// # Errors
-    ///
-    /// [`StartError`]. Nothing is running after that.
-    pub fn start(config: &Config) -> Result<Self, StartError> {
-        Self::start_in(config, &Host::Process)
-    }
-
-    pub(super) fn start_in(config: &Config, host: &Host) -> Result<Self, StartError> {
-        let security = Security::load(config, super::authentication::faults(config))?;
-        let runtime = runtime(Builder::new_current_thread())?;
-        let config = &runtime.block_on(start::identify(config, &security))?;
-        let bootstrap = runtime.block_on(Bootstrap::find(config, &security))?;
-        Self::start_from(config, &bootstrap, &security, host)
-    }
-
     #[allow(clippy::too_many_lines, reason = "both ends of each channel are in one place")]
-    pub(super) fn start_from(
+    pub(super) fn assemble(
         config: &Config,
-        bootstrap: &Bootstrap,
+        identity: &Identity,
         security: &Security,
+        bootstrap: Bootstrap,
         host: &Host,
     ) -> Result<Self, StartError> {
         let Listeners { clients, peers } = Listeners::bind(config)?;
         let disk = open_disk(&config.data_dir)?;
-        let Opened { replayed, directories } = open(config, bootstrap, &disk, security, host)?;
-        let (ref bootstrap, left) = bootstrap.in_force(&disk)?;
+        let log_sizes = host.log_sizes(disk.total_bytes()?);
+        let Opened { replayed, directories, ref bootstrap, left } =
+            open(config, identity, security, bootstrap, &disk, log_sizes)?;
         let (membership, own) = (replayed.restored.membership().clone(), directories.own());
-        unused::warn_of(config, &membership);
+        unused::warn_of(config, identity, &membership);
 
-        let (metrics, disk_space) = (Arc::new(new_metrics(config)), DiskSpace::default());
+        let (metrics, disk_space) = (Arc::new(new_metrics(config, identity)), DiskSpace::default());
         let (watchdog, (replies, callers)) = (Watchdog::new(), mpsc::unbounded_channel());
         let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
         let leases: Vec<_> = replayed.machine.store().leases().collect();
@@ -88,14 +71,16 @@ impl Node {
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
-        let (status, status_seen) = watch::channel(Arc::new(first_status(config, bootstrap)));
-        let (survey, verdict) = SurveyParts::new(config, bootstrap, &disk, own, host)?;
+        let (status, status_seen) =
+            watch::channel(Arc::new(first_status(config, identity, bootstrap)));
+        let (survey, verdict) =
+            SurveyParts::new(config, identity, bootstrap, &disk, own, host.is_private())?;
         let handle = Handle::new(
             requests,
             status_seen,
             watchdog.clone(),
             Arc::clone(&machine),
-            members(config, bootstrap),
+            members(config, identity, bootstrap),
             limits(config),
         )
         .with_disk_space(disk_space.clone())
@@ -103,9 +88,9 @@ impl Node {
         .with_preference(config.preferred_leader)
         .with_revisions(revisions_seen)
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
-        name_members(&handle.member_registry(), config, &membership);
+        name_members(&handle.member_registry(), config, identity.node_id(), &membership);
 
-        let settings = replica_config(config, bootstrap, own, replayed.restarts);
+        let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let (latest, log_bytes) = (replayed.latest_snapshot, replayed.log_bytes);
         let replica = Replica::new(settings, replayed.restored, latest, log_bytes);
@@ -117,7 +102,7 @@ impl Node {
             machine,
             completions,
             metrics: Arc::clone(&metrics),
-            advice: Advice::new(config),
+            advice: Advice::new(config, identity),
             host: host.clone(),
             disk,
             disk_space: disk_space.clone(),
@@ -125,7 +110,11 @@ impl Node {
             replies,
         })?;
         let driver = DriverParts {
-            identity: identity(config, bootstrap),
+            identity: driver::Identity {
+                node_id: identity.node_id(),
+                cluster_id: bootstrap.cluster_id,
+                name: config.node_name.as_str().into(),
+            },
             replica: replica.with_leases(leases).waiting(),
             inboxes: Inboxes { completions: completed, peers: from_peers, clients: from_clients },
             persister,
@@ -140,16 +129,26 @@ impl Node {
             large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
-        let (snapshots, peer_calls, host) = (replayed.snapshots, Arc::default(), host.clone());
+        let (snapshots, peer_calls) = (replayed.snapshots, Arc::default());
         let links = ClientLinks {
             peer_calls: Arc::clone(&peer_calls),
             replies: callers,
             host: host.clone(),
         };
-        let network = Network { messages, snapshots, directories, survey, peer_calls, left, host };
-        let consensus = Consensus::start(config, peers, &handle, network, driver, security)?;
-        let clients = Clients::start(config, clients, &handle, &metrics, links, security)?;
-        Ok(Self { handle, verdict, metrics, clients, consensus, workers })
+        let network = Network {
+            messages,
+            snapshots,
+            directories,
+            survey,
+            peer_calls,
+            left,
+            host: host.clone(),
+        };
+        let consensus =
+            Consensus::start(config, identity, peers, &handle, network, driver, security)?;
+        let clients =
+            Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
+        Ok(Self { handle, verdict, metrics, clients, consensus, workers, host: host.clone() })
     }
 
     /// Waits until this node has to end.
@@ -173,18 +172,10 @@ impl Node {
     }
 }
 
-fn identity(config: &Config, bootstrap: &Bootstrap) -> driver::Identity {
-    driver::Identity {
-        node_id: NodeId::from(config.node_id),
-        cluster_id: bootstrap.cluster_id,
-        name: config.node_name.as_str().into(),
-    }
-}
-
 /// Sets the names of the members as the log has them. This member may not have its name there yet,
 /// so that comes from the configuration.
-fn name_members(members: &Members, config: &Config, membership: &Configuration) {
+fn name_members(members: &Members, config: &Config, own: NodeId, membership: &Configuration) {
     members.set(membership);
     let (name, client_addr) = (config.node_name.clone(), config.published_client_addrs());
-    members.introduce(NodeId::from(config.node_id), name, client_addr);
+    members.introduce(own, name, client_addr);
 }

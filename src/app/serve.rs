@@ -19,19 +19,17 @@ use crate::api::ClientConnection;
 use crate::config::{AutoCompaction, Config, Endpoint};
 use crate::gateway;
 use crate::net::dial;
-use crate::net::listener::{
-    ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr,
-};
-use crate::net::tls::{PeerConnection, PresentedCertificate};
+use crate::net::listener::{ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr};
+use crate::net::tls::PresentedCertificate;
 use crate::node::client::reply_batcher::{self, ReplyBatch};
 use crate::node::client::{proposal_batcher, read_batcher};
-use crate::node::driver::{Driver, DriverParts, Identity};
+use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::process::exit;
 use crate::server;
-use crate::start::error::StartError;
-use crate::start::listeners::ClientListeners;
+use crate::start::StartError;
+use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::security::Security;
 use crate::storage::{PeerDirectories, RealDisk, SnapshotStore};
 use crate::telemetry::metrics::Metrics;
@@ -47,7 +45,7 @@ use super::peer_calls::CallsByTransport;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
-use crate::start::import;
+use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
     backups, load, memory, metrics_port, preferred_leader, publish, scrub, systemd, traces,
@@ -85,6 +83,7 @@ pub(super) struct Consensus {
 impl Consensus {
     pub(super) fn start(
         config: &Config,
+        identity: &Identity,
         listener: TcpListener,
         handle: &Handle,
         network: Network,
@@ -92,12 +91,13 @@ impl Consensus {
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(Builder::new_current_thread())?;
-        let incoming = peer_port(&runtime, listener, &driver.metrics, security)?;
-        let transport_config = transport_config(config, &driver.identity, &network, security);
-        let (advice, host) = (Advice::new(config), network.host.clone());
+        let incoming = peer_port(&runtime, listener, driver.metrics.peers.clone(), security)?;
+        let transport_config =
+            transport_config(config, identity, driver.identity.cluster_id, &network, security);
+        let (advice, host) = (Advice::new(config, identity), network.host.clone());
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
-        let (handle, secret) = (handle.without_store(), security.secret.clone());
-        let (dialer, imports) = (security.dialer(), import::service(config));
+        let (handle, client) = (handle.without_store(), security.client.clone());
+        let imports = import::service(identity);
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
@@ -109,6 +109,7 @@ impl Consensus {
                     events: messages.clone(),
                     handle: handle.clone(),
                     directories: Arc::clone(&directories),
+                    client: client.clone(),
                     transport: transport_config.clone(),
                 };
                 let (surveys, rejections) = survey::start(survey, member);
@@ -133,8 +134,8 @@ impl Consensus {
                 let membership = inbox.membership(handle);
                 let votes = inbox.vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
-                let routes = api::peer_routes(membership, dialer, votes, routes);
-                let routes = match secret {
+                let routes = api::peer_routes(membership, client.dialer, votes, routes);
+                let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,
                 };
@@ -169,33 +170,22 @@ impl Consensus {
     }
 }
 
-fn peer_port(
-    runtime: &Runtime,
-    listener: TcpListener,
-    metrics: &Metrics,
-    security: &Security,
-) -> Result<Incoming<PeerConnection>, SystemError> {
-    let slots = ConnectionLimits::of_process().peers;
-    let connections = Connections::new("peers", slots, metrics.peers.clone());
-    Incoming::new(runtime, listener, connections, IntakeLimits::PEERS, peer_connection)?
-        .with_tls("peers", security.peers.clone())
-}
-
 /// The settings of the transport.
 fn transport_config(
     config: &Config,
     identity: &Identity,
+    cluster_id: u64,
     network: &Network,
     security: &Security,
 ) -> transport::Config {
-    let mut settings = transport::Config::new(identity.cluster_id, identity.node_id);
+    let mut settings = transport::Config::new(cluster_id, identity.node_id());
     settings.introduction = transport::Introduction {
         name: config.node_name.clone(),
         client_addr: config.published_client_addrs(),
     };
     settings.directory_id = network.directories.own().0;
     settings.left_clusters.clone_from(&network.left);
-    settings.id_without_data = config.cluster_id();
+    settings.id_without_data = identity.plain_cluster_id;
     security.apply(&mut settings);
     settings.scale_timeouts(Duration::from_millis(config.election_timeout_max_ms));
     settings
@@ -214,6 +204,7 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn start(
         config: &Config,
+        identity: &Identity,
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
@@ -248,7 +239,7 @@ impl Clients {
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let (tokens, passwords) = (
-            authentication::tokens(&runtime, config, security.dialer())?,
+            authentication::tokens(&runtime, config, security.client.clone())?,
             authentication::passwords(config)?,
         );
         let mut operations = operations.with_authentication(tokens, passwords);
@@ -276,7 +267,7 @@ impl Clients {
         let logs = api::CallLogs { audit, slow, traces: traces.clone() };
         let service = api::client_service(operations, http, rpcs, names, schemes, logs)
             .with_memory(config.client_limits.request_memory_bytes, metrics);
-        log_listen_addresses(config);
+        log_listen_addresses(config, identity);
         if config.notifies_systemd {
             runtime.spawn(systemd::notify(handle));
         }
@@ -375,16 +366,6 @@ fn response_memory(config: &Config) -> Result<server::ResponseMemory, SystemErro
     Ok(server::ResponseMemory::new(config.response_memory_bytes, work))
 }
 
-/// The connection info of requests to the peer port.
-pub(crate) fn peer_connection(
-    stream: &TcpStream,
-    slot: &ConnectionSlot,
-    certificate: Option<PresentedCertificate>,
-) -> PeerConnection {
-    let (address, member_streams) = (remote_addr(stream), slot.member_streams().clone());
-    PeerConnection { address, certificate, has_secret: false, member_streams }
-}
-
 /// The connection info of requests to the client port.
 fn client_connection(
     stream: &TcpStream,
@@ -395,7 +376,7 @@ fn client_connection(
     connection.with_address(remote_addr(stream)).with_certificate(certificate)
 }
 
-fn log_listen_addresses(config: &Config) {
+fn log_listen_addresses(config: &Config, identity: &Identity) {
     for Endpoint { address, tls } in &config.more_client_listen {
         info!(%address, tls, "also listening for clients");
     }
@@ -405,7 +386,7 @@ fn log_listen_addresses(config: &Config) {
     info!(
         clients = %config.client_listen,
         peers = %config.peer_listen,
-        node_id = config.node_id.get(),
+        node_id = identity.id.get(),
         name = config.node_name,
         "serving"
     );

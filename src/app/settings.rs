@@ -12,12 +12,11 @@ use crate::node::{
     LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
 };
 use crate::raft::{self, DirectoryId, Index, LogCacheLimits, NodeId, Role, Term};
+use crate::start::{Bootstrap, Identity};
 use crate::telemetry::metrics::{self, Metrics};
 
-use crate::start::Bootstrap;
-
 /// The versions of this program and of what it serves.
-pub(crate) const VERSIONS: admin::Versions = admin::Versions {
+pub(super) const VERSIONS: admin::Versions = admin::Versions {
     node: env!("CARGO_PKG_VERSION"),
     server: api::VERSION,
     cluster: api::CLUSTER_VERSION,
@@ -25,7 +24,7 @@ pub(crate) const VERSIONS: admin::Versions = admin::Versions {
 };
 
 /// Maximum number of requests of clients that wait for the driver.
-pub(crate) const REQUESTS_MAX: usize = 16 * 1024;
+pub(super) const REQUESTS_MAX: usize = 16 * 1024;
 
 /// How long a request waits for its outcome, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -48,9 +47,9 @@ const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
 /// All members whose addresses are known without the log, this node included.
-pub(crate) fn members(config: &Config, bootstrap: &Bootstrap) -> Vec<Member> {
+pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstrap) -> Vec<Member> {
     let own = Member {
-        id: NodeId::from(config.node_id),
+        id: identity.node_id(),
         name: config.node_name.clone(),
         peer_addr: config.peer_advertise.to_string(),
         client_addrs: vec![config.client_advertise.to_string()],
@@ -69,14 +68,21 @@ pub(crate) fn members(config: &Config, bootstrap: &Bootstrap) -> Vec<Member> {
 }
 
 /// The peer addresses of these members.
-fn addresses(config: &Config, bootstrap: &Bootstrap) -> BTreeMap<NodeId, String> {
-    members(config, bootstrap).into_iter().map(|member| (member.id, member.peer_addr)).collect()
+fn addresses(
+    config: &Config,
+    identity: &Identity,
+    bootstrap: &Bootstrap,
+) -> BTreeMap<NodeId, String> {
+    members(config, identity, bootstrap)
+        .into_iter()
+        .map(|member| (member.id, member.peer_addr))
+        .collect()
 }
 
 /// The metrics, with their constant values for this member.
-pub(crate) fn new_metrics(config: &Config) -> Metrics {
+pub(super) fn new_metrics(config: &Config, identity: &Identity) -> Metrics {
     let constants = metrics::Constants {
-        server_id: format!("{:x}", config.node_id),
+        server_id: format!("{:x}", identity.id),
         server_version: api::VERSION,
         cluster_version: api::CLUSTER_VERSION,
     };
@@ -91,12 +97,13 @@ fn overrides(config: &Config) -> BTreeMap<NodeId, String> {
     overrides.map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
 }
 
-pub(crate) fn tick(config: &Config) -> Duration {
+pub(super) fn tick(config: &Config) -> Duration {
     driver::tick_length(Duration::from_millis(config.heartbeat_interval_ms))
 }
 
-pub(crate) fn replica_config(
+pub(super) fn replica_config(
     config: &Config,
+    identity: &Identity,
     bootstrap: &Bootstrap,
     directory_id: DirectoryId,
     restarts: u64,
@@ -109,7 +116,7 @@ pub(crate) fn replica_config(
     let election_ticks_max = ticks(config.election_timeout_max_ms);
     ReplicaConfig {
         raft: raft::Config {
-            id: NodeId::from(config.node_id),
+            id: identity.node_id(),
             directory_id,
             heartbeat_ticks: ticks(config.heartbeat_interval_ms),
             election_ticks_min: ticks(config.election_timeout_min_ms),
@@ -121,9 +128,9 @@ pub(crate) fn replica_config(
             uncommitted_bytes_max: 64 << 20,
             reads_pending_max: 4096,
             ready_bytes_max: 4 << 20,
-            addresses: addresses(config, bootstrap),
+            addresses: addresses(config, identity, bootstrap),
             address_overrides: overrides(config),
-            seed: clock::seed(config.node_id.get()),
+            seed: clock::seed(identity.id.get()),
         },
         // Each start with the same directory has its own range of numbers.
         first_sequence: (restarts << 40) + 1,
@@ -147,11 +154,11 @@ pub(crate) fn replica_config(
 }
 
 /// The limit of this member's writes in progress.
-pub(crate) fn write_memory_bytes(config: &Config) -> usize {
+pub(super) fn write_memory_bytes(config: &Config) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }
 
-pub(crate) fn limits(config: &Config) -> Limits {
+pub(super) fn limits(config: &Config) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         quota_bytes: config.quota_bytes,
@@ -159,9 +166,9 @@ pub(crate) fn limits(config: &Config) -> Limits {
     }
 }
 
-pub(crate) fn first_status(config: &Config, bootstrap: &Bootstrap) -> Status {
+pub(super) fn first_status(config: &Config, identity: &Identity, bootstrap: &Bootstrap) -> Status {
     Status {
-        node_id: NodeId::from(config.node_id),
+        node_id: identity.node_id(),
         cluster_id: bootstrap.cluster_id,
         name: config.node_name.as_str().into(),
         role: Role::Follower,
@@ -203,7 +210,14 @@ mod tests {
             ];
             let config = Config::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
             let config = config.expect("a valid configuration");
-            let raft = replica_config(&config, &bootstrap, DirectoryId(1), 1).raft;
+            let raft = replica_config(
+                &config,
+                &Identity::configured(&config),
+                &bootstrap,
+                DirectoryId(1),
+                1,
+            )
+            .raft;
             let interval = tick(&config) * raft.heartbeat_ticks;
             assert_eq!(interval, Duration::from_millis(heartbeat_ms));
         }

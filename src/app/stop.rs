@@ -15,9 +15,8 @@ use crate::node::{Event, Handle, Member};
 use crate::platform::threads::start_thread;
 use crate::raft::{NodeId, Role};
 
+use super::host::Host;
 use super::node::Node;
-use super::serve::{Clients, Consensus};
-use super::workers::Workers;
 
 /// How long the log line about the transfer waits until the new leader is known.
 const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,55 +31,46 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A part of the node: its name, and what ends it.
 type Part = (&'static str, Box<dyn FnOnce() + Send>);
 
+/// How a node ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shutdown {
+    /// It transfers leadership and answers the requests in progress, within this time.
+    Graceful(Duration),
+    /// It answers the requests in progress, but transfers nothing: its directory is fenced.
+    Abandon,
+    /// It closes all connections at once.
+    Abrupt,
+}
+
 impl Node {
     /// Stops the node gracefully, within `grace`. Blocks the thread. Threads that the disk blocks
     /// for longer end with the process.
     pub fn stop(self, grace: Duration) {
-        let deadline = Instant::now() + grace;
-        hand_over(self.handle(), Instant::now() + grace / 2);
-        // The remaining connections close with the process.
-        let (_clients, consensus, workers) = self.drain(deadline);
-        let parts: [Part; 2] = [
-            ("the event loop", Box::new(move || consensus.end())),
-            ("the log writer", Box::new(move || workers.end())),
-        ];
-        if let Some(part) = end_by(deadline.max(Instant::now() + THREADS_TIMEOUT), parts) {
-            warn!("{part} did not end in time, perhaps because of the disk: the process ends now");
-        }
+        self.end(Shutdown::Graceful(grace));
     }
 
-    /// Stops a node without a transfer of leadership, and frees its ports and its data directory,
-    /// so that another node can start in this process. Blocks the thread.
-    pub(super) fn abandon(self) {
-        // Watches and other streams end only when they know that the node stops. An error means
-        // that the driver has ended.
-        let _ = self.handle().requests().blocking_send(Event::Stop);
-        let (clients, consensus, workers) = self.drain(Instant::now() + PARTING_TIMEOUT);
-        consensus.end();
-        workers.end();
-        clients.end();
-    }
-
-    /// Like [`stop`](Self::stop), but waits for all threads, since no process ends them.
-    pub(super) fn stop_threads(self, grace: Duration) {
-        hand_over(self.handle(), Instant::now() + grace / 2);
-        let (clients, consensus, workers) = self.drain(Instant::now() + grace / 2);
-        clients.end();
-        consensus.end();
-        workers.end();
-    }
-
-    /// Closes all connections, without a response to the requests in progress. Blocks the thread.
-    pub(super) fn kill(self) {
-        self.clients.end();
-        self.consensus.end();
-        self.workers.end();
-    }
-
-    /// Accepts no more connections of clients, and waits until `deadline` for the requests in
-    /// progress. Returns what has not ended: some connections may be left.
-    fn drain(self, deadline: Instant) -> (Clients, Consensus, Workers) {
-        let Self { handle, mut clients, consensus, workers, .. } = self;
+    /// Blocks the thread until the node has freed its ports and its data directory, so that another
+    /// one can start in this process. Only the graceful end of a process does not wait for that.
+    pub(super) fn end(self, shutdown: Shutdown) {
+        let Self { handle, mut clients, consensus, workers, host, .. } = self;
+        let deadline = match shutdown {
+            Shutdown::Graceful(grace) => {
+                let began = Instant::now();
+                hand_over(&handle, began + grace / 2);
+                began + grace
+            }
+            Shutdown::Abandon => {
+                // Watches and other streams end only when they know that the node stops. An error
+                // means that the driver has ended.
+                let _ = handle.requests().blocking_send(Event::Stop);
+                Instant::now() + PARTING_TIMEOUT
+            }
+            Shutdown::Abrupt => {
+                clients.end();
+                consensus.end();
+                return workers.end();
+            }
+        };
         // The driver ends when there are no more senders of requests.
         drop(handle);
         if !clients.drain(deadline) {
@@ -88,7 +78,22 @@ impl Node {
         }
         // Traces need the other members' entry times, so flush before the peer connections close.
         clients.flush_traces(deadline);
-        (clients, consensus, workers)
+        if let (Host::Process, Shutdown::Graceful(_)) = (host, shutdown) {
+            // The remaining connections close with the process.
+            let parts: [Part; 2] = [
+                ("the event loop", Box::new(move || consensus.end())),
+                ("the log writer", Box::new(move || workers.end())),
+            ];
+            if let Some(part) = end_by(deadline.max(Instant::now() + THREADS_TIMEOUT), parts) {
+                warn!(
+                    "{part} did not end in time, perhaps because of the disk: the process ends now"
+                );
+            }
+        } else {
+            consensus.end();
+            workers.end();
+            clients.end();
+        }
     }
 }
 

@@ -11,20 +11,16 @@ use crate::config::Config;
 use crate::node::Status;
 use crate::node::survey::Verdict;
 use crate::platform::threads::{runtime, start_thread};
-use crate::start::error::StartError;
+use crate::start::StartError;
 use crate::start::fence;
 
-use super::Node;
 use super::host::Host;
+use super::node::Node;
+use super::stop::Shutdown;
 
-/// How long a stop waits for the transfer of leadership and for the requests in progress.
-const GRACE: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Shutdown {
-    Graceful,
-    Abrupt,
-}
+/// An embedded member's stop waits this long for the transfer of leadership and for the requests in
+/// progress.
+pub(crate) const GRACEFUL: Shutdown = Shutdown::Graceful(Duration::from_secs(1));
 
 #[derive(Debug)]
 pub(crate) struct Supervisor {
@@ -44,28 +40,26 @@ impl Supervisor {
             let (fail, mut failures) = mpsc::channel(1);
             let started = runtime(Builder::new_current_thread()).map_err(StartError::from);
             let started = started.and_then(|runtime| {
-                Node::start_in(&config, &Host::Embedded(fail)).map(|node| (runtime, node))
+                Node::start_in(&config, Host::Embedded(fail)).map(|node| (runtime, node))
             });
             let (runtime, node) = match started {
                 Ok(started) => started,
                 Err(error) => return drop(report_start.send(Err(error))),
             };
             drop(report_start.send(Ok(node.handle().watch_status())));
+            let id = node.handle().status().node_id;
             let end = runtime.block_on(async {
                 tokio::select! {
                     biased;
                     Some(why) = failures.recv() => Err(why),
                     verdict = node.verdict() => match verdict {
-                        Verdict::Removed => Ok(Shutdown::Graceful),
-                        Verdict::Fenced(fence) => Err(fence::explain(&config, &fence)),
+                        Verdict::Removed => Ok(GRACEFUL),
+                        Verdict::Fenced(fence) => Err(fence::explain(&config, id, &fence)),
                     },
                     asked = asked => Ok(asked.unwrap_or(Shutdown::Abrupt)),
                 }
             });
-            match end {
-                Ok(Shutdown::Graceful) => node.stop_threads(GRACE),
-                Ok(Shutdown::Abrupt) | Err(_) => node.kill(),
-            }
+            node.end(*end.as_ref().unwrap_or(&Shutdown::Abrupt));
             if let Some(why) = end.err().or_else(|| failures.try_recv().ok()) {
                 drop(report_failure.send(why));
             }

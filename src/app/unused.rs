@@ -5,17 +5,22 @@ use tracing::warn;
 
 use crate::config::{Config, Peer};
 use crate::raft::{Configuration, NodeId};
+use crate::start::Identity;
 
 /// Logs the warnings. `membership` is the present configuration in the log, which is empty in a
 /// node that has just joined.
-pub(super) fn warn_of(config: &Config, membership: &Configuration) {
-    for (variable, why) in without_effect(config, membership) {
+pub(super) fn warn_of(config: &Config, identity: &Identity, membership: &Configuration) {
+    for (variable, why) in without_effect(config, identity, membership) {
         warn!(variable, why, "a variable has no effect");
     }
 }
 
-fn without_effect(config: &Config, membership: &Configuration) -> Vec<(&'static str, String)> {
-    let own = NodeId::from(config.node_id);
+fn without_effect(
+    config: &Config,
+    identity: &Identity,
+    membership: &Configuration,
+) -> Vec<(&'static str, String)> {
+    let own = identity.node_id();
     let mut found = Vec::new();
     let replaced = config.replaces.map(NodeId::from);
     // A learner may be about to replace it.
@@ -43,7 +48,7 @@ fn without_effect(config: &Config, membership: &Configuration) -> Vec<(&'static 
         ));
     }
     let overridden = |peer: &Peer| config.peer_overrides.iter().any(|other| other.id == peer.id);
-    for peer in config.peers.iter().filter(|peer| !overridden(peer)) {
+    for peer in identity.peers.iter().filter(|peer| !overridden(peer)) {
         let id = NodeId::from(peer.id);
         let in_log = membership.addresses.get(&id).filter(|_| id != own);
         if let Some(address) = in_log.filter(|address| **address != peer.addr) {
@@ -76,7 +81,7 @@ mod tests {
     }
 
     fn variables(config: &Config, membership: &Configuration) -> Vec<&'static str> {
-        let found = without_effect(config, membership);
+        let found = without_effect(config, &Identity::configured(config), membership);
         found.into_iter().map(|(variable, _)| variable).collect()
     }
 

@@ -17,7 +17,7 @@ use crate::node::{DiskSpace, Event, ReplyChannels};
 use crate::platform::threads::{SystemError, start_thread};
 use crate::process::exit;
 use crate::raft::{Configuration, EntryId};
-use crate::start::error::StartError;
+use crate::start::StartError;
 use crate::storage::{RealDisk, SnapshotStore, Wal};
 use crate::telemetry::metrics::Metrics;
 

@@ -1,3 +1,14 @@
 //! The commands of the binary that start no member.
 
-pub(crate) mod inspect;
+mod health;
+mod inspect;
+
+use crate::api;
+
+pub use health::health;
+pub use inspect::inspect;
+
+/// The version of this program and of the API that it serves, in one line.
+pub fn version() -> String {
+    format!("raft-node {} (serves the API of etcd {})", env!("CARGO_PKG_VERSION"), api::VERSION)
+}

@@ -247,11 +247,16 @@ impl Config {
     /// different places, without being refused. Two clusters with the same ids on one
     /// network are told apart by `RAFT_CLUSTER_TOKEN`.
     pub fn cluster_id(&self) -> u64 {
+        self.cluster_id_of(&self.peers)
+    }
+
+    /// [`cluster_id`](Self::cluster_id), with `peers` as the first members.
+    pub(crate) fn cluster_id_of(&self, peers: &[Peer]) -> u64 {
         let mut hash = Fnv1a::new();
         hash.write(b"raft-node cluster 1");
         hash.write(&(self.cluster_token.len() as u64).to_le_bytes());
         hash.write(self.cluster_token.as_bytes());
-        for peer in &self.peers {
+        for peer in peers {
             hash.write(&peer.id.get().to_le_bytes());
         }
         hash.finish().max(1)
@@ -270,10 +275,20 @@ impl Config {
 
     /// The peer addresses of the other members that are configured, each once.
     pub fn other_members(&self) -> Vec<HostPort> {
-        let peers = self.peers.iter().chain(&self.peer_overrides);
-        let others = peers.filter(|peer| peer.id != self.node_id).map(|peer| &peer.addr);
+        self.others_of(self.node_id, &self.peers, &self.join)
+    }
+
+    /// [`other_members`](Self::other_members) of the member `id`, which knows `peers` and `join`.
+    pub(crate) fn others_of(
+        &self,
+        id: NonZeroU64,
+        peers: &[Peer],
+        join: &[HostPort],
+    ) -> Vec<HostPort> {
+        let peers = peers.iter().chain(&self.peer_overrides);
+        let others = peers.filter(|peer| peer.id != id).map(|peer| &peer.addr);
         let mut found = Vec::new();
-        for addr in others.chain(&self.join) {
+        for addr in others.chain(join) {
             // RAFT_JOIN may be the same on all machines.
             if *addr != self.peer_advertise && !found.contains(addr) {
                 found.push(addr.clone());

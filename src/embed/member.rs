@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::app::supervisor::{Shutdown, Supervisor};
+use crate::app::{GRACEFUL, Shutdown, Supervisor};
 use crate::config::Config;
 use crate::node::Status;
 
@@ -43,7 +43,7 @@ impl Member {
 
     /// Hands leadership over, answers the requests in progress, and ends, as on `SIGTERM`.
     pub fn stop(&mut self) -> Result<(), Error> {
-        self.end(Shutdown::Graceful)
+        self.end(GRACEFUL)
     }
 
     /// Ends at once, as in a crash: requests in progress get no response, and the other members

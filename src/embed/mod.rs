@@ -30,7 +30,7 @@ use tokio::net::TcpSocket;
 
 use crate::config::{Config, Faults};
 use crate::raft::Role;
-use crate::start::error::StartError;
+use crate::start::StartError;
 
 pub use member::Member;
 

@@ -21,89 +21,205 @@ use crate::config::{Config, ForceNewCluster, LastMember, Peer};
 use crate::net::address::HostPort;
 use crate::node::replay::Replayed;
 use crate::platform::threads::{end_runtime, runtime};
-use crate::raft::{Configuration, DirectoryId, NodeId};
-use crate::start::error::{NewClusterError, StartError, list};
-use crate::start::security::Security;
+use crate::raft::{Configuration, DirectoryId, EntryId, NodeId};
 use crate::storage::{self, NewCluster, PeerDirectories, RealDisk};
 
-/// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a
-/// confirmation or as a request to print its state.
-pub(super) fn is_asked_of(config: &Config, cluster_id: u64) -> bool {
-    let this = LastMember { node_id: config.node_id, cluster_id };
-    config.force_new_cluster.is_some_and(|asked| asked.member().is_none_or(|named| named == this))
+use super::error::{NewClusterError, StartError, list};
+use super::identity::Identity;
+use super::security::Security;
+
+/// A member whose directory has been replayed.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    /// `RAFT_FORCE_NEW_CLUSTER`.
+    pub asked: Option<ForceNewCluster>,
+    /// This member and its present cluster.
+    pub this: LastMember,
+    /// The last entry of its log.
+    pub last: EntryId,
+    /// How many confirmations were refused since it last continued alone.
+    pub refusals: u64,
+    /// Whether a new cluster is recorded, and its first entry is not in the log.
+    pub is_interrupted: bool,
+    /// Whether the log names any member.
+    pub has_members: bool,
+    /// The number of voters in the log.
+    pub voters: usize,
+    /// How many of them answer, this member included. `None` before they were asked.
+    pub answering: Option<usize>,
+}
+
+impl Facts {
+    /// The checksum that binds a confirmation to this state.
+    pub fn state(&self) -> u32 {
+        let state = [self.last.term.0, self.last.index.0, self.refusals].map(u64::to_le_bytes);
+        crc32c::crc32c(state.as_flattened())
+    }
+}
+
+/// Whether a member continues alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// An ordinary start.
+    Skip,
+    /// An ordinary start, although the variable names a member.
+    Ignore(LastMember, Mismatch),
+    /// It stops, and prints the value that confirms.
+    AskConfirmation,
+    /// It stops: the cluster has taken it back and not sent the data yet, so the majority is not
+    /// lost.
+    RefuseWithoutData,
+    /// It asks the voters, and decides again.
+    CountVoters,
+    /// It stops, and the confirmation is void.
+    RefuseWithQuorum,
+    /// It becomes a new cluster.
+    Begin,
+    /// It completes the new cluster that it has recorded.
+    Finish,
+}
+
+/// Why a confirmation does not apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// It names another member.
+    Member,
+    /// It names this member in another cluster.
+    Cluster,
+    /// It was refused, or given for another log.
+    State,
+}
+
+impl Mismatch {
+    fn explain(self) -> &'static str {
+        match self {
+            Self::Member => "it names another member",
+            Self::Cluster => "it names a cluster that this member is not in, or has left",
+            Self::State => {
+                "it was refused, or the log has changed since it was given; `true` prints a new one"
+            }
+        }
+    }
+}
+
+/// Whether the member continues alone.
+pub fn decide(facts: Facts) -> Decision {
+    let (named, holds) = match facts.asked {
+        _ if facts.is_interrupted => return Decision::Finish,
+        None => return Decision::Skip,
+        Some(ForceNewCluster::Unconfirmed) => return Decision::AskConfirmation,
+        Some(ForceNewCluster::Confirmed(named)) => (named, facts.refusals == 0),
+        Some(ForceNewCluster::ConfirmedFor(named, state)) => (named, state == facts.state()),
+    };
+    match facts.answering {
+        _ if named.node_id != facts.this.node_id => Decision::Ignore(named, Mismatch::Member),
+        _ if named != facts.this => Decision::Ignore(named, Mismatch::Cluster),
+        _ if !holds => Decision::Ignore(named, Mismatch::State),
+        _ if !facts.has_members => Decision::RefuseWithoutData,
+        None => Decision::CountVoters,
+        Some(answering) if answering > facts.voters / 2 => Decision::RefuseWithQuorum,
+        Some(_) => Decision::Begin,
+    }
+}
+
+/// What a member without a formed directory does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WithoutData {
+    /// An ordinary start.
+    Start,
+    /// It stops: it has no state to print.
+    Refuse,
+    /// It forms no cluster, and asks the member that continues to accept it.
+    Rejoin,
+}
+
+/// Whether a member without a formed directory may start, given `RAFT_FORCE_NEW_CLUSTER`.
+pub fn decide_without_data(asked: Option<ForceNewCluster>, is_initial: bool) -> WithoutData {
+    match asked {
+        Some(ForceNewCluster::Unconfirmed) => WithoutData::Refuse,
+        Some(_) if is_initial => WithoutData::Rejoin,
+        // A node that joins forms no cluster.
+        Some(_) | None => WithoutData::Start,
+    }
 }
 
 /// Refuses to form an empty cluster if the operator wants a member to continue with its data.
-pub(crate) fn check(config: &Config) -> Result<(), StartError> {
-    let Some(asked) = config.force_new_cluster else { return Ok(()) };
-    if storage::identity(&RealDisk::open(&config.data_dir)?)?.is_some() {
-        return Ok(());
-    }
+pub(super) fn check_empty(config: &Config, identity: &Identity) -> Result<(), NewClusterError> {
     let directory = config.data_dir.clone();
-    match asked.member() {
-        None => Err(NewClusterError::NoData { directory }.into()),
-        // A node that joins forms no cluster.
-        Some(_) if config.peers.is_empty() => Ok(()),
-        Some(_) => Err(NewClusterError::Emptied { directory }.into()),
+    match decide_without_data(config.force_new_cluster, !identity.peers.is_empty()) {
+        WithoutData::Start => Ok(()),
+        WithoutData::Refuse => Err(NewClusterError::NoData { directory }),
+        WithoutData::Rejoin => Err(NewClusterError::Emptied { directory }),
     }
+}
+
+/// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a
+/// confirmation or as a request to print its state.
+pub(super) fn is_asked_of(config: &Config, identity: &Identity, cluster_id: u64) -> bool {
+    let this = LastMember { node_id: identity.id, cluster_id };
+    config.force_new_cluster.is_some_and(|asked| asked.member().is_none_or(|named| named == this))
 }
 
 /// Makes this member a new cluster if the operator says so, or if an earlier attempt was
 /// interrupted. `first_cluster_id` is the data directory's original cluster. Returns true if the
 /// directory has changed and must be read again.
-pub(crate) fn begin(
+pub(super) fn begin(
     config: &Config,
+    identity: &Identity,
+    security: &Security,
     first_cluster_id: u64,
     disk: &RealDisk,
     replayed: &mut Replayed<RealDisk>,
-    security: &Security,
 ) -> Result<bool, StartError> {
     let recorded = storage::new_cluster(disk)?;
-    if let Some(new) = &recorded
-        && replayed.wal.last().index < new.first.index
-    {
-        continue_alone(config, disk, replayed, new)?;
-        return Ok(true);
-    }
-    let Some(asked) = config.force_new_cluster else { return Ok(false) };
     let cluster_id = recorded.as_ref().map_or(first_cluster_id, |new| new.cluster_id);
-    let this = LastMember { node_id: config.node_id, cluster_id };
-    let (last, refusals) = (replayed.wal.last(), storage::FORCE_REFUSALS.read(disk)?);
-    let state = [last.term.0, last.index.0, refusals].map(u64::to_le_bytes);
-    let state = crc32c::crc32c(state.as_flattened());
-    let Some(named) = asked.member() else {
-        let revision = replayed.machine.store().revision();
-        return Err(NewClusterError::Unconfirmed { last, revision, confirmed: this, state }.into());
-    };
-    let holds = match asked {
-        ForceNewCluster::ConfirmedFor(_, confirmed) => confirmed == state,
-        ForceNewCluster::Confirmed(_) | ForceNewCluster::Unconfirmed => refusals == 0,
-    };
-    if named != this || !holds {
-        let why = if named == this {
-            "it was refused, or the log has changed since it was given; `true` prints a new one"
-        } else if named.node_id == this.node_id {
-            "it names a cluster that this member is not in, or has left"
-        } else {
-            "it names another member"
-        };
-        warn!(%named, %this, "RAFT_FORCE_NEW_CLUSTER has no effect: {why}");
-        return Ok(false);
-    }
+    let (this, last) = (LastMember { node_id: identity.id, cluster_id }, replayed.wal.last());
+    let is_interrupted = recorded.as_ref().is_some_and(|new| last.index < new.first.index);
+    let asked = config.force_new_cluster;
+    // A damaged count must not stop a start that does not depend on it.
+    let refusals =
+        if asked.is_some() && !is_interrupted { storage::FORCE_REFUSALS.read(disk)? } else { 0 };
     let membership = replayed.restored.membership();
-    if membership.members().is_empty() {
-        // The cluster has taken it back and not sent the data yet, so the majority is not lost.
-        return Err(NewClusterError::NoData { directory: config.data_dir.clone() }.into());
-    }
-    if let Err(refusal) = refuse_with_quorum(config, membership, security) {
-        // Otherwise the value would fire at a later start, while the others are briefly down.
-        storage::FORCE_REFUSALS.write(disk, refusals + 1)?;
-        return Err(refusal);
-    }
-    let id = rand::random::<u64>().max(1);
-    let new = NewCluster::after(recorded.as_ref(), cluster_id, id, replayed.next_alone());
-    storage::record_new_cluster(disk, &new)?;
-    continue_alone(config, disk, replayed, &new)?;
+    let (has_members, voters) = (!membership.members().is_empty(), membership.voters.len());
+    let mut facts =
+        Facts { asked, this, last, refusals, is_interrupted, has_members, voters, answering: None };
+    let mut there = Vec::new();
+    let new = loop {
+        match decide(facts) {
+            Decision::Skip => return Ok(false),
+            Decision::Ignore(named, why) => {
+                warn!(%named, %this, "RAFT_FORCE_NEW_CLUSTER has no effect: {}", why.explain());
+                return Ok(false);
+            }
+            Decision::AskConfirmation => {
+                let (revision, state) = (replayed.machine.store().revision(), facts.state());
+                let refusal =
+                    NewClusterError::Unconfirmed { last, revision, confirmed: this, state };
+                return Err(refusal.into());
+            }
+            Decision::RefuseWithoutData => {
+                return Err(NewClusterError::NoData { directory: config.data_dir.clone() }.into());
+            }
+            Decision::CountVoters => {
+                there = answering_voters(config, identity, security, membership)?;
+                facts.answering = Some(there.len());
+            }
+            Decision::RefuseWithQuorum => {
+                // Otherwise the value would fire later, while the others are briefly down.
+                storage::FORCE_REFUSALS.write(disk, refusals + 1)?;
+                return Err(NewClusterError::Quorum { there, voters }.into());
+            }
+            Decision::Begin => {
+                let id = rand::random::<u64>().max(1);
+                let new =
+                    NewCluster::after(recorded.as_ref(), cluster_id, id, replayed.next_alone());
+                storage::record_new_cluster(disk, &new)?;
+                break new;
+            }
+            Decision::Finish => break recorded.expect("only a recorded attempt is interrupted"),
+        }
+    };
+    continue_alone(identity.node_id(), disk, replayed, &new)?;
     if refusals > 0 {
         storage::FORCE_REFUSALS.write(disk, 0)?;
     }
@@ -111,12 +227,11 @@ pub(crate) fn begin(
 }
 
 fn continue_alone(
-    config: &Config,
+    own: NodeId,
     disk: &RealDisk,
     replayed: &mut Replayed<RealDisk>,
     new: &NewCluster,
 ) -> Result<(), StartError> {
-    let own = NodeId::from(config.node_id);
     let (last, commit) = (replayed.wal.last(), replayed.wal.hard_state().commit);
     let left = replayed.restored.membership().members().into_iter();
     let left: Vec<NodeId> = left.filter(|id| *id != own).collect();
@@ -134,20 +249,20 @@ fn continue_alone(
     Ok(())
 }
 
-/// An error if a quorum of the voters answers, this member included.
-fn refuse_with_quorum(
+/// The voters that answer, this member included.
+fn answering_voters(
     config: &Config,
-    membership: &Configuration,
+    identity: &Identity,
     security: &Security,
-) -> Result<(), StartError> {
-    let own = NodeId::from(config.node_id);
-    let dialer = security.dialer();
+    membership: &Configuration,
+) -> Result<Vec<NodeId>, StartError> {
+    let (own, dialer) = (identity.node_id(), &security.client.dialer);
     let mut there = Vec::new();
     let runtime = runtime(Builder::new_current_thread())?;
     for voter in &membership.voters {
-        let answers = match address(config, membership, *voter) {
+        let answers = match address(config, identity, membership, *voter) {
             _ if *voter == own => true,
-            Some(addr) => runtime.block_on(health_client::answers(&dialer, &addr)),
+            Some(addr) => runtime.block_on(health_client::answers(dialer, &addr)),
             None => false,
         };
         if answers {
@@ -157,20 +272,91 @@ fn refuse_with_quorum(
         }
     }
     end_runtime(runtime);
-    let voters = membership.voters.len();
-    if there.len() > voters / 2 {
-        return Err(NewClusterError::Quorum { there, voters }.into());
-    }
-    Ok(())
+    Ok(there)
 }
 
 /// The address of a member. The configuration takes precedence over the log.
-fn address(config: &Config, membership: &Configuration, id: NodeId) -> Option<HostPort> {
+fn address(
+    config: &Config,
+    identity: &Identity,
+    membership: &Configuration,
+    id: NodeId,
+) -> Option<HostPort> {
     let configured = |peers: &[Peer]| {
         let peer = peers.iter().find(|peer| NodeId::from(peer.id) == id)?;
         Some(peer.addr.clone())
     };
     configured(&config.peer_overrides)
         .or_else(|| membership.addresses.get(&id)?.parse().ok())
-        .or_else(|| configured(&config.peers))
+        .or_else(|| configured(&identity.peers))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{
+        AskConfirmation, Begin, CountVoters, Finish, Ignore, RefuseWithQuorum, RefuseWithoutData,
+        Skip,
+    };
+    use super::ForceNewCluster::{Confirmed, ConfirmedFor, Unconfirmed};
+    use super::*;
+    use crate::raft::{Index, Term};
+
+    fn member(id: u64, cluster_id: u64) -> LastMember {
+        LastMember { node_id: id.try_into().unwrap(), cluster_id }
+    }
+
+    #[test]
+    fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
+        let (this, other, elsewhere) = (member(1, 7), member(2, 7), member(1, 8));
+        let alone = Facts {
+            asked: Some(Confirmed(this)),
+            this,
+            last: EntryId { term: Term(2), index: Index(30) },
+            refusals: 0,
+            is_interrupted: false,
+            has_members: true,
+            voters: 3,
+            answering: Some(1),
+        };
+        let asked = |asked| Facts { asked: Some(asked), ..alone };
+        let bound = asked(ConfirmedFor(this, alone.state()));
+        let refused = Facts { refusals: 1, ..alone };
+        let later = EntryId { index: Index(31), ..alone.last };
+        for (facts, expected) in [
+            (alone, Begin),
+            (bound, Begin),
+            (Facts { asked: None, ..alone }, Skip),
+            (Facts { asked: None, is_interrupted: true, ..alone }, Finish),
+            (Facts { is_interrupted: true, ..asked(Unconfirmed) }, Finish),
+            (asked(Unconfirmed), AskConfirmation),
+            (asked(Confirmed(other)), Ignore(other, Mismatch::Member)),
+            (asked(Confirmed(elsewhere)), Ignore(elsewhere, Mismatch::Cluster)),
+            (refused, Ignore(this, Mismatch::State)),
+            (Facts { refusals: 1, ..bound }, Ignore(this, Mismatch::State)),
+            (Facts { last: later, ..bound }, Ignore(this, Mismatch::State)),
+            (Facts { asked: Some(ConfirmedFor(this, refused.state())), ..refused }, Begin),
+            (Facts { has_members: false, voters: 0, answering: None, ..alone }, RefuseWithoutData),
+            (Facts { answering: None, ..alone }, CountVoters),
+            (Facts { answering: Some(2), ..alone }, RefuseWithQuorum),
+            (Facts { answering: Some(2), voters: 4, ..alone }, Begin),
+            (Facts { voters: 1, ..alone }, RefuseWithQuorum),
+        ] {
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn empty_member_forms_no_cluster_while_the_variable_is_set() {
+        let confirmed = Some(Confirmed(member(1, 7)));
+        for (asked, is_initial, expected) in [
+            (None, true, WithoutData::Start),
+            (None, false, WithoutData::Start),
+            (Some(Unconfirmed), true, WithoutData::Refuse),
+            (Some(Unconfirmed), false, WithoutData::Refuse),
+            (confirmed, true, WithoutData::Rejoin),
+            (confirmed, false, WithoutData::Start),
+        ] {
+            assert_eq!(decide_without_data(asked, is_initial), expected, "{asked:?}, {is_initial}");
+        }
+    }
 }

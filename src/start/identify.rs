@@ -1,89 +1,128 @@
-//! `RAFT_NODE_ID=auto`: finds the id of a member whose operator knows only its name and address.
+//! Finds out who this member is. With `RAFT_NODE_ID=auto`, its operator knows only its name and
+//! address.
 //!
 //! `etcdctl member add` chooses an id, and the new member finds it by its peer address, as in etcd.
 //! From then on the data directory has it.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
-use tonic::Request;
+use tonic::{Extensions, Request};
 use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::net::address::HostPort;
-use crate::net::backoff::Backoff;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
-use crate::start::security::Security;
 use crate::storage::{self, RealDisk};
+use crate::transport::PeerClient;
 
-use super::{ASK_TIMEOUT, BACKOFF_MAX, BACKOFF_MIN, DIAL_TIMEOUT};
+use super::error::StartError;
+use super::identity::Identity;
+use super::security::Security;
+use super::{ask, import};
 
-/// `config` with the real id. With `RAFT_JOIN` and without data, this waits until a cluster has a
-/// member at this node's address.
-pub(crate) async fn resolve(config: &Config, security: &Security) -> Config {
-    let mut config = config.clone();
-    if !config.node_id_is_auto {
-        return config;
-    }
-    if let Some(id) = recorded(&config) {
-        config.node_id = id;
-        // The log may lack the addresses of initial members, but has all once one was added.
-        if config.peers.iter().any(|peer| peer.id == id) {
-            return config;
-        }
-    } else if config.join.is_empty() {
-        return config;
-    } else {
-        config.node_id = look_up(&config, security).await;
-    }
-    config.join = config.other_members();
-    config.peers.clear();
-    config
+#[derive(Clone, Copy, Debug)]
+struct Facts<'a> {
+    is_auto: bool,
+    /// The id in the data directory.
+    recorded: Option<NonZeroU64>,
+    /// The ids of the configured initial members.
+    initial: &'a [NonZeroU64],
+    /// Whether `RAFT_JOIN` is set.
+    joins: bool,
 }
 
-/// The id in the data directory. An error is reported when the directory is opened.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Configured,
+    Initial(NonZeroU64),
+    Added(NonZeroU64),
+    /// It was added, and only the cluster knows under which id.
+    LookUp,
+}
+
+fn decide(facts: Facts) -> Decision {
+    match facts.recorded {
+        _ if !facts.is_auto => Decision::Configured,
+        // The log may lack the addresses of initial members, but has all once one was added.
+        Some(id) if facts.initial.contains(&id) => Decision::Initial(id),
+        Some(id) => Decision::Added(id),
+        None if facts.joins => Decision::LookUp,
+        None => Decision::Configured,
+    }
+}
+
+/// Imports etcd's data first, if that is due. With an automatic id, `RAFT_JOIN` and no data, this
+/// waits until a cluster has a member at this node's address.
+pub(crate) async fn identify(config: &Config, security: &Security) -> Result<Identity, StartError> {
+    if let Some(imported) = import::prepare(config, security).await? {
+        return Ok(imported);
+    }
+    let initial: Vec<_> = config.peers.iter().map(|peer| peer.id).collect();
+    let facts = Facts {
+        is_auto: config.node_id_is_auto,
+        recorded: recorded(config),
+        initial: &initial,
+        joins: !config.join.is_empty(),
+    };
+    Ok(match decide(facts) {
+        Decision::Configured => Identity::configured(config),
+        Decision::Initial(id) => Identity::initial(config, id),
+        Decision::Added(id) => Identity::added(config, id),
+        Decision::LookUp => Identity::added(config, look_up(config, &security.client).await),
+    })
+}
+
+/// An error is reported when the directory is opened.
 fn recorded(config: &Config) -> Option<NonZeroU64> {
     // Opening would create the directory.
     let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
     NonZeroU64::new(storage::identity(&disk).ok()??.node_id.get())
 }
 
-async fn look_up(config: &Config, security: &Security) -> NonZeroU64 {
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    let mut logged = BTreeSet::new();
-    loop {
-        for addr in &config.join {
-            match ask(addr, &config.peer_advertise, security).await {
-                Ok(id) => {
-                    info!(by = %addr, node_id = id.get(), "found the member at this address");
-                    return id;
-                }
-                Err(why) => {
-                    if logged.insert(format!("{addr}: {why}")) {
-                        warn!(%addr, why, "the id of this member is not known yet; retrying");
-                    }
-                }
-            }
-        }
-        tokio::time::sleep(backoff.wait()).await;
-    }
+async fn look_up(config: &Config, client: &PeerClient) -> NonZeroU64 {
+    let (addr, id) = ask::in_turn(
+        &config.join,
+        async |addr| id_of(client, addr, &config.peer_advertise).await,
+        |addr, why| warn!(%addr, why, "the id of this member is not known yet; retrying"),
+    )
+    .await;
+    info!(by = %addr, node_id = id.get(), "found the member at this address");
+    id
 }
 
 /// The id that the member at `addr` has for the peer address `own`.
-async fn ask(addr: &HostPort, own: &HostPort, security: &Security) -> Result<NonZeroU64, String> {
-    let dialer = security.dialer();
-    let endpoint = dialer.endpoint(addr, DIAL_TIMEOUT).timeout(ASK_TIMEOUT);
-    let connected = dialer.connect(&endpoint, DIAL_TIMEOUT).await;
-    let channel = connected.map_err(|error| error.to_string())?;
-    let mut request = Request::new(Empty {});
-    if let Some(secret) = &security.secret {
-        secret.sign(request.metadata_mut());
-    }
-    let listed = NodeRegistrationClient::new(channel).get_nodes(request).await;
-    let members = listed.map_err(|status| status.message().to_owned())?.into_inner().nodes;
+async fn id_of(client: &PeerClient, addr: &HostPort, own: &HostPort) -> Result<NonZeroU64, String> {
+    let listed = client.call_peer(addr, ask::TIMEOUTS, async |channel, metadata| {
+        let request = Request::from_parts(metadata, Extensions::new(), Empty {});
+        NodeRegistrationClient::new(channel).get_nodes(request).await
+    });
+    let members = listed.await.map_err(|status| status.message().to_owned())?.into_inner().nodes;
     let found = members.iter().find(|member| member.addr.eq_ignore_ascii_case(own.as_str()));
     found.and_then(|member| member.id.parse().ok()).ok_or_else(|| {
         format!("its cluster has no member at {own}: add one with `etcdctl member add`")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_comes_from_the_settings_the_directory_or_the_cluster() {
+        let [first, later] = [1, 9].map(|id| NonZeroU64::new(id).unwrap());
+        for (is_auto, recorded, joins, expected) in [
+            (false, None, false, Decision::Configured),
+            (false, None, true, Decision::Configured),
+            (false, Some(later), false, Decision::Configured),
+            (true, None, false, Decision::Configured),
+            (true, None, true, Decision::LookUp),
+            (true, Some(first), false, Decision::Initial(first)),
+            (true, Some(later), false, Decision::Added(later)),
+            (true, Some(later), true, Decision::Added(later)),
+        ] {
+            let facts = Facts { is_auto, recorded, initial: &[first], joins };
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
 }

@@ -2,10 +2,19 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+
 use crate::config::{Config, Endpoint};
-use crate::net::listener;
+use crate::net::listener::{
+    self, ConnectionLimits, ConnectionSlot, Connections, Incoming, IntakeLimits, remote_addr,
+};
+use crate::net::tls::{PeerConnection, PresentedCertificate};
+use crate::platform::threads::SystemError;
+use crate::telemetry::metrics::PortMetrics;
 
 use super::error::StartError;
+use super::security::Security;
 
 pub(crate) struct Listeners {
     pub(crate) clients: ClientListeners,
@@ -28,6 +37,29 @@ impl Listeners {
         };
         Ok(Self { clients, peers: listen("RAFT_PEER_LISTEN", config.peer_listen)? })
     }
+}
+
+/// The connections to the peer port.
+pub(crate) fn peer_port(
+    runtime: &Runtime,
+    listener: TcpListener,
+    metrics: PortMetrics,
+    security: &Security,
+) -> Result<Incoming<PeerConnection>, SystemError> {
+    let slots = ConnectionLimits::of_process().peers;
+    let connections = Connections::new("peers", slots, metrics);
+    Incoming::new(runtime, listener, connections, IntakeLimits::PEERS, peer_connection)?
+        .with_tls("peers", security.peers.clone())
+}
+
+/// The connection info of requests to the peer port.
+fn peer_connection(
+    stream: &TcpStream,
+    slot: &ConnectionSlot,
+    certificate: Option<PresentedCertificate>,
+) -> PeerConnection {
+    let (address, member_streams) = (remote_addr(stream), slot.member_streams().clone());
+    PeerConnection { address, certificate, has_secret: false, member_streams }
 }
 
 fn listen_all(

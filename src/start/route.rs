@@ -34,7 +34,7 @@ impl Directory {
     }
 }
 
-/// The next step of survey.
+/// The way in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// The member does not start.
@@ -65,5 +65,50 @@ pub fn route(directory: Directory, is_initial: bool, may_ask: bool) -> Route {
         None if is_initial => Route::OpenInitial,
         None if !is_formed || asks_again => Route::Join,
         None => Route::OpenAccepted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Route::{Join, OpenAccepted, OpenInitial, RepeatRejoin};
+    use super::*;
+    use crate::storage::FenceReason;
+
+    /// For an initial member that may ask and one that may not; then for an added one.
+    fn routes(directory: &Directory) -> [Route; 4] {
+        [(true, true), (true, false), (false, true), (false, false)]
+            .map(|(is_initial, may_ask)| route(directory.clone(), is_initial, may_ask))
+    }
+
+    #[test]
+    fn member_asks_a_cluster_only_while_it_has_no_history() {
+        for (is_formed, is_rejoined, has_history, expected) in [
+            (false, false, false, [OpenInitial, OpenInitial, Join, Join]),
+            (true, false, false, [OpenInitial, OpenInitial, Join, OpenAccepted]),
+            (true, false, true, [OpenInitial, OpenInitial, OpenAccepted, OpenAccepted]),
+            (false, true, false, [RepeatRejoin, OpenAccepted, RepeatRejoin, OpenAccepted]),
+            (true, true, false, [RepeatRejoin, OpenAccepted, RepeatRejoin, OpenAccepted]),
+            (true, true, true, [const { OpenAccepted }; 4]),
+        ] {
+            let directory = Directory { fence: None, is_formed, is_rejoined, has_history };
+            assert_eq!(routes(&directory), expected, "{directory:?}");
+        }
+    }
+
+    #[test]
+    fn fenced_directory_is_never_opened() {
+        let fence = |reason| Fence { reason, contacts: Vec::new() };
+        let (emptied, cloned) = (fence(FenceReason::Emptied), fence(FenceReason::Cloned));
+        for (fence, expected) in
+            [(emptied.clone(), Route::Rejoin(emptied)), (cloned.clone(), Route::Refuse(cloned))]
+        {
+            let directory = Directory {
+                fence: Some(fence),
+                is_formed: true,
+                is_rejoined: false,
+                has_history: true,
+            };
+            assert!(routes(&directory).iter().all(|route| *route == expected), "{directory:?}");
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::config::{Config, Endpoint};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::platform::threads::start_thread;
-use crate::transport::{self, PeerSecret};
+use crate::transport::{self, PeerClient, PeerSecret};
 
 use super::error::StartError;
 
@@ -26,9 +26,9 @@ pub(crate) struct Security {
     pub(crate) clients: Option<tls::Port>,
     /// TLS on the peer port.
     pub(crate) peers: Option<tls::Port>,
-    /// The secret of the cluster, in addition to TLS or without it.
-    pub(crate) secret: Option<PeerSecret>,
-    dialer: Dialer,
+    /// For all calls to other members, which share its cache of addresses. Its secret also guards
+    /// the peer port, in addition to TLS or without it.
+    pub(crate) client: PeerClient,
 }
 
 impl Security {
@@ -87,19 +87,13 @@ impl Security {
             Some(port) => Dialer::secured(Dialling::Members(port.clone())),
             None => Dialer::plain(),
         };
-        Ok(Self { clients, peers, secret, dialer })
+        Ok(Self { clients, peers, client: PeerClient { dialer, secret } })
     }
 
     /// Adds the certificates and the secret to the settings of the transport.
     pub(crate) fn apply(&self, settings: &mut transport::Config) {
-        settings.dialer = self.dialer();
-        settings.secret.clone_from(&self.secret);
-    }
-
-    /// The dialer for connections to other members. All of them share it, because it remembers
-    /// addresses.
-    pub(crate) fn dialer(&self) -> Dialer {
-        self.dialer.clone()
+        settings.dialer = self.client.dialer.clone();
+        settings.secret.clone_from(&self.client.secret);
     }
 }
 

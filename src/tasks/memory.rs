@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
-use crate::app::settings::write_memory_bytes;
 use crate::config::Config;
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -21,7 +20,7 @@ const PATIENT_FROM_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 /// Adapts the allocator to the memory limit, and logs the budgets if it has lowered their defaults.
-pub(crate) fn follow_limit(config: &Config) {
+pub(crate) fn follow_limit(config: &Config, write_memory_bytes: usize) {
     if !config.memory_limit.is_tight() {
         return;
     }
@@ -32,7 +31,7 @@ pub(crate) fn follow_limit(config: &Config) {
         memory_limit_bytes = config.memory_limit.bytes(),
         quota_bytes = config.quota_bytes,
         log_cache_bytes = config.log_cache_bytes,
-        write_memory_bytes = write_memory_bytes(config),
+        write_memory_bytes,
         response_memory_bytes = config.response_memory_bytes,
         request_memory_bytes = config.client_limits.request_memory_bytes,
         watch_memory_bytes = config.client_limits.watch_memory_bytes,

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform;
 use crate::platform::threads::start_thread;
-use crate::start::error::StartError;
+use crate::start::StartError;
 use crate::storage::{self, Disk as _, RealDisk, inspect};
 use crate::telemetry::metrics::Metrics;
 

@@ -2,6 +2,7 @@
 //! the lineage on the disk, and the fence.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures_util::StreamExt;
@@ -9,7 +10,6 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tracing::{error, info, warn};
 
@@ -25,14 +25,10 @@ use crate::platform::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{DirectoryId, EntryId, Index, NodeId};
-use crate::storage::{self, RealDisk};
+use crate::start::{Bootstrap, Identity, list};
+use crate::storage::{self, PeerDirectories, RealDisk};
 use crate::sync::MutexExt;
-use crate::transport;
-
-use crate::app::bridge::SharedDirectories;
-use crate::app::host::Host;
-use crate::start::Bootstrap;
-use crate::start::error::list;
+use crate::transport::{self, PeerClient};
 
 /// The capacity of the task's queues for calls and for rejections.
 pub(crate) const QUEUE_MAX: usize = 64;
@@ -48,6 +44,9 @@ const LATEST: Index = Index(u64::MAX);
 /// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
 pub(crate) type Rejection = (NodeId, Option<PeerRejection>);
 
+/// The members' directory ids, which the transport checks and the survey reports.
+pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
+
 /// The inputs of the survey task.
 pub(crate) struct SurveyParts {
     settings: Settings,
@@ -60,10 +59,11 @@ impl SurveyParts {
     /// history gets its origin now.
     pub(crate) fn new(
         config: &Config,
+        identity: &Identity,
         bootstrap: &Bootstrap,
         disk: &RealDisk,
         directory: DirectoryId,
-        host: &Host,
+        forms_at_once: bool,
     ) -> Result<(Self, watch::Receiver<Option<Verdict>>), storage::Error> {
         let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
         if !storage::has_data(&disk) {
@@ -71,24 +71,24 @@ impl SurveyParts {
             storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
         }
         let learned = Some(storage::FAMILY.read(&disk)?).filter(|family| *family != 0);
-        let family = (!config.peers.is_empty()).then(|| config.cluster_id()).or(learned);
+        let family = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id).or(learned);
         let settings = Settings {
-            id: NodeId::from(config.node_id),
+            id: identity.node_id(),
             address: config.peer_advertise.to_string(),
             cluster_id: bootstrap.cluster_id,
-            is_founder: !config.peers.is_empty() || !bootstrap.first.voters.is_empty(),
+            is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
             forced: storage::new_cluster(&disk)?,
             directory,
             process: rand::random(),
             lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
             initial: bootstrap.first.voters.clone(),
-            configured: config.other_members().iter().map(HostPort::to_string).collect(),
-            formation: match config.bootstrap {
+            configured: identity.others.iter().map(HostPort::to_string).collect(),
+            formation: match identity.policy {
                 BootstrapPolicy::Majority => Formation::Majority,
                 BootstrapPolicy::All => Formation::All,
                 BootstrapPolicy::Never => Formation::Never,
             },
-            forms_at_once: host.is_private(),
+            forms_at_once,
         };
         Ok((Self { settings, disk, verdict }, decided))
     }
@@ -99,7 +99,8 @@ pub(crate) struct Member {
     pub(crate) events: mpsc::Sender<Event<ReplyChannels>>,
     pub(crate) handle: Handle<NoStore>,
     pub(crate) directories: SharedDirectories,
-    /// For the dialer, the secret and the time limit.
+    pub(crate) client: PeerClient,
+    /// For the time limits.
     pub(crate) transport: transport::Config,
 }
 
@@ -229,15 +230,9 @@ impl Task {
     /// `None` if the address in the log is malformed.
     fn target(&mut self, address: &str, now: Instant) -> Option<&mut Target> {
         if !self.targets.contains_key(address) {
-            let transport::Config { dialer, dial_timeout, keepalive_timeout, .. } =
-                &self.member.transport;
-            // Without keepalives, the connection to a host that has lost power would never end.
-            let endpoint = dialer
-                .endpoint(&address.parse().ok()?, *dial_timeout)
-                .http2_keep_alive_interval(*keepalive_timeout)
-                .keep_alive_timeout(*keepalive_timeout)
-                .keep_alive_while_idle(true);
-            let channel = dialer.connect_lazily(&endpoint);
+            let transport::Config { dial_timeout, keepalive_timeout, .. } = self.member.transport;
+            let channel =
+                self.member.client.channel(&address.parse().ok()?, dial_timeout, keepalive_timeout);
             let target = Target { channel, due: Some(now), probe: LATEST };
             self.targets.insert(address.to_owned(), target);
         }
@@ -251,10 +246,7 @@ impl Task {
         channel: Channel,
         own: Report,
     ) -> BoxFuture<'static, Exchanged> {
-        let mut metadata = MetadataMap::new();
-        if let Some(secret) = &self.member.transport.secret {
-            secret.sign(&mut metadata);
-        }
+        let metadata = self.member.client.metadata();
         // One timeout for the DNS lookup and the connection, and one for the call.
         let timeout = 2 * self.member.transport.dial_timeout;
         Box::pin(

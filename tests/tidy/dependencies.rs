@@ -8,7 +8,7 @@ use crate::code::{self, Code};
 use crate::tree::{File, Finding, Tree};
 
 /// These connect the other modules, and may use all of them.
-const WIRING: [&str; 8] = ["main", "lib", "moved", "app", "embed", "start", "tasks", "cli"];
+const WIRING: [&str; 4] = ["main", "lib", "app", "embed"];
 
 /// Every module may use these: marks and mutants, and the locks.
 const COMMON: [&str; 2] = ["testpoints", "sync"];
@@ -71,9 +71,27 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("net", &[METRICS, &["config::ClientLimits", "platform"]]),
     ("telemetry", &[&["node::status::entry_times", "node::clock", "proto", "net::dial"]]),
     ("backup", &[&["kv", "proto"]]),
+    (
+        "start",
+        &[
+            &["raft", "kv", "storage", "node::replay", "node::survey", "backup"],
+            &["api", "transport", "net", "proto", "telemetry::metrics"],
+            &["config", "platform", "process::exit"],
+        ],
+    ),
+    (
+        "tasks",
+        &[
+            &["raft", "kv", "storage", "node", "server", "backup", "start"],
+            &["api", "transport", "net", "proto", "telemetry"],
+            &["config", "platform"],
+        ],
+    ),
+    ("cli", &[RAFT_TYPES, &["storage", "backup", "api", "net", "config", "process"]]),
     ("compat", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
     ("process", &[&["config", "moved", "platform", "storage::error", "telemetry::metrics"]]),
+    ("moved", &[]),
     ("proto", &[]),
     ("platform", &[]),
     ("sync", &[]),

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::join_all;
 use tokio::sync::OnceCell;
+use tonic::{Extensions, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tracing::warn;
 
-use crate::net::address::HostPort;
-use crate::net::dial::Dialer;
 use crate::sync::MutexExt;
+use crate::transport::{CallTimeouts, PeerClient};
 
 /// The maximum time that the first logins wait for an unresponsive member.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,15 +30,15 @@ const SKEW_MAX: Duration = Duration::from_hours(1);
 
 /// The clocks of the other members.
 pub(super) struct Clocks {
-    dialer: Dialer,
+    client: PeerClient,
     first: OnceCell<()>,
     /// The time of the last poll, and the latest clock reading that it found.
     last: Mutex<(Instant, Option<SystemTime>)>,
 }
 
 impl Clocks {
-    pub(super) fn new(dialer: Dialer) -> Arc<Self> {
-        Arc::new(Self { dialer, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
+    pub(super) fn new(client: PeerClient) -> Arc<Self> {
+        Arc::new(Self { client, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
     }
 
     /// The latest time among the local clock and the members at `others`. Only the first calls
@@ -74,9 +74,13 @@ impl Clocks {
     }
 
     async fn time_at(&self, address: &str) -> Option<SystemTime> {
-        let endpoint = self.dialer.endpoint(&address.parse::<HostPort>().ok()?, ASK_TIMEOUT);
-        let channel = self.dialer.connect(&endpoint, ASK_TIMEOUT).await.ok()?;
-        let metadata = match HealthClient::new(channel).check(HealthCheckRequest::default()).await {
+        let timeouts = CallTimeouts { dial: ASK_TIMEOUT, response: ASK_TIMEOUT };
+        let check = |channel, metadata| async move {
+            let request =
+                Request::from_parts(metadata, Extensions::new(), HealthCheckRequest::default());
+            HealthClient::new(channel).check(request).await
+        };
+        let metadata = match self.client.call_peer(&address.parse().ok()?, timeouts, check).await {
             Ok(response) => response.into_parts().0,
             Err(refusal) => refusal.metadata().clone(),
         };
@@ -132,7 +136,7 @@ mod tests {
             let mut seen = Vec::new();
             // On a stalled machine an answer may be late.
             while seen.len() < 5 && seen.last() != Some(&lead_min) {
-                let latest = Clocks::new(Dialer::plain()).latest(others.clone()).await;
+                let latest = Clocks::new(PeerClient::default()).latest(others.clone()).await;
                 let lead = latest.duration_since(own).expect("never behind this host");
                 seen.push((lead.as_secs() + 30) / 60);
             }

@@ -17,12 +17,12 @@ use tracing::warn;
 
 use crate::api;
 use crate::config::{AuditLog, Config, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind};
-use crate::net::dial::Dialer;
 use crate::platform::threads::{SystemError, off_loop, start_thread};
 use crate::process::log;
 use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
-use crate::start::error::StartError;
+use crate::start::StartError;
 use crate::sync::MutexExt;
+use crate::transport::PeerClient;
 
 use clocks::Clocks;
 
@@ -75,13 +75,13 @@ fn is_pipe(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
 }
 
-/// The tokens of a member that serves. It reaches the others with `dialer`.
+/// The tokens of a member that serves. It reaches the others with `client`.
 pub(super) fn tokens(
     runtime: &Runtime,
     config: &Config,
-    dialer: Dialer,
+    client: PeerClient,
 ) -> Result<Tokens, StartError> {
-    let clocks = Clocks::new(dialer);
+    let clocks = Clocks::new(client);
     let tokens = configured_tokens(config)?
         .dated_by(move |others| Box::pin(Arc::clone(&clocks).latest(others)));
     let file = config.data_dir.join(RENEWALS_FILE);

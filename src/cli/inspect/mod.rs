@@ -11,10 +11,9 @@ use std::{fs, io};
 
 use serde::Serialize;
 
-use crate::backup::Content;
+use crate::backup::{Content, OnDisk};
 use crate::config::{self, Config};
 use crate::process::{exit, log};
-use crate::start::restore::OnDisk;
 use crate::storage::{self, RealDisk, inspect};
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};

@@ -1,6 +1,7 @@
 //! Turns this member's copy of etcd's data into the first snapshot of the cluster.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::{Instant, SystemTime};
 
 use tracing::{info, warn};
@@ -15,11 +16,26 @@ use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, NodeId, Term};
+use crate::start::bootstrap::first_members;
 use crate::start::error::StartError;
 use crate::storage::{self, Identity, Options, RealDisk};
 
 use super::record::Record;
-use super::{first_members, refusal};
+use super::refusal;
+
+/// The settings that the snapshot depends on.
+pub(super) struct Target {
+    data_dir: PathBuf,
+    quota_bytes: u64,
+    log_cache_bytes: usize,
+}
+
+impl Target {
+    pub(super) fn of(config: &Config) -> Self {
+        let Config { quota_bytes, log_cache_bytes, .. } = *config;
+        Self { data_dir: config.data_dir.clone(), quota_bytes, log_cache_bytes }
+    }
+}
 
 /// The cluster that continues with this copy.
 pub(super) fn outcome(config: &Config, etcd: &DataDir) -> Result<Outcome, StartError> {
@@ -58,16 +74,16 @@ pub(super) fn outcome(config: &Config, etcd: &DataDir) -> Result<Outcome, StartE
 }
 
 /// Writes the snapshot into the directory of a member that has no data yet.
-pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Result<(), StartError> {
+pub(super) fn install(target: &Target, etcd: &DataDir, record: &Record) -> Result<(), StartError> {
     let began = Instant::now();
     let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
     info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
     // etcd keeps its history on disk. Here it is in memory, and must leave room for writes.
     let history =
-        if database_bytes <= config.quota_bytes / 2 { History::Kept } else { History::Compacted };
+        if database_bytes <= target.quota_bytes / 2 { History::Kept } else { History::Compacted };
     if history == History::Compacted {
         warn!(
-            quota_bytes = config.quota_bytes,
+            quota_bytes = target.quota_bytes,
             "etcd's database is larger than half of the quota, so its history is not imported"
         );
     }
@@ -82,8 +98,8 @@ pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Resul
     if last.term.0.max(last.index.0) > NUMBER_MAX / 2 {
         return Err(refusal("the term or the index of etcd's log is impossibly high"));
     }
-    let disk = RealDisk::open(&config.data_dir)?;
-    let mut replayed = open(config, &disk, record)?;
+    let disk = RealDisk::open(&target.data_dir)?;
+    let mut replayed = open(target, &disk, record)?;
     // An interrupted import may have left other members.
     replayed.config = first_members(&record.outcome);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -109,18 +125,18 @@ pub(super) fn install(config: &Config, etcd: &DataDir, record: &Record) -> Resul
 
 /// Whether the import that wrote `record` was interrupted before its snapshot took effect. Damage
 /// is left to the normal start, which can have the directory rebuilt.
-pub(super) fn is_unfinished(config: &Config, record: &Record) -> Result<bool, StartError> {
-    let disk = RealDisk::open(&config.data_dir)?;
-    Ok(!storage::has_data(&disk) || open(config, &disk, record).is_ok_and(|found| found.is_blank()))
+pub(super) fn is_unfinished(target: &Target, record: &Record) -> Result<bool, StartError> {
+    let disk = RealDisk::open(&target.data_dir)?;
+    Ok(!storage::has_data(&disk) || open(target, &disk, record).is_ok_and(|found| found.is_blank()))
 }
 
 fn open(
-    config: &Config,
+    target: &Target,
     disk: &RealDisk,
     record: &Record,
 ) -> Result<Replayed<RealDisk>, StartError> {
     let node_id = NodeId::from(record.own.id);
     let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };
     let (options, first) = (Options::for_disk(disk.total_bytes()?), first_members(&record.outcome));
-    Ok(replay::replay(disk, options, identity, &first, config.log_cache_bytes)?)
+    Ok(replay::replay(disk, options, identity, &first, target.log_cache_bytes)?)
 }

@@ -1,5 +1,7 @@
 //! Continues a stopped etcd cluster with its data (`RAFT_ETCD_DATA_DIR`, ADR 34).
 //!
+//! The `decision` says whether an import is due. If so:
+//!
 //! 1. Each member reads how far its copy of etcd's log goes, and `offers` that to the others.
 //! 2. The one with the best copy runs `install`, and starts with that snapshot.
 //! 3. The others learn the outcome from it, and start empty. They never form a cluster, so they
@@ -8,6 +10,7 @@
 //! Each keeps a `record` of the outcome. As in etcd, that names the cluster and its members at all
 //! later starts, whatever the configuration says.
 
+mod decision;
 mod install;
 mod offers;
 mod record;
@@ -19,64 +22,38 @@ use std::path::Path;
 use tracing::{info, warn};
 
 use crate::api::peer::import::{ImportService, ImportState};
-use crate::backup::data_dir::{self, DataDir, Outcome, Paths};
-use crate::config::{BootstrapPolicy, Config};
+use crate::backup::data_dir::{self, DataDir, Paths};
+use crate::config::Config;
 use crate::platform::threads::off_loop;
 use crate::proto::raft::import_server::ImportServer;
-use crate::raft::{Configuration, NodeId};
 use crate::start::error::StartError;
+use crate::start::identity::Identity;
 use crate::start::security::Security;
 use crate::storage::{self, RealDisk};
 
+use decision::{Decision, Facts, Found, Refusal, decide};
 use offers::{Notice, OfferServer};
 use record::{Record, marker_path, own_path};
 
-/// Imports etcd's data if that is due. Returns the configuration of a member that succeeds an etcd
+/// Imports etcd's data if that is due. Returns the identity of a member that succeeds an etcd
 /// member, and `None` for any other.
 pub(super) async fn prepare(
     config: &Config,
     security: &Security,
-) -> Result<Option<Config>, StartError> {
+) -> Result<Option<Identity>, StartError> {
     let record = match &config.etcd_data_dir {
         Some(directory) => beside_etcd(config, security, directory).await?,
         None => read(&own_path(config))?,
     };
-    Ok(record.map(|record| configured(config, &record)))
-}
-
-/// The cluster that this member began with, if it was imported. Valid after [`prepare`].
-pub(super) fn outcome(config: &Config) -> Option<Outcome> {
-    Some(Record::read(&own_path(config)).ok()??.outcome)
+    Ok(record.map(|record| Identity::imported(config, record.own.id, record.outcome)))
 }
 
 /// The service that reports the import to members that start later.
-pub(crate) fn service(config: &Config) -> ImportServer<ImportService> {
-    ImportService::server(outcome(config).map(ImportState::Done))
+pub(crate) fn service(identity: &Identity) -> ImportServer<ImportService> {
+    ImportService::server(identity.imported.clone().map(ImportState::Done))
 }
 
-/// The configuration that the log begins with.
-pub(super) fn first_members(outcome: &Outcome) -> Configuration {
-    let mut first = Configuration::default();
-    for member in &outcome.members {
-        let id = NodeId::from(member.id);
-        let set = if member.is_learner { &mut first.learners } else { &mut first.voters };
-        set.insert(id);
-        first.addresses.insert(id, member.address.clone());
-    }
-    first
-}
-
-fn configured(config: &Config, record: &Record) -> Config {
-    let mut config = config.clone();
-    config.node_id = record.own.id;
-    // A member without data must wait for one with data, now and after losing its disk.
-    config.bootstrap = BootstrapPolicy::Never;
-    let others = record.outcome.members.iter().filter(|member| **member != record.own);
-    config.join.extend(others.filter_map(|member| member.address.parse().ok()));
-    config
-}
-
-/// Decides from the records and the member's directory whether an import is due, and runs it.
+/// The record of a member whose settings name etcd's `directory`.
 async fn beside_etcd(
     config: &Config,
     security: &Security,
@@ -84,52 +61,78 @@ async fn beside_etcd(
 ) -> Result<Option<Record>, StartError> {
     let etcd = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let (own, marker) = (read(&own_path(config)), read(&marker_path(directory)));
-    // The cluster of the member's directory: none if it is empty, zero if that cannot be read.
-    let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir)).transpose()?;
-    let began_with = disk.and_then(|disk| match storage::identity(&disk) {
-        Ok(identity) => identity.map(|identity| identity.cluster_id),
-        Err(_) => Some(0),
-    });
-    let record = match (own, marker) {
-        (Ok(Some(record)), Ok(Some(_)) | Err(_)) => record,
-        (Ok(Some(record)), Ok(None)) => {
-            if etcd.has_data().map_err(refusal)? && install::is_unfinished(config, &record)? {
-                warn!("an import of etcd's data was interrupted, and is repeated");
-                return import(config, security, directory, &etcd).await.map(Some);
-            }
-            record
+    let facts = facts(config, &etcd, &own, &marker)?;
+    let record = match decide(facts) {
+        Decision::Skip => return Ok(None),
+        Decision::Import => return import(config, security, directory, &etcd).await.map(Some),
+        Decision::Repeat => {
+            warn!("an import of etcd's data was interrupted, and is repeated");
+            return import(config, security, directory, &etcd).await.map(Some);
         }
-        (Ok(None) | Err(_), Ok(Some(record))) => {
-            if began_with.is_some_and(|id| id != 0 && id != record.outcome.cluster_id) {
-                // A backup has been restored since.
-                return Ok(None);
-            }
-            if began_with.is_none() && config.restore.is_none() {
-                warn_of_loss(config, directory);
-            }
-            record
+        Decision::Forget => {
+            // An error means that there is no such file.
+            drop(fs::remove_file(own_path(config)));
+            return Ok(None);
         }
-        (Err(error), _) | (_, Err(error)) => return Err(error),
-        (Ok(None), Ok(None)) if !etcd.has_data().map_err(refusal)? => return Ok(None),
-        (Ok(None), Ok(None)) if began_with.is_some() || config.restore.is_some() => {
-            return Err(two_sources(config, directory));
+        Decision::Resume => valid(&own, &marker),
+        Decision::ResumeEmpty => {
+            warn_of_loss(config, directory);
+            valid(&own, &marker)
         }
-        (Ok(None), Ok(None)) => return import(config, security, directory, &etcd).await.map(Some),
+        Decision::Refuse(Refusal::UnreadableRecord) => return own.and(marker),
+        Decision::Refuse(Refusal::TwoSources) => return Err(two_sources(config, directory)),
+        Decision::Refuse(Refusal::EtcdRanAgain) => return Err(etcd_ran_again(config, directory)),
     };
-    if began_with.is_none() && config.restore.is_some() {
-        // An error means that there is no such file.
-        drop(fs::remove_file(own_path(config)));
-        return Ok(None);
-    }
-    // etcd's files are not needed any more, so they may be gone or damaged.
-    if etcd.last_entry().is_ok_and(|last| last != record.last_entry) {
-        return Err(etcd_ran_again(config, directory));
-    }
-    write_own(config, &record)?;
+    let record = record.expect("only a recorded import is resumed");
+    write_own(config, record)?;
     if directory.is_dir() {
-        write(&record, &marker_path(directory))?;
+        write(record, &marker_path(directory))?;
     }
-    Ok(Some(record))
+    Ok(Some(record.clone()))
+}
+
+/// The result of reading one of the two records.
+type Read = Result<Option<Record>, StartError>;
+
+/// The record that counts: the member's own, or else the marker.
+fn valid<'a>(own: &'a Read, marker: &'a Read) -> Option<&'a Record> {
+    [own, marker].into_iter().find_map(|read| read.as_ref().ok()?.as_ref())
+}
+
+fn facts(config: &Config, etcd: &Paths, own: &Read, marker: &Read) -> Result<Facts, StartError> {
+    let of_record = |read: &Read| match read {
+        Ok(None) => Found::Nothing,
+        Ok(Some(record)) => Found::Cluster(record.outcome.cluster_id),
+        Err(_) => Found::Unreadable,
+    };
+    // Opening would create the directory.
+    let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir)).transpose()?;
+    let directory = match disk.as_ref().map(storage::identity) {
+        None | Some(Ok(None)) => Found::Nothing,
+        Some(Ok(Some(owner))) => Found::Cluster(owner.cluster_id),
+        Some(Err(_)) => Found::Unreadable,
+    };
+    // Once there is a marker, etcd's files are not needed, so they may be gone or damaged.
+    let is_unmarked = own.is_ok() && matches!(marker, Ok(None));
+    let has_unmarked_data = is_unmarked && etcd.has_data().map_err(refusal)?;
+    let record = valid(own, marker);
+    let is_unfinished = match record {
+        Some(record) if has_unmarked_data => {
+            install::is_unfinished(&install::Target::of(config), record)?
+        }
+        _ => false,
+    };
+    let has_run_again =
+        |record: &Record| etcd.last_entry().is_ok_and(|last| last != record.last_entry);
+    Ok(Facts {
+        own: of_record(own),
+        marker: of_record(marker),
+        directory,
+        names_backup: config.restore.is_some(),
+        has_unmarked_data,
+        is_unfinished,
+        has_etcd_run_again: record.is_some_and(has_run_again),
+    })
 }
 
 /// The marker is written last. Until then, the next start repeats this.
@@ -165,9 +168,9 @@ async fn import(
     })?;
     write_own(config, &record)?;
     if is_chosen {
-        let (config, record) = (config.clone(), record.clone());
+        let (target, record) = (install::Target::of(config), record.clone());
         // On another thread, so that a signal ends the process at once.
-        let installed = off_loop(move || Ok(install::install(&config, &etcd, &record))).await;
+        let installed = off_loop(move || Ok(install::install(&target, &etcd, &record))).await;
         installed.map_err(refusal)??;
     } else {
         info!("another member has imported etcd's data, and sends them to this one");
@@ -190,7 +193,7 @@ async fn open_when_stopped(paths: &Paths) -> Result<DataDir, StartError> {
     }
 }
 
-fn read(path: &Path) -> Result<Option<Record>, StartError> {
+fn read(path: &Path) -> Read {
     Record::read(path).map_err(|error| {
         refusal(format!("{} cannot be read: {error}. See docs/from-etcd.md", path.display()))
     })

@@ -8,25 +8,22 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
-use tonic::metadata::MetadataMap;
 use tracing::{error, info, warn};
 
 use crate::api::peer::import::{self as service, ImportService, ImportState};
-use crate::app::serve::peer_connection;
 use crate::backup::data_dir::{DataDir, Member, Offer, Outcome, Turn};
 use crate::config::Config;
 use crate::net::address::HostPort;
-use crate::net::listener::{ConnectionLimits, Connections, Incoming, IntakeLimits};
 use crate::platform::threads::{end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
 use crate::start::error::StartError;
-use crate::start::listeners::Listeners;
+use crate::start::listeners::{Listeners, peer_port};
 use crate::start::security::Security;
 use crate::telemetry::metrics::PortMetrics;
-use crate::transport;
+use crate::transport::{self, CallTimeouts};
 
-/// The timeout for each step: DNS lookup, connection and call.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUTS: CallTimeouts =
+    CallTimeouts { dial: Duration::from_secs(2), response: Duration::from_secs(2) };
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves this member's offer until it is dropped.
@@ -43,13 +40,9 @@ impl OfferServer {
     ) -> Result<Self, StartError> {
         let listener = Listeners::bind(config)?.peers;
         let runtime = runtime(Builder::new_current_thread())?;
-        let slots = ConnectionLimits::of_process().peers;
-        let connections = Connections::new("peers", slots, PortMetrics::default());
-        let limits = IntakeLimits::PEERS;
-        let incoming = Incoming::new(&runtime, listener, connections, limits, peer_connection)?
-            .with_tls("peers", security.peers.clone())?;
+        let incoming = peer_port(&runtime, listener, PortMetrics::default(), security)?;
         let settings = transport::Config::new(offer.cluster_id, NodeId::from(config.node_id));
-        let routes = match security.secret.clone() {
+        let routes = match security.client.secret.clone() {
             Some(secret) => transport::guard(ImportService::alone(offer), secret),
             None => ImportService::alone(offer),
         };
@@ -120,14 +113,8 @@ pub(super) async fn agree(config: &Config, security: &Security, etcd: &DataDir) 
 }
 
 async fn ask(security: &Security, addr: &HostPort) -> Result<ImportState, String> {
-    let dialer = security.dialer();
-    let endpoint = dialer.endpoint(addr, TIMEOUT).timeout(TIMEOUT);
-    let channel = dialer.connect(&endpoint, TIMEOUT).await.map_err(|error| error.to_string())?;
-    let mut metadata = MetadataMap::new();
-    if let Some(secret) = &security.secret {
-        secret.sign(&mut metadata);
-    }
-    service::ask(channel, metadata).await.map_err(|status| status.message().to_owned())
+    let state = security.client.call_peer(addr, TIMEOUTS, service::ask).await;
+    state.map_err(|status| status.message().to_owned())
 }
 
 fn warn_of(missing: &[&Member], failures: &[String]) {

@@ -8,17 +8,17 @@ use tracing::warn;
 
 use crate::config::Config;
 use crate::start::error::StartError;
-use crate::start::import;
+use crate::start::identity::Identity;
 
 const DATABASE: &str = "member/snap/db";
 /// One of these is in every directory that a member has used.
 const OWN_FILES: [&str; 2] = ["identity", "instances"];
 
 /// Fails if a member would begin empty in a directory of etcd. Writes nothing.
-pub(crate) fn check(config: &Config) -> Result<(), StartError> {
+pub(crate) fn check(config: &Config, identity: &Identity) -> Result<(), StartError> {
     let directory = &config.data_dir;
     let Some(database) = database_in(directory) else { return Ok(()) };
-    if config.restore.is_some() || import::outcome(config).is_some() {
+    if config.restore.is_some() || identity.imported.is_some() {
         return Ok(());
     }
     if OWN_FILES.iter().any(|name| directory.join(name).exists()) {

@@ -6,24 +6,121 @@
 //! begins with anything else is refused. The data directory stores a fingerprint of the two,
 //! because the variables and the file may be absent at later starts.
 
-pub(crate) mod etcd_directory;
+pub(super) mod etcd_directory;
 
 use std::fs::TryLockError;
 use std::path::Path;
 
 use tracing::{info, warn};
 
-use crate::backup::{self, Backup};
+use crate::backup::{self, Backup, OnDisk};
 use crate::config::Config;
 use crate::kv::SnapshotError;
 use crate::node::replay::Replayed;
-use crate::start::error::{RestoreError, StartError};
 use crate::storage::{self, RealDisk};
 
-pub(crate) use crate::backup::OnDisk;
+use super::error::{RestoreError, StartError};
 
 /// Odd, so that different numbers have different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The directory of an initial member, before it is opened.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    /// Whether `RAFT_RESTORE` is set.
+    pub names_backup: bool,
+    /// Whether the directory belongs to a cluster.
+    pub is_formed: bool,
+    /// The fingerprint in the directory.
+    pub recorded: Option<u64>,
+}
+
+/// Which backup the member's cluster begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// The one in `RAFT_RESTORE`, whose fingerprint the directory records.
+    Named,
+    /// The one with this fingerprint, whatever the variable says.
+    Recorded(u64),
+    /// None, and the variable has no effect.
+    Ignore,
+    /// None.
+    Skip,
+}
+
+/// Which backup the member's cluster begins with.
+pub fn decide(Facts { names_backup, is_formed, recorded }: Facts) -> Decision {
+    match recorded {
+        _ if names_backup && !is_formed => Decision::Named,
+        Some(fingerprint) => Decision::Recorded(fingerprint),
+        None if names_backup => Decision::Ignore,
+        None => Decision::Skip,
+    }
+}
+
+/// The id of a cluster that begins with the backup `fingerprint`. Without it the id is `plain`.
+pub fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
+    // Any mixing function works that depends on all bits of both.
+    let mixed = plain ^ fingerprint.rotate_left(32);
+    let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
+    (mixed ^ (mixed >> 29)).max(1)
+}
+
+/// The fingerprint of the backup that the member begins with, or has begun with.
+pub(super) fn find(config: &Config, disk: &RealDisk) -> Result<Option<u64>, StartError> {
+    let (is_formed, recorded) = (storage::identity(disk)?.is_some(), storage::restored_from(disk)?);
+    match decide(Facts { names_backup: config.restore.is_some(), is_formed, recorded }) {
+        Decision::Named => {
+            let path = config.restore.as_ref().expect("a backup is named");
+            let named = fingerprint(&read(path, config)?, config);
+            if recorded != Some(named) {
+                storage::restore_from(disk, named)?;
+            }
+            Ok(Some(named))
+        }
+        Decision::Recorded(fingerprint) => Ok(Some(fingerprint)),
+        Decision::Ignore => {
+            warn_of_no_effect();
+            Ok(None)
+        }
+        Decision::Skip => Ok(None),
+    }
+}
+
+/// Writes the backup with the `recorded` fingerprint into a directory that has no data yet. If
+/// true, the directory has changed and must be read again.
+pub(super) fn begin(
+    config: &Config,
+    recorded: u64,
+    replayed: &mut Replayed<RealDisk>,
+) -> Result<bool, StartError> {
+    if !replayed.is_blank() {
+        if config.restore.is_some() {
+            warn_of_no_effect();
+        }
+        return Ok(false);
+    }
+    let unfinished = RestoreError::Unfinished { hash: recorded };
+    let Some(path) = config.restore.clone() else { return Err(unfinished.into()) };
+    let backup = read(&path, config)?;
+    if fingerprint(&backup, config) != recorded {
+        return Err(unfinished.into());
+    }
+    info!(
+        file = %path.display(),
+        revision = backup.revision(),
+        keys = backup.keys(),
+        "beginning with the data of another cluster"
+    );
+    warn_of_risks(&path, config, &backup);
+    replayed
+        .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(Written::Storage)))
+        .map_err(|error| match error {
+            Written::Storage(error) => StartError::Storage(error),
+            Written::Content(source) => RestoreError::Content { path, source }.into(),
+        })?;
+    Ok(true)
+}
 
 /// The content of the file at `path`, with the configured bump.
 fn read(path: &Path, config: &Config) -> Result<Backup, RestoreError> {
@@ -44,76 +141,6 @@ fn read(path: &Path, config: &Config) -> Result<Backup, RestoreError> {
 /// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
 fn fingerprint(backup: &Backup, config: &Config) -> u64 {
     backup.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
-}
-
-/// The file that a member begins with, or has begun with.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Restore {
-    hash: u64,
-}
-
-impl Restore {
-    /// Finds the file from the record in the data directory. For an empty directory, takes it from
-    /// the variable and records it.
-    pub(crate) fn find(config: &Config, disk: &RealDisk) -> Result<Option<Self>, StartError> {
-        let is_empty = storage::identity(disk)?.is_none();
-        let mut hash = storage::restored_from(disk)?;
-        match &config.restore {
-            Some(path) if is_empty => {
-                let own = fingerprint(&read(path, config)?, config);
-                if hash != Some(own) {
-                    storage::restore_from(disk, own)?;
-                }
-                hash = Some(own);
-            }
-            Some(_) if hash.is_none() => warn_of_no_effect(),
-            Some(_) | None => {}
-        }
-        Ok(hash.map(|hash| Self { hash }))
-    }
-
-    /// The id of the cluster. Without the file it would be `plain`.
-    pub(crate) fn cluster_id(self, plain: u64) -> u64 {
-        // Any mixing function works that depends on all bits of both.
-        let mixed = plain ^ self.hash.rotate_left(32);
-        let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
-        (mixed ^ (mixed >> 29)).max(1)
-    }
-
-    /// Writes the data into the directory of a member that has none yet. If true, the directory has
-    /// changed and must be read again.
-    pub(crate) fn begin(
-        self,
-        config: &Config,
-        replayed: &mut Replayed<RealDisk>,
-    ) -> Result<bool, StartError> {
-        if !replayed.is_blank() {
-            if config.restore.is_some() {
-                warn_of_no_effect();
-            }
-            return Ok(false);
-        }
-        let unfinished = RestoreError::Unfinished { hash: self.hash };
-        let Some(path) = config.restore.clone() else { return Err(unfinished.into()) };
-        let backup = read(&path, config)?;
-        if fingerprint(&backup, config) != self.hash {
-            return Err(unfinished.into());
-        }
-        info!(
-            file = %path.display(),
-            revision = backup.revision(),
-            keys = backup.keys(),
-            "beginning with the data of another cluster"
-        );
-        warn_of_risks(&path, config, &backup);
-        replayed
-            .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(Written::Storage)))
-            .map_err(|error| match error {
-                Written::Storage(error) => StartError::Storage(error),
-                Written::Content(source) => RestoreError::Content { path, source }.into(),
-            })?;
-        Ok(true)
-    }
 }
 
 fn warn_of_risks(path: &Path, config: &Config, backup: &Backup) {
@@ -153,5 +180,34 @@ impl From<SnapshotError> for Written {
 impl From<storage::Error> for Written {
     fn from(error: storage::Error) -> Self {
         Self::Storage(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variable_counts_only_until_the_directory_is_formed() {
+        for (names_backup, is_formed, recorded, expected) in [
+            (true, false, None, Decision::Named),
+            (true, false, Some(5), Decision::Named),
+            (true, true, None, Decision::Ignore),
+            (true, true, Some(5), Decision::Recorded(5)),
+            (false, false, None, Decision::Skip),
+            (false, false, Some(5), Decision::Recorded(5)),
+            (false, true, None, Decision::Skip),
+            (false, true, Some(5), Decision::Recorded(5)),
+        ] {
+            let facts = Facts { names_backup, is_formed, recorded };
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
+
+    /// Restored directories have recorded the result.
+    #[test]
+    fn cluster_id_is_stable() {
+        assert_eq!(cluster_id(7, 5), 0xb8e3_5fde_398e_06f5);
+        assert_eq!(cluster_id(0, 0), 1, "zero stands for no cluster");
     }
 }

@@ -13,10 +13,9 @@ use std::path::{Path, PathBuf};
 use time::{Date, Month, OffsetDateTime, Time};
 use tonic::Status;
 
-use crate::backup::{self, Content};
+use crate::backup::{self, Content, OnDisk};
 use crate::platform::threads::off_loop;
 use crate::platform::{self, Space};
-use crate::start::restore::OnDisk;
 
 const EXTENSION: &str = ".db";
 const TEMPORARY: &str = ".tmp";

@@ -1,0 +1,124 @@
+//! The life of a member that owns its process: it runs until a signal or its removal, and is started
+//! again whenever the cluster rebuilds its directory.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tracing::{error, info, warn};
+
+use crate::config::Config;
+use crate::kv::Store;
+use crate::net::listener::raise_descriptor_limit;
+use crate::node::survey::{FIRST_INDEX, Verdict};
+use crate::process::exit;
+use crate::start::wipe::{self, Lost};
+use crate::start::{Identity, StartError, fence, security};
+use crate::tasks::memory;
+
+use super::advice::Advice;
+use super::host::Host;
+use super::node::Node;
+use super::settings::{VERSIONS, write_memory_bytes};
+use super::signals::Signals;
+use super::starter::{Abort, Starter, Wait};
+use super::stop::Shutdown;
+
+/// Runs a node until a signal stops it, or the cluster has removed it.
+pub fn run(config: &Config) -> ExitCode {
+    info!(
+        version = VERSIONS.node,
+        etcd_api = VERSIONS.server,
+        node_id = (!config.node_id_is_auto).then(|| config.node_id.get()),
+        name = config.node_name,
+        "starting"
+    );
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    memory::follow_limit(config, write_memory_bytes(config));
+    raise_descriptor_limit(config.client_limits.connections);
+    // This comes early because process 1 of a container ignores signals by default, and one that
+    // arrives while the log is read must not be lost.
+    let mut signals = match Signals::new() {
+        Ok(signals) => signals,
+        Err(error) => exit::fatal(exit::BUG, &format!("signals cannot be received: {error}")),
+    };
+    security::warn_of_open_ports(config);
+    match Starter::new(config, Host::Process, &mut signals) {
+        Ok(starter) => {
+            if let Err(error) = run_member(&starter, &mut signals) {
+                fatal(config, &starter.identity, &error);
+            }
+        }
+        Err(Abort::Failed(error)) => fatal(config, &Identity::configured(config), &error),
+        Err(Abort::Signalled(signal)) => info!(signal, "stopped before this node was a member"),
+    }
+    signals.close();
+    ExitCode::from(exit::CLEAN)
+}
+
+/// Runs one node for each data directory.
+fn run_member(starter: &Starter, signals: &mut Signals) -> Result<(), StartError> {
+    let mut rejoined = None;
+    loop {
+        let lost = match starter.start(rejoined.take(), signals) {
+            Ok(node) => run_node(starter, node, signals)?,
+            Err(Abort::Failed(error)) => {
+                Some(wipe::after_error(starter.config, &starter.identity, error)?)
+            }
+            Err(Abort::Signalled(signal)) => {
+                info!(signal, "stopped before this node joined the cluster");
+                None
+            }
+        };
+        let Some(lost) = lost else { return Ok(()) };
+        let why = &lost.why;
+        warn!("{why}. The other members are asked to take this one back with an empty directory");
+        match starter.rejoin(&lost, signals) {
+            Ok(bootstrap) => rejoined = Some(bootstrap),
+            Err(Abort::Failed(error)) => return Err(error),
+            Err(Abort::Signalled(signal)) => {
+                info!(signal, "stopped before the cluster took this member back");
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Runs `node` until it stops. Returns its directory if that has to be rebuilt.
+fn run_node(
+    starter: &Starter,
+    node: Node,
+    signals: &mut Signals,
+) -> Result<Option<Lost>, StartError> {
+    let Starter { config, identity, .. } = starter;
+    // The wait must not be an argument of the macro, which does not evaluate arguments if the log
+    // level is off.
+    match signals.wait(node.verdict()) {
+        Err(signal) => info!(signal, "stopping"),
+        Ok(Verdict::Removed) => info!("removed from the cluster: stopping"),
+        Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
+            let handle = node.handle().clone();
+            node.end(Shutdown::Abandon);
+            let has_writes =
+                handle.status().last_index > FIRST_INDEX && !handle.with_store(Store::is_unused);
+            return wipe::after_fence(config, identity, fence, has_writes).map(Some);
+        }
+        // No orderly shutdown: this member must send nothing more.
+        Ok(Verdict::Fenced(fence)) => fatal(config, identity, &StartError::Fenced(fence)),
+    }
+    node.stop(Duration::from_millis(config.shutdown_grace_ms));
+    info!("stopped");
+    Ok(None)
+}
+
+fn fatal(config: &Config, identity: &Identity, error: &StartError) -> ! {
+    let why = match error {
+        StartError::Fenced(fence) => fence::explain(config, identity.node_id(), fence),
+        StartError::Security(faults) => {
+            let (others, last) = faults.rsplit_once('\n').unwrap_or(("", faults));
+            others.lines().for_each(|fault| error!("{fault}"));
+            last.to_owned()
+        }
+        _ => Advice::new(config, identity).on_start(error),
+    };
+    exit::fatal(error.exit_code(), &why)
+}

@@ -1,0 +1,36 @@
+//! The command `raft-node health`: asks the member on this machine whether it is healthy.
+
+use std::io;
+use std::process::ExitCode;
+
+use crate::api::health_client;
+use crate::config::Config;
+use crate::net::dial::Dialer;
+use crate::net::tls::Dialling;
+use crate::process::{exit, log};
+
+/// Asks the node with this configuration whether `service` is healthy.
+pub fn health(config: &Config, service: &str) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let answer = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
+        let tls = config.client_tls.as_ref().map(Dialling::itself);
+        let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
+        let itself = config.client_loopback();
+        let asked = health_client::health(&dialer, &itself, service);
+        runtime.block_on(asked).map_err(|error| error.to_string())
+    });
+    match answer {
+        Ok(true) => {
+            log::print(&mut io::stdout(), "SERVING");
+            ExitCode::from(exit::CLEAN)
+        }
+        Ok(false) => {
+            log::print(&mut io::stdout(), "NOT_SERVING");
+            ExitCode::from(exit::UNHEALTHY)
+        }
+        Err(why) => {
+            log::print(&mut io::stderr(), &why);
+            ExitCode::from(exit::UNHEALTHY)
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Who a member is. The settings say so at its first start; later the data directory, the cluster or
+//! an import may know better.
+
+use std::num::NonZeroU64;
+
+use crate::backup::data_dir::Outcome;
+use crate::config::{BootstrapPolicy, Config, Peer};
+use crate::net::address::HostPort;
+use crate::raft::NodeId;
+
+/// Takes the place of `node_id`, `peers`, `join` and `bootstrap` in [`Config`], and of what `Config`
+/// derives from them.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    pub(crate) id: NonZeroU64,
+    /// The initial members. Empty for a member that was added later.
+    pub(crate) peers: Vec<Peer>,
+    /// Where a join request goes.
+    pub(crate) join: Vec<HostPort>,
+    /// The peer addresses of all other members that are known without the log, each once.
+    pub(crate) others: Vec<HostPort>,
+    pub(crate) policy: BootstrapPolicy,
+    /// The id of the cluster that `peers` form without any data.
+    pub(crate) plain_cluster_id: u64,
+    /// The etcd cluster that this member continues.
+    pub(crate) imported: Option<Outcome>,
+}
+
+impl Identity {
+    /// As the settings have it. With `RAFT_NODE_ID=auto`, the id is the one of the member's name.
+    pub(crate) fn configured(config: &Config) -> Self {
+        Self::initial(config, config.node_id)
+    }
+
+    /// The member `id` among the configured ones.
+    pub(super) fn initial(config: &Config, id: NonZeroU64) -> Self {
+        Self::new(config, id, config.peers.clone(), config.join.clone())
+    }
+
+    /// The member `id`, which was added to a running cluster. Configured members are only contacts.
+    pub(super) fn added(config: &Config, id: NonZeroU64) -> Self {
+        Self::new(config, id, Vec::new(), config.others_of(id, &config.peers, &config.join))
+    }
+
+    /// The member `id` of the cluster that continues etcd's.
+    pub(super) fn imported(config: &Config, id: NonZeroU64, outcome: Outcome) -> Self {
+        let others = outcome.members.iter().filter(|member| member.id != id);
+        let others = others.filter_map(|member| member.address.parse().ok());
+        let join = config.join.iter().cloned().chain(others).collect();
+        Self {
+            // A member without data must wait for one with data, now and after losing its disk.
+            policy: BootstrapPolicy::Never,
+            imported: Some(outcome),
+            ..Self::new(config, id, config.peers.clone(), join)
+        }
+    }
+
+    fn new(config: &Config, id: NonZeroU64, peers: Vec<Peer>, join: Vec<HostPort>) -> Self {
+        let others = config.others_of(id, &peers, &join);
+        let plain_cluster_id = config.cluster_id_of(&peers);
+        Self { id, peers, join, others, policy: config.bootstrap, plain_cluster_id, imported: None }
+    }
+
+    pub(crate) fn node_id(&self) -> NodeId {
+        NodeId::from(self.id)
+    }
+
+    /// The addresses of the initial members.
+    pub(super) fn peer_addresses(&self) -> Vec<(NodeId, String)> {
+        self.peers.iter().map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_member_keeps_the_initial_members_as_contacts_only() {
+        let config = Config::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
+        let initial = Identity::configured(&config);
+        assert_eq!(initial.others, config.other_members());
+        assert_eq!(initial.plain_cluster_id, config.cluster_id());
+
+        let added = Identity::added(&config, NonZeroU64::new(9).unwrap());
+        assert!(added.peers.is_empty());
+        // The first address is this node's own.
+        assert_eq!(added.join, ["b:5001", "c:5001"].map(|addr| addr.parse::<HostPort>().unwrap()));
+        assert_eq!(added.others, added.join);
+    }
+}

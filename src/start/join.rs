@@ -1,0 +1,248 @@
+//! Asks a running cluster to accept this node.
+//!
+//! The node sends a join request to one known member after the other until one accepts it. The
+//! response contains the id of the cluster and its members. The node begins with an empty
+//! configuration, so it can neither vote nor campaign. The leader connects to it and sends it the
+//! log. Once it has data, later starts need no request.
+//!
+//! A member whose directory is damaged, or fenced to be rebuilt, sends the same request with the id
+//! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
+//! has data, it repeats the request.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use tonic::{Code, Extensions, Request, Status};
+use tracing::{info, warn};
+
+use crate::config::Config;
+use crate::net::address::HostPort;
+use crate::proto::raft as wire;
+use crate::proto::raft::membership_client::MembershipClient;
+use crate::raft::{DirectoryId, NodeId, Term};
+use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
+
+use super::ask;
+use super::bootstrap::Bootstrap;
+use super::error::StartError;
+use super::identity::Identity;
+use super::listeners::Listeners;
+use super::security::Security;
+use super::wipe::Lost;
+
+/// A request, and the response that accepts it. Zero stands for a field that the response lacks.
+#[derive(Clone, Copy, Debug)]
+struct Facts {
+    /// The directory that was offered in place of a lost one.
+    offered: Option<DirectoryId>,
+    cluster_id: u64,
+    term: Term,
+    /// The directory with which the cluster knows this member from now on.
+    accepted: DirectoryId,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    /// The member opens its directory as it is.
+    Enter,
+    /// It empties its directory, which gets this id.
+    BeginAgain(DirectoryId, Rejoined),
+    Refuse(&'static str),
+}
+
+fn decide(Facts { offered, cluster_id, term, accepted }: Facts) -> Decision {
+    match offered {
+        None if cluster_id == 0 => Decision::Refuse("the response has no cluster id"),
+        None => Decision::Enter,
+        Some(_) if cluster_id == 0 || term.0 == 0 || accepted.0 == 0 => {
+            Decision::Refuse("its release does not support rejoining after a disk loss")
+        }
+        // The cluster has accepted this directory before, so its votes count already.
+        Some(offered) if offered == accepted => Decision::Enter,
+        Some(_) => Decision::BeginAgain(accepted, Rejoined { cluster_id, term }),
+    }
+}
+
+/// The new data directory of a member that has lost one.
+#[derive(Clone, Debug)]
+struct NewDirectory {
+    id: DirectoryId,
+    /// The cluster to which the old data belong, if that can be read.
+    cluster: Option<u64>,
+    /// The members' directory ids that the lost directory had recorded.
+    met: BTreeMap<NodeId, DirectoryId>,
+}
+
+impl NewDirectory {
+    /// There is no old data.
+    fn without_data(id: DirectoryId) -> Self {
+        Self { id, cluster: None, met: BTreeMap::new() }
+    }
+}
+
+/// Joins as a new member.
+pub(super) async fn join(
+    config: &Config,
+    identity: &Identity,
+    security: &Security,
+    disk: &RealDisk,
+) -> Result<Bootstrap, StartError> {
+    check_ports(config)?;
+    let bootstrap = enter(config, identity, security, &identity.join, None).await?;
+    // The directory may have been made before the cluster got another id. The members then tell
+    // this one that it has to begin again.
+    let made_for = storage::identity(disk)?.map(|owner| owner.cluster_id);
+    Ok(Bootstrap { cluster_id: made_for.unwrap_or(bootstrap.cluster_id), ..bootstrap })
+}
+
+/// Asks the cluster to accept this member with an empty data directory, since its own is lost or
+/// damaged. Removes the old data only after the cluster has agreed. A cluster does not agree if the
+/// old data do not belong to it, or if it has begun again without them.
+pub(crate) async fn rejoin(
+    config: &Config,
+    identity: &Identity,
+    security: &Security,
+    lost: &Lost,
+) -> Result<Bootstrap, StartError> {
+    let mut new_directory = NewDirectory::without_data(DirectoryId::new(0, rand::random()));
+    if !lost.is_empty {
+        let disk = RealDisk::open(&config.data_dir)?;
+        new_directory.cluster = storage::cluster(&disk)?;
+        new_directory.met = storage::recorded_directories(&disk);
+    }
+    // Recently seen addresses come first: the configured ones may be gone.
+    let configured = identity.others.iter().filter(|other| !lost.contacts.contains(other));
+    let others: Vec<_> = lost.contacts.iter().chain(configured).cloned().collect();
+    enter(config, identity, security, &others, Some(&new_directory)).await
+}
+
+/// Asks again with a directory that was accepted, to learn the present members.
+pub(super) async fn repeat_rejoin(
+    config: &Config,
+    identity: &Identity,
+    security: &Security,
+    disk: &RealDisk,
+) -> Result<Bootstrap, StartError> {
+    check_ports(config)?;
+    let own = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?.own();
+    let new_directory = NewDirectory::without_data(own);
+    enter(config, identity, security, &identity.others, Some(&new_directory)).await
+}
+
+/// A node that joined and could not listen would be a member that never starts. The ports are
+/// closed again, since nothing is served yet.
+fn check_ports(config: &Config) -> Result<(), StartError> {
+    Listeners::bind(config).map(drop)
+}
+
+async fn enter(
+    config: &Config,
+    identity: &Identity,
+    security: &Security,
+    addrs: &[HostPort],
+    new_directory: Option<&NewDirectory>,
+) -> Result<Bootstrap, StartError> {
+    let (addr, reply) = send(security, addrs, &request(config, identity, new_directory)).await;
+    let refused = |why: &str| StartError::JoinRefused { addr: addr.clone(), why: why.to_owned() };
+    let reply = reply.map_err(|status| refused(status.message()))?;
+    let facts = Facts {
+        offered: new_directory.map(|new| new.id),
+        cluster_id: reply.cluster,
+        term: Term(reply.term),
+        accepted: DirectoryId(reply.directory_id),
+    };
+    match decide(facts) {
+        Decision::Enter => {}
+        Decision::BeginAgain(directory, rejoined) => {
+            storage::begin_again(&RealDisk::open(&config.data_dir)?, directory, rejoined)?;
+            info!(
+                by = %addr,
+                term = reply.term,
+                "this member begins again with an empty directory"
+            );
+        }
+        Decision::Refuse(why) => return Err(refused(why)),
+    }
+    let peers: Vec<_> = reply
+        .members
+        .into_iter()
+        .filter_map(|member| Some((NodeId::new(member.id)?, member.address)))
+        .filter(|(id, address)| *id != identity.node_id() && !address.is_empty())
+        .collect();
+    info!(by = %addr, cluster = format!("{:016x}", reply.cluster), members = peers.len(), "joined");
+    Ok(Bootstrap::joined(reply.cluster, peers))
+}
+
+fn request(
+    config: &Config,
+    identity: &Identity,
+    new_directory: Option<&NewDirectory>,
+) -> wire::JoinRequest {
+    let met = new_directory.into_iter().flat_map(|new| &new.met);
+    let met = met.map(|(id, directory)| wire::Directory {
+        id: id.get(),
+        directory_id: directory.fingerprint().0,
+    });
+    wire::JoinRequest {
+        id: identity.id.get(),
+        address: config.peer_advertise.to_string(),
+        replaces: config.replaces.map_or(0, NonZeroU64::get),
+        directory_id: new_directory.map_or(0, |new| new.id.0),
+        cluster: new_directory.and_then(|new| new.cluster).unwrap_or_default(),
+        met: met.collect(),
+    }
+}
+
+/// Sends `request` until a member accepts it, or refuses it for good.
+async fn send<'a>(
+    security: &Security,
+    addrs: &'a [HostPort],
+    request: &wire::JoinRequest,
+) -> (&'a HostPort, Result<wire::JoinReply, Status>) {
+    let ask = async |addr: &HostPort| {
+        let reply = security.client.call_peer(addr, ask::TIMEOUTS, async |channel, metadata| {
+            let request = Request::from_parts(metadata, Extensions::new(), request.clone());
+            Ok(MembershipClient::new(channel).join(request).await?.into_inner())
+        });
+        match reply.await {
+            Err(status) if !is_final(&status) => Err(status.message().to_owned()),
+            answer => Ok(answer),
+        }
+    };
+    ask::in_turn(addrs, ask, |addr, why| warn!(%addr, why, "not accepted yet; retrying")).await
+}
+
+/// Whether no member would accept the request, now or later.
+fn is_final(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::InvalidArgument | Code::AlreadyExists | Code::NotFound | Code::FailedPrecondition
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directory_is_emptied_only_for_a_complete_response_that_names_another() {
+        let lacks_id = || Decision::Refuse("the response has no cluster id");
+        let is_old =
+            || Decision::Refuse("its release does not support rejoining after a disk loss");
+        let rejoined = Rejoined { cluster_id: 7, term: Term(3) };
+        for (offered, [cluster_id, term, accepted], expected) in [
+            (None, [7, 0, 0], Decision::Enter),
+            (None, [7, 3, 6], Decision::Enter),
+            (None, [0, 3, 6], lacks_id()),
+            (Some(5), [7, 3, 5], Decision::Enter),
+            (Some(5), [7, 3, 6], Decision::BeginAgain(DirectoryId(6), rejoined)),
+            (Some(5), [0, 3, 6], is_old()),
+            (Some(5), [7, 0, 6], is_old()),
+            (Some(5), [7, 3, 0], is_old()),
+        ] {
+            let (offered, accepted) = (offered.map(DirectoryId), DirectoryId(accepted));
+            let facts = Facts { offered, cluster_id, term: Term(term), accepted };
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
+}

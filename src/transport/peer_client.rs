@@ -1,0 +1,64 @@
+//! Calls to a peer port outside of the transport's streams: by address, to a node that need not be
+//! a member yet.
+
+use std::time::Duration;
+
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+
+use crate::net::address::HostPort;
+use crate::net::dial::Dialer;
+
+use super::secret::PeerSecret;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallTimeouts {
+    /// For the DNS lookup, and again for the connection.
+    pub(crate) dial: Duration,
+    pub(crate) response: Duration,
+}
+
+/// What a peer port asks of its callers: this member's certificate, and the cluster's secret.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerClient {
+    pub(crate) dialer: Dialer,
+    pub(crate) secret: Option<PeerSecret>,
+}
+
+impl PeerClient {
+    /// Connects to `addr`, and runs `call` with the channel and the metadata for its request. A
+    /// failed dial is `UNAVAILABLE`.
+    pub(crate) async fn call_peer<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        addr: &HostPort,
+        timeouts: CallTimeouts,
+        call: impl FnOnce(Channel, MetadataMap) -> F,
+    ) -> Result<T, Status> {
+        let endpoint = self.dialer.endpoint(addr, timeouts.dial).timeout(timeouts.response);
+        let connected = self.dialer.connect(&endpoint, timeouts.dial).await;
+        let channel = connected.map_err(|error| Status::unavailable(error.to_string()))?;
+        call(channel, self.metadata()).await
+    }
+
+    /// A channel for repeated calls, which connects whenever it has to. Without keepalives, the
+    /// connection to a host that has lost power would never end.
+    pub(crate) fn channel(&self, addr: &HostPort, dial: Duration, keepalive: Duration) -> Channel {
+        let endpoint = self
+            .dialer
+            .endpoint(addr, dial)
+            .http2_keep_alive_interval(keepalive)
+            .keep_alive_timeout(keepalive)
+            .keep_alive_while_idle(true);
+        self.dialer.connect_lazily(&endpoint)
+    }
+
+    /// The metadata for a request.
+    pub(crate) fn metadata(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        if let Some(secret) = &self.secret {
+            secret.sign(&mut metadata);
+        }
+        metadata
+    }
+}
