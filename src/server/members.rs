@@ -194,6 +194,9 @@ impl<S> Membership<S> {
         match self.list().into_iter().find(|member| member.id == id) {
             Some(member) if member.peer_addr == *address => Ok(()),
             Some(member) => Err(NotRegistered::IdInUse { id, address: member.peer_addr }),
+            None if self.handle.membership().was_removed(id) => {
+                Err(RequestError::Change(ChangeError::WasRemoved).into())
+            }
             None => Err(RequestError::Change(ChangeError::Unknown).into()),
         }
     }

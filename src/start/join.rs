@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use tonic::{Code, Extensions, Request, Status};
 use tracing::{info, warn};
@@ -29,6 +30,9 @@ use super::identity::Identity;
 use super::listeners::Listeners;
 use super::security::Security;
 use super::wipe::Lost;
+
+/// How long a member that was accepted before asks for the present members.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request, and the response that accepts it. Zero stands for a field that the response lacks.
 #[derive(Clone, Copy, Debug)]
@@ -71,12 +75,14 @@ struct NewDirectory {
     cluster: Option<u64>,
     /// The members' directory ids that the lost directory had recorded.
     met: BTreeMap<NodeId, DirectoryId>,
+    /// The addresses of the cluster that fenced the lost directory.
+    contacts: Vec<HostPort>,
 }
 
 impl NewDirectory {
     /// There is no old data.
     fn without_data(id: DirectoryId) -> Self {
-        Self { id, cluster: None, met: BTreeMap::new() }
+        Self { id, cluster: None, met: BTreeMap::new(), contacts: Vec::new() }
     }
 }
 
@@ -105,6 +111,7 @@ pub(crate) async fn rejoin(
     lost: &Lost,
 ) -> Result<Bootstrap, StartError> {
     let mut new_directory = NewDirectory::without_data(DirectoryId::new(0, rand::random()));
+    new_directory.contacts.clone_from(&lost.contacts);
     if !lost.is_empty {
         let disk = RealDisk::open(&config.data_dir)?;
         new_directory.cluster = storage::cluster(&disk)?;
@@ -116,17 +123,20 @@ pub(crate) async fn rejoin(
     enter(config, identity, security, &others, Some(&new_directory)).await
 }
 
-/// Asks again with a directory that was accepted, to learn the present members.
+/// Asks again with a directory that was accepted, to learn the present members. `None` if nobody
+/// answers: the configured members may all have been replaced, and the present ones call this
+/// member only once it listens.
 pub(super) async fn repeat_rejoin(
     config: &Config,
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
-) -> Result<Bootstrap, StartError> {
+) -> Result<Option<Bootstrap>, StartError> {
     check_ports(config)?;
     let own = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?.own();
     let new_directory = NewDirectory::without_data(own);
-    enter(config, identity, security, &identity.others, Some(&new_directory)).await
+    let asked = enter(config, identity, security, &identity.others, Some(&new_directory));
+    tokio::time::timeout(REPEAT_TIMEOUT, asked).await.ok().transpose()
 }
 
 /// A node that joined and could not listen would be a member that never starts. The ports are
@@ -142,7 +152,9 @@ async fn enter(
     addrs: &[HostPort],
     new_directory: Option<&NewDirectory>,
 ) -> Result<Bootstrap, StartError> {
-    let (addr, reply) = send(security, addrs, &request(config, identity, new_directory)).await;
+    let request = request(config, identity, new_directory);
+    let contacts = new_directory.map(|new| &new.contacts[..]);
+    let (addr, reply) = send(security, addrs, contacts, &request).await;
     let refused = |why: &str| StartError::JoinRefused { addr: addr.clone(), why: why.to_owned() };
     let reply = reply.map_err(|status| refused(status.message()))?;
     let facts = Facts {
@@ -197,6 +209,7 @@ fn request(
 async fn send<'a>(
     security: &Security,
     addrs: &'a [HostPort],
+    contacts: Option<&[HostPort]>,
     request: &wire::JoinRequest,
 ) -> (&'a HostPort, Result<wire::JoinReply, Status>) {
     let ask = async |addr: &HostPort| {
@@ -205,24 +218,40 @@ async fn send<'a>(
             Ok(MembershipClient::new(channel).join(request).await?.into_inner())
         });
         match reply.await {
-            Err(status) if !is_final(&status) => Err(status.message().to_owned()),
+            Err(status) if !is_final(&status, addr, contacts) => Err(status.message().to_owned()),
             answer => Ok(answer),
         }
     };
     ask::in_turn(addrs, ask, |addr, why| warn!(%addr, why, "not accepted yet; retrying")).await
 }
 
-/// Whether no member would accept the request, now or later.
-fn is_final(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::InvalidArgument | Code::AlreadyExists | Code::NotFound | Code::FailedPrecondition
-    )
+/// Whether no member would accept the request, now or later. A member that rejoins has `contacts`.
+/// Its other addresses may have been reused, and the refusal of another cluster must not end it.
+fn is_final(status: &Status, by: &HostPort, contacts: Option<&[HostPort]>) -> bool {
+    match status.code() {
+        Code::InvalidArgument | Code::AlreadyExists | Code::FailedPrecondition => {
+            contacts.is_none_or(|contacts| contacts.is_empty() || contacts.contains(by))
+        }
+        Code::NotFound => contacts.is_none_or(|contacts| contacts.contains(by)),
+        _ => false,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_its_own_cluster_ends_a_rejoin() {
+        let [own, other] = ["a:1", "b:1"].map(|addr| addr.parse::<HostPort>().unwrap());
+        let (unknown, removed) = (Status::not_found(""), Status::failed_precondition(""));
+        let contacts = Some(std::slice::from_ref(&own));
+        for status in [&unknown, &removed] {
+            assert!(is_final(status, &own, contacts) && !is_final(status, &other, contacts));
+            assert!(is_final(status, &other, None), "a node that joins has no cluster yet");
+        }
+        assert!(is_final(&removed, &other, Some(&[])) && !is_final(&unknown, &other, Some(&[])));
+    }
 
     #[test]
     fn directory_is_emptied_only_for_a_complete_response_that_names_another() {

@@ -54,17 +54,21 @@ pub(crate) async fn find_cluster(
         None => false,
     };
     let is_initial = !identity.peers.is_empty() || identity.imported.is_some();
+    let as_configured = || {
+        let cluster_id = accepted.expect("such a directory names its cluster");
+        Bootstrap::joined(cluster_id, identity.peer_addresses())
+    };
     match route(directory, is_initial, may_ask) {
         Route::Refuse(fence) | Route::Rejoin(fence) => Err(StartError::Fenced(fence)),
         Route::OpenInitial => match &identity.imported {
             Some(outcome) => Ok(Bootstrap::imported(outcome)),
             None => open::initial_cluster(config, identity, &disk),
         },
-        Route::OpenAccepted => {
-            let cluster_id = accepted.expect("such a directory names its cluster");
-            Ok(Bootstrap::joined(cluster_id, identity.peer_addresses()))
+        Route::OpenAccepted => Ok(as_configured()),
+        Route::RepeatRejoin => {
+            let asked = join::repeat_rejoin(config, identity, security, &disk).await?;
+            Ok(asked.unwrap_or_else(as_configured))
         }
-        Route::RepeatRejoin => join::repeat_rejoin(config, identity, security, &disk).await,
         Route::Join => join::join(config, identity, security, &disk).await,
     }
 }

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn fenced_directory_is_never_opened() {
-        let fence = |reason| Fence { reason, contacts: Vec::new() };
+        let fence = |reason| Fence { reason, contacts: Vec::new(), witness: None };
         let (emptied, cloned) = (fence(FenceReason::Emptied), fence(FenceReason::Cloned));
         for (fence, expected) in
             [(emptied.clone(), Route::Rejoin(emptied)), (cloned.clone(), Route::Refuse(cloned))]

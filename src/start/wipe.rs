@@ -121,7 +121,11 @@ mod tests {
     fn superseding_fence_is_durable() {
         let directory = tempfile::tempdir().unwrap();
         let config = Config::from_pairs([("RAFT_DATA_DIR", directory.path())]).unwrap();
-        let fence = Fence { reason: FenceReason::Emptied, contacts: vec!["b:5001".to_owned()] };
+        let fence = Fence {
+            reason: FenceReason::Emptied,
+            contacts: vec!["b:5001".to_owned()],
+            witness: None,
+        };
         let after = |has_writes| {
             after_fence(&config, &Identity::configured(&config), fence.clone(), has_writes)
         };

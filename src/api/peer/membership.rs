@@ -155,8 +155,13 @@ impl Membership for MembershipService {
             self.membership.register(id, &address, replaces).await.map_err(refusal)?;
             (DirectoryId(0), Term(0))
         } else {
-            self.check_origin(&extensions, id, &address).await?;
             let cluster = Some(cluster).filter(|cluster| *cluster != 0);
+            // First, so that no final refusal reaches a member of another cluster.
+            if cluster.is_some_and(|theirs| theirs != self.membership.handle().status().cluster_id)
+            {
+                return Err(refusal_to_rejoin(NotRegistered::OtherCluster));
+            }
+            self.check_origin(&extensions, id, &address).await?;
             let met = met.into_iter();
             let met =
                 met.filter_map(|one| Some((NodeId::new(one.id)?, DirectoryId(one.directory_id))));

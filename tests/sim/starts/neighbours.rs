@@ -57,7 +57,8 @@ pub fn neighbouring_clusters_neither_split_nor_stop() -> Result<(), Failed> {
 
 /// An address that a machine of either cluster had, and that none has now.
 fn freed_address(world: &mut World) -> Option<String> {
-    let is_taken = |address: &String| world.hosts.iter().any(|one| one.is_wanted && one.listens == *address);
+    let is_taken =
+        |address: &String| world.hosts.iter().any(|one| one.is_wanted && one.listens == *address);
     let freed: Vec<usize> =
         (0..world.hosts.len()).filter(|at| !is_taken(&world.hosts[*at].listens)).collect();
     (!freed.is_empty()).then(|| world.hosts[world.rng.pick(&freed)].listens.clone())

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_node::node::survey::{Lineage, Settings};
-use raft_node::start::route::{Directory, Route, route};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
+use raft_node::start::route::{Directory, Route, route};
 use raft_node::storage::{self, Identity, NewCluster, PeerDirectories, Rejoined};
 
 use super::process::{self, LATEST, Process, TICK_MS};
