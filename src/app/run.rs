@@ -1,5 +1,5 @@
-//! The life of a member that owns its process: it runs until a signal or its removal, and is started
-//! again whenever the cluster rebuilds its directory.
+//! The life of a member that owns its process: it runs until a signal or its removal, and is
+//! started again whenever the cluster rebuilds its directory.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -213,8 +213,7 @@ impl Clients {
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime(config.client_threads))?;
         let ClientListeners { first, more, metrics: for_metrics } = listeners;
-        let connections = Connections::of_clients(&config.client_limits, metrics.clients.clone());
-        let limits = IntakeLimits::of_clients(&config.client_limits);
+        let (connections, limits) = client_port_limits(config, metrics);
         let mut incoming = Incoming::new(&runtime, first, connections, limits, client_connection)?
             .with_tls("clients", security.clients.clone())?;
         for Endpoint { address, tls } in more {
@@ -325,6 +324,19 @@ impl Clients {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+fn client_port_limits(config: &Config, metrics: &Metrics) -> (Connections, IntakeLimits) {
+    let limits = &config.client_limits;
+    let connections = Connections::of_clients(
+        limits.connections,
+        limits.connections_per_address,
+        limits.requests_per_connection,
+        metrics.clients.clone(),
+    );
+    let opening = Duration::from_millis(limits.opening_timeout_ms);
+    let unread = Duration::from_millis(limits.unread_timeout_ms);
+    (connections, IntakeLimits::of_clients(limits.connections_per_s, opening, unread))
 }
 
 fn start_server_tasks(runtime: &Runtime, config: &Config, operations: &server::Server, host: Host) {

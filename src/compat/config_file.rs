@@ -4,7 +4,7 @@
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::flags::{self, Flag, Treatment};
-use super::input::{Setting, Settings};
+use super::setting::{Setting, Settings};
 
 const CLIENT_SECTION: &str = "client-transport-security";
 const PEER_SECTION: &str = "peer-transport-security";

@@ -1,11 +1,11 @@
 //! Collects etcd's settings: a configuration file alone, or else flags before `ETCD_*` variables.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use crate::config;
 
-use super::flags::{self, Flag};
+use super::flags;
+use super::setting::{Setting, Settings};
 use super::translation::Translation;
 use super::{Environment, bitnami, config_file};
 
@@ -18,17 +18,6 @@ pub(super) enum Command {
     Help,
     Version,
 }
-
-/// The value of a flag, from any source.
-pub(super) struct Setting {
-    pub(super) flag: Flag,
-    pub(super) value: String,
-    /// As the operator wrote it: `--name`, `ETCD_NAME`, or a key of the file.
-    pub(super) origin: String,
-}
-
-/// By the flag's name in the table.
-pub(super) type Settings = BTreeMap<&'static str, Setting>;
 
 /// Parses as Go's `flag` does: one dash or two, a switch has a value only after `=`, and the last
 /// of repeated flags counts.

@@ -11,6 +11,7 @@ mod flags;
 mod input;
 mod members;
 mod ports;
+mod setting;
 #[cfg(test)]
 mod tests;
 mod translation;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::config;
 
 use super::flags::{self, Bounded, Treatment};
-use super::input::{Setting, Settings};
+use super::setting::{Setting, Settings};
 use super::url::{self, Url};
 
 const HEARTBEAT_MS: u64 = 100;

@@ -4,6 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+// The path of release 0.1.0.
+#[doc(hidden)]
+pub use crate::telemetry::times::UnixClock;
+
 /// The driver counts as hung when it has not completed an iteration for this long.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -101,28 +105,6 @@ impl Default for Watchdog {
 /// Milliseconds since 1970, by this machine's clock.
 pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
-
-/// Converts instants to Unix time. All conversions use one reading of both clocks, so that nested
-/// intervals stay nested.
-#[derive(Clone, Copy, Debug)]
-pub struct UnixClock {
-    read_at: Instant,
-    unix_ns: u64,
-}
-
-impl UnixClock {
-    /// Reads both clocks.
-    pub fn read() -> Self {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { read_at: Instant::now(), unix_ns: since_epoch.as_nanos() as u64 }
-    }
-
-    /// `at` in nanoseconds since 1970. No result is later than the reading of the clocks.
-    pub fn unix_ns(self, at: Instant) -> u64 {
-        let ago = self.read_at.saturating_duration_since(at);
-        self.unix_ns.saturating_sub(ago.as_nanos() as u64)
-    }
 }
 
 /// A seed for the core's random numbers: different at every start and on every member.

@@ -1,5 +1,5 @@
-//! Who a member is. The settings say so at its first start; later the data directory, the cluster or
-//! an import may know better.
+//! Who a member is. The settings say so at its first start; later the data directory, the cluster
+//! or an import may know better.
 
 use std::num::NonZeroU64;
 
@@ -8,8 +8,8 @@ use crate::config::{BootstrapPolicy, Config, Peer};
 use crate::net::address::HostPort;
 use crate::raft::NodeId;
 
-/// Takes the place of `node_id`, `peers`, `join` and `bootstrap` in [`Config`], and of what `Config`
-/// derives from them.
+/// Takes the place of `node_id`, `peers`, `join` and `bootstrap` in [`Config`], and of what
+/// `Config` derives from them.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) id: NonZeroU64,

@@ -1,10 +1,10 @@
 //! From settings and a data directory to a member that can run (etcd: `etcdserver/bootstrap.go`).
 //!
-//! 1. [`identify`] returns the member's [`Identity`]. If etcd's data are due, [`import`] comes first.
-//! 2. [`find_cluster`] takes the [`route`] that the directory calls for, and may [`join`] a cluster.
+//! 1. [`identify`] returns the member's [`Identity`]. An [`import`] of etcd's data comes first.
+//! 2. [`find_cluster`] takes the [`route`](mod@route) for the directory, and may [`join`].
 //! 3. [`open`] replays the directory, after [`restore`] or [`force`] have had their turn.
-//! 4. If the directory is damaged or fenced, now or while the member runs, [`wipe`] says whether the
-//!    member may join again with an empty one.
+//! 4. If the directory is damaged or fenced, now or while the member runs, [`wipe`] says whether
+//!    the member may join again with an empty one.
 //!
 //! Each of these reads its `Facts`, calls a `decide` that does no I/O, and then acts. Whether the
 //! opened member takes part in Raft is decided by [`node::survey`](crate::node::survey).

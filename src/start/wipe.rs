@@ -1,5 +1,5 @@
-//! Whether a member may give up its data directory, and be rebuilt by the others. Nothing is removed
-//! here: that happens in `join`, once the cluster has agreed.
+//! Whether a member may give up its data directory, and be rebuilt by the others. Nothing is
+//! removed here: that happens in `join`, once the cluster has agreed.
 
 use crate::config::Config;
 use crate::net::address::HostPort;

@@ -17,6 +17,7 @@ use super::identity::Identity;
 use super::inspect;
 use super::meta::peer_directories::{self, PeerDirectories, Rejoined};
 use super::meta::{fence, identity_file, new_cluster, numbers, restart_count, restored};
+use super::reserve::with_reserve;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader, SnapshotStore};
 use super::wal::frame::Place;
 use super::wal::options::Options;
@@ -76,17 +77,6 @@ pub fn open<D: Disk>(
     // The reserve makes a start possible on a full disk, so that data can be deleted.
     let restarts = with_reserve(disk, || restart_count::count(disk))?;
     Ok(OpenedDataDir { reader, snapshots, formed: found.is_none(), restarts })
-}
-
-/// Runs `write`, which needs a few bytes. On a full disk they come from the reserve.
-pub(super) fn with_reserve<D: Disk, T>(
-    disk: &D,
-    write: impl Fn() -> Result<T, Error>,
-) -> Result<T, Error> {
-    write().or_else(|error| {
-        let freed = || disk.remove(segment::RESERVE).and_then(|()| disk.sync_dir());
-        if error.is_full() && freed().is_ok() { write() } else { Err(error) }
-    })
 }
 
 impl<D: Disk> OpenedDataDir<D> {

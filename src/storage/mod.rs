@@ -25,6 +25,7 @@ mod error;
 mod identity;
 pub mod inspect;
 mod meta;
+mod reserve;
 mod snapshot;
 mod wal;
 

@@ -1,6 +1,8 @@
 //! Metrics, traces and the log.
 
+pub(crate) mod causes;
 pub mod log_limit;
 pub mod metrics;
 pub mod stages;
+pub mod times;
 pub mod trace;

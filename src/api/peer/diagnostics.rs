@@ -3,10 +3,11 @@
 
 use tonic::{Request, Response, Status};
 
-use crate::node::{CallSample, EntryTime, Handle, Interval, MemberReport, TimelineEvent};
-use crate::node::{NoStore, status::load::CountedSample};
+use crate::node::status::load::CountedSample;
+use crate::node::{CallSample, Handle, MemberReport, NoStore, TimelineEvent};
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
+use crate::telemetry::times::{EntryTime, Interval};
 
 use super::leader;
 

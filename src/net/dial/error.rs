@@ -1,20 +1,8 @@
 //! Converts the error of a failed connection to one line.
 
+use crate::telemetry::causes::describe;
+
 /// Why a connection failed: an unknown host name, a timeout, or another protocol.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", describe(.0))]
 pub struct DialError(pub(super) tonic::transport::Error);
-
-/// An error with its causes: tonic's own texts say only "transport error".
-pub fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        source = cause.source();
-    }
-    text
-}

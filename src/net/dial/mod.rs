@@ -29,7 +29,8 @@ use crate::net::tls::Dialling;
 
 use names::{Addresses, Names};
 
-pub use error::{DialError, describe};
+pub use crate::telemetry::causes::describe;
+pub use error::DialError;
 
 /// Opens outgoing connections. Clones share the DNS cache, so a process creates one dialer and
 /// clones it.

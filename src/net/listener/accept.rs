@@ -20,7 +20,6 @@ use tokio::runtime::Runtime;
 use tokio::time::Sleep;
 use tracing::warn;
 
-use crate::config::ClientLimits;
 use crate::net::tls::{self, PresentedCertificate};
 use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::platform::threads::SystemError;
@@ -82,14 +81,9 @@ pub struct IntakeLimits {
 impl IntakeLimits {
     /// The limits of the client port: a burst of one listen backlog, then the configured rate of
     /// connections. Any response earns back the cost of its request.
-    pub fn of_clients(limits: &ClientLimits) -> Self {
-        let unread = Duration::from_millis(limits.unread_timeout_ms);
-        let timeouts = Timeouts {
-            opening: Duration::from_millis(limits.opening_timeout_ms),
-            unread,
-            ping: Some(unread.max(PING_TIMEOUT_MIN)),
-        };
-        let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: limits.connections_per_s };
+    pub fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
+        let timeouts = Timeouts { opening, unread, ping: Some(unread.max(PING_TIMEOUT_MIN)) };
+        let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: connections_per_s };
         Self { rate, request_price: 16, timeouts }
     }
 

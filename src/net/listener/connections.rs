@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::config::ClientLimits;
 use crate::net::tls::MemberStreams;
 use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::sync::MutexExt;
@@ -127,13 +126,18 @@ impl Connections {
     }
 
     /// The client port, with the limits that the operator has set.
-    pub fn of_clients(limits: &ClientLimits, counts: PortMetrics) -> Self {
-        let slots = ConnectionLimits::of_process().with_clients_max(limits.connections);
+    pub fn of_clients(
+        max: u32,
+        per_address_max: u32,
+        requests_max: u32,
+        counts: PortMetrics,
+    ) -> Self {
+        let slots = ConnectionLimits::of_process().with_clients_max(max);
         Self {
             spare_max: SPARE_SLOTS,
             frames: TokenBucket::new(CLIENT_FRAMES, Instant::now()).into(),
-            per_address_max: limits.connections_per_address as usize,
-            requests_max: limits.requests_per_connection,
+            per_address_max: per_address_max as usize,
+            requests_max,
             ..Self::new("clients", slots.clients, counts)
         }
     }

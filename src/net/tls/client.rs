@@ -5,19 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
-use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::algorithms::provider;
 use super::certificate::{Certificate, MEMBER_DOMAIN};
+use super::outgoing::config;
 use super::port::Port;
 use super::refusal::explain;
-use super::server::{PROBE, versions};
+use super::server::PROBE;
 use super::settings::{MinVersion, PeerIdentity, Settings};
 use super::verify::verifier::Servers;
 use super::{files, keys};
@@ -101,25 +99,4 @@ pub fn client_config(
 fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string());
     bytes.and_then(|bytes| parse(&bytes)).map_err(|why| format!("{}: {why}", file.display()))
-}
-
-/// The settings of `rustls` for HTTP/2 to `servers`, with the certificate in `pair`.
-pub(super) fn config(
-    provider: Arc<CryptoProvider>,
-    min_version: MinVersion,
-    servers: Servers,
-    pair: Option<Arc<CertifiedKey>>,
-) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(versions(min_version))
-        .expect("the configuration leaves a suite for one of the versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(servers));
-    let mut config = match pair {
-        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    config.resumption = Resumption::disabled();
-    config
 }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use p521::pkcs8::EncodePrivateKey;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::{PemObject, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
+use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id};
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use webpki::RawPublicKeyEntity;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::prelude::FromDer;
 
 use super::algorithms::{self, Algorithm, SIGNATURES};
-use super::verify::{der, x509};
+use super::verify::der;
 
 const RSA_BITS_MIN: usize = 2048;
 
@@ -103,7 +105,9 @@ impl PublicKey {
                 Some(Self(public_key_to_spki(&alg_id::RSA_ENCRYPTION, key)))
             }
             (SectionKind::Certificate, certificate) => {
-                Some(x509::key(&x509::parse(&CertificateDer::from(certificate)).ok()?))
+                let (rest, parsed) = X509Certificate::from_der(&certificate).ok()?;
+                let key = Self::new(parsed.public_key().raw);
+                rest.is_empty().then_some(key)
             }
             _ => None,
         });

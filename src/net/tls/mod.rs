@@ -18,6 +18,7 @@ mod client;
 mod files;
 mod hello;
 mod keys;
+mod outgoing;
 mod peer_connection;
 mod port;
 mod refusal;

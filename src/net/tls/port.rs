@@ -13,8 +13,8 @@ use crate::sync::RwLockExt;
 
 use super::algorithms::provider_with;
 use super::certificate::Certificate;
-use super::client;
 use super::files::{self, Contents, Fault, Faults, Material};
+use super::outgoing;
 use super::peer_connection::PresentedCertificate;
 use super::self_signed::SelfSigned;
 use super::server::Server;
@@ -57,7 +57,7 @@ impl Loaded {
         };
         let provider = Arc::clone(&material.provider);
         let pair = Some(Arc::clone(&material.pair));
-        let dialling = Arc::new(client::config(provider, settings.min_version, servers, pair));
+        let dialling = Arc::new(outgoing::config(provider, settings.min_version, servers, pair));
         Ok(Self { server: Server::new(settings, role, &material), dialling, material })
     }
 

@@ -6,33 +6,15 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use crate::node::clock::UnixClock;
 use crate::raft::{Entry, Index, Persist, PersistSeq};
 use crate::sync::MutexExt;
+use crate::telemetry::times::UnixClock;
+
+pub use crate::telemetry::times::{EntryTime, Interval};
 
 /// Maximum number of batches kept of each kind: more than a member produces in the second or two
 /// before they are queried.
 const BATCHES_MAX: usize = 8192;
-
-/// A time span, in nanoseconds since 1970 by the member's clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Interval {
-    /// The beginning.
-    pub from_ns: u64,
-    /// The end.
-    pub to_ns: u64,
-}
-
-/// The write and apply times of one entry, if they are known and still kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryTime {
-    /// Its log index.
-    pub index: u64,
-    /// From the append until the entry was durable.
-    pub written: Option<Interval>,
-    /// From the known commit until the entry was applied.
-    pub applied: Option<Interval>,
-}
 
 /// The times of the latest batches. Clones share them. By default nothing is recorded.
 #[derive(Clone, Debug, Default)]

@@ -11,45 +11,10 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Map, Value, json};
 
-use crate::net::tls::KeyError;
-
 use super::super::Error;
 use super::claims::Claims;
 use super::jwt_keys::Keys;
-
-/// The configuration of JSON Web Tokens. Keys are the contents of files: PEM, or for HMAC the
-/// secret itself.
-#[derive(Clone, Default)]
-pub struct JwtOptions {
-    /// The name of the algorithm in RFC 7518.
-    pub method: String,
-    /// Verifies tokens.
-    pub public_key: Option<Vec<u8>>,
-    /// Signs tokens. For HMAC it is the secret. Without it this member issues no tokens.
-    pub private_key: Option<Vec<u8>>,
-    /// The time after which a token expires.
-    pub ttl: Duration,
-}
-
-/// Why [`JwtOptions`] are invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum JwtError {
-    /// The algorithm is unknown.
-    #[error("sign-method is neither EdDSA nor one of RS, PS, ES, HS with 256, 384, 512")]
-    Method,
-    /// A key is missing.
-    #[error("a key is missing or empty: priv-key for HS, else pub-key, priv-key or both")]
-    NoKey,
-    /// A key does not fit the algorithm.
-    #[error("{0} has another kind of key, or another curve, than this sign-method needs")]
-    Key(&'static str),
-    /// The file of this option has no key that can be used.
-    #[error("{0} {1}")]
-    Unusable(&'static str, KeyError),
-    /// The two keys are not a pair.
-    #[error("pub-key and priv-key do not belong together")]
-    Pair,
-}
+use super::jwt_options::{JwtError, JwtOptions};
 
 /// Issues and verifies JSON Web Tokens.
 pub struct Jwt {

@@ -8,7 +8,7 @@ use rustls::sign::SigningKey;
 
 use crate::net::tls::{PublicKey, private_key};
 
-use super::jwt::{JwtError, JwtOptions};
+use super::jwt_options::{JwtError, JwtOptions};
 
 /// The keys that sign and verify tokens.
 pub(super) enum Keys {

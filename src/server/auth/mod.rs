@@ -13,6 +13,7 @@ mod administration;
 mod claims;
 mod jwt;
 mod jwt_keys;
+mod jwt_options;
 mod passwords;
 mod renewals;
 mod root;
@@ -29,7 +30,7 @@ use crate::testpoints::mutate;
 use super::{ConnectionId, Error, Server};
 
 pub use administration::Password;
-pub use jwt::{JwtError, JwtOptions};
+pub use jwt_options::{JwtError, JwtOptions};
 pub use passwords::{PasswordWork, Passwords};
 pub use tokens::Tokens;
 

@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 
 use super::super::Error;
 use super::claims::{Claims, TokenSubject};
-use super::jwt::{Jwt, JwtError, JwtOptions};
+use super::jwt::Jwt;
+use super::jwt_options::{JwtError, JwtOptions};
 use super::signed_tokens::{self, SignedTokens};
 
 /// Issues and verifies tokens.

@@ -7,6 +7,7 @@ use std::fmt::Write;
 use crate::raft::types::NodeId;
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
+use crate::storage::reserve::with_reserve;
 
 use super::small_file;
 
@@ -132,7 +133,7 @@ impl Fence {
 
     /// Fences a directory, durably.
     pub fn write<D: Disk>(&self, disk: &D) -> Result<(), Error> {
-        crate::storage::data_dir::with_reserve(disk, || {
+        with_reserve(disk, || {
             let witness = self.witness.as_ref().map(Witness::render).unwrap_or_default();
             small_file::replace(disk, WITNESS_FILE, &witness)?;
             small_file::replace(disk, FILE, &self.render())

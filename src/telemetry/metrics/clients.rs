@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::{RpcKind, Untyped};
+use super::Untyped;
 
 /// The bytes in the bodies of calls, in gRPC and in JSON.
 #[derive(Debug, Default)]
@@ -57,9 +57,9 @@ const MINOR_VERSIONS: usize = 16;
 pub(super) struct ClientVersions([[AtomicU64; 2]; MINOR_VERSIONS + 1]);
 
 impl ClientVersions {
-    pub(super) fn count(&self, minor: Option<u8>, kind: RpcKind) {
+    pub(super) fn count(&self, minor: Option<u8>, is_stream: bool) {
         let row = minor.map_or(MINOR_VERSIONS, usize::from).min(MINOR_VERSIONS);
-        self.0[row][usize::from(kind != RpcKind::Unary)].fetch_add(1, Ordering::Relaxed);
+        self.0[row][usize::from(is_stream)].fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

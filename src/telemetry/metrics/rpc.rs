@@ -122,7 +122,7 @@ impl Rpcs {
 
     /// Counts a call by its kind and by the version `3.minor` of its client, if that is known.
     pub(crate) fn count_client(&self, minor: Option<u8>, kind: RpcKind) {
-        self.1.count(minor, kind);
+        self.1.count(minor, kind != RpcKind::Unary);
     }
 
     /// Begins a call of the method at index `at`.

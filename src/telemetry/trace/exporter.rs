@@ -8,13 +8,13 @@ use tokio::time::{timeout, timeout_at};
 use tonic::transport::Channel;
 use tracing::warn;
 
-use crate::net::dial;
-use crate::node::EntryTime;
 use crate::proto::otlp::trace_service_client::TraceServiceClient;
+use crate::telemetry::causes::describe;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::TraceMetrics;
 
-use super::{Job, Traced, Tracer, spans};
+use super::spans::{self, MemberTimes, Origin};
+use super::{Job, Traced, Tracer};
 
 /// The batching delay. It also lets the other members apply the entries.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -30,24 +30,6 @@ const LOG_PERIOD: Duration = Duration::from_mins(10);
 
 /// Asks all members, including this one, when they wrote and applied the entries at these indexes.
 pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes>> + Send + Sync>;
-
-/// The entry times that one member reports.
-#[derive(Clone, Debug)]
-pub struct MemberTimes {
-    /// Its name.
-    pub member: String,
-    /// The entries.
-    pub entries: Vec<EntryTime>,
-}
-
-/// The resource attributes of spans.
-#[derive(Clone, Debug)]
-pub struct Origin {
-    /// The name of the cluster (`service.name`).
-    pub service: String,
-    /// The name of this member (`service.instance.id`).
-    pub member: String,
-}
 
 /// Sends traces to a collector.
 pub struct Exporter {
@@ -119,7 +101,7 @@ impl Exporter {
                 let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
                 (rejected.min(count), format!("{rejected} spans rejected; see the collector's log"))
             }
-            Ok(Err(status)) => (count, dial::describe(&status)),
+            Ok(Err(status)) => (count, describe(&status)),
             Err(_) => (count, "no answer".to_owned()),
         };
         self.metrics.sent.inc_by(count - lost);

@@ -25,7 +25,8 @@ use crate::telemetry::stages::{Path, StageSpan, Stages};
 
 use context::Caller;
 
-pub use exporter::{AskMembers, Exporter, MemberTimes, Origin};
+pub use exporter::{AskMembers, Exporter};
+pub use spans::{MemberTimes, Origin};
 
 /// Maximum number of finished calls queued for the exporter.
 const QUEUE_MAX: usize = 1024;

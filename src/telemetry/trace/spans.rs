@@ -10,16 +10,33 @@ use std::num::{NonZeroU64, NonZeroU128};
 use bytes::Bytes;
 use tonic::Code;
 
-use crate::node::Interval;
-use crate::node::clock::UnixClock;
 use crate::proto::otlp::any_value::Value;
 use crate::proto::otlp::{
     AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans,
     ScopeSpans, Span, SpanKind, SpanStatus, StatusCode,
 };
 use crate::telemetry::stages::{Stage, StageSpan};
+use crate::telemetry::times::{EntryTime, Interval, UnixClock};
 
-use super::{Call, MemberTimes, Origin, Traced};
+use super::{Call, Traced};
+
+/// The entry times that one member reports.
+#[derive(Clone, Debug)]
+pub struct MemberTimes {
+    /// Its name.
+    pub member: String,
+    /// The entries.
+    pub entries: Vec<EntryTime>,
+}
+
+/// The resource attributes of spans.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    /// The name of the cluster (`service.name`).
+    pub service: String,
+    /// The name of this member (`service.instance.id`).
+    pub member: String,
+}
 
 /// The spans of all members for a batch of calls that this one has served.
 pub(super) fn export(
@@ -160,7 +177,6 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::node::EntryTime;
     use crate::telemetry::trace::testing;
 
     const MS: Duration = Duration::from_millis(1);

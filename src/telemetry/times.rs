@@ -1,0 +1,45 @@
+//! Times that can be compared between members, for traces.
+
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+/// A time span, in nanoseconds since 1970 by the member's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Interval {
+    /// The beginning.
+    pub from_ns: u64,
+    /// The end.
+    pub to_ns: u64,
+}
+
+/// The write and apply times of one entry, if they are known and still kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntryTime {
+    /// Its log index.
+    pub index: u64,
+    /// From the append until the entry was durable.
+    pub written: Option<Interval>,
+    /// From the known commit until the entry was applied.
+    pub applied: Option<Interval>,
+}
+
+/// Converts instants to Unix time. All conversions use one reading of both clocks, so that nested
+/// intervals stay nested.
+#[derive(Clone, Copy, Debug)]
+pub struct UnixClock {
+    read_at: Instant,
+    unix_ns: u64,
+}
+
+impl UnixClock {
+    /// Reads both clocks.
+    pub fn read() -> Self {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self { read_at: Instant::now(), unix_ns: since_epoch.as_nanos() as u64 }
+    }
+
+    /// `at` in nanoseconds since 1970. No result is later than the reading of the clocks.
+    pub fn unix_ns(self, at: Instant) -> u64 {
+        let ago = self.read_at.saturating_duration_since(at);
+        self.unix_ns.saturating_sub(ago.as_nanos() as u64)
+    }
+}
