@@ -12,11 +12,11 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-use raft_node::app::StartError;
-use raft_node::app::exit::CONFIGURATION;
 use raft_node::embed::{self, Cluster, Member};
 use raft_node::node::Status;
+use raft_node::process::exit::CONFIGURATION;
 use raft_node::raft::{NodeId, Role};
+use raft_node::start::StartError;
 use tokio::signal::unix::{SignalKind, signal};
 
 const PEER_PORTS: [u16; 3] = [5001, 5002, 5003];

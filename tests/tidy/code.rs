@@ -13,6 +13,9 @@ pub struct Code {
     pub paths: Vec<Path>,
     /// The names of its items that are not private.
     pub exported: Vec<String>,
+    /// The names that it imports with `#[doc(hidden)]`: the paths of an earlier release.
+    pub aliases: Vec<String>,
+    has_tests: bool,
     /// The modules that it declares as `#[cfg(test)] mod name;`.
     test_modules: Vec<String>,
     /// The inline modules around the item that is being visited.
@@ -47,8 +50,36 @@ pub fn library(tree: &Tree) -> Vec<(&File, Code)> {
 
 impl Code {
     fn of(file: &File) -> Self {
+        Self::parse(file, false)
+    }
+
+    /// The whole file, including its tests.
+    pub fn with_tests(file: &File) -> Self {
+        Self::parse(file, true)
+    }
+
+    /// Its paths into the library, from the root, each with its line. `absolute` knows them, or
+    /// they begin with a name that the file imports.
+    pub fn targets(
+        &self,
+        absolute: impl Fn(&Path) -> Option<Vec<String>>,
+    ) -> Vec<(usize, Vec<String>)> {
+        let through_import = |segments: &[String]| {
+            let (first, rest) = segments.split_first().filter(|(_, rest)| !rest.is_empty())?;
+            Some([&absolute(self.import(first)?)?, rest].concat())
+        };
+        let target = |path: &Path| absolute(path).or_else(|| through_import(&path.segments));
+        self.paths.iter().filter_map(|path| Some((path.line, target(path)?))).collect()
+    }
+
+    /// The `use` that brings `name` into the file.
+    pub fn import(&self, name: &str) -> Option<&Path> {
+        self.paths.iter().find(|path| path.imported_as.as_deref() == Some(name))
+    }
+
+    fn parse(file: &File, has_tests: bool) -> Self {
         let syntax = syn::parse_file(&file.text);
-        let mut code = Self::default();
+        let mut code = Self { has_tests, ..Self::default() };
         code.visit_file(&syntax.unwrap_or_else(|error| panic!("{}: {error}", file.path)));
         code
     }
@@ -116,7 +147,7 @@ impl<'ast> Visit<'ast> for Code {
             Item::Use(it) => (&it.attrs, None),
             _ => return visit::visit_item(self, item),
         };
-        if is_test(attributes) {
+        if !self.has_tests && is_test(attributes) {
             if let Item::Mod(module) = item {
                 self.test_modules.push(module.ident.to_string());
             }
@@ -129,7 +160,7 @@ impl<'ast> Visit<'ast> for Code {
     }
 
     fn visit_impl_item(&mut self, item: &'ast ImplItem) {
-        if !matches!(item, ImplItem::Fn(method) if is_test(&method.attrs)) {
+        if self.has_tests || !matches!(item, ImplItem::Fn(method) if is_test(&method.attrs)) {
             visit::visit_impl_item(self, item);
         }
     }
@@ -141,7 +172,12 @@ impl<'ast> Visit<'ast> for Code {
     }
 
     fn visit_item_use(&mut self, item: &'ast syn::ItemUse) {
+        let before = self.paths.len();
         self.add_use(&item.tree, &[]);
+        if has_attribute(&item.attrs, "doc", "hidden") {
+            let names = self.paths[before..].iter().filter_map(|path| path.imported_as.clone());
+            self.aliases.extend(names);
+        }
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {
@@ -167,9 +203,13 @@ impl<'ast> Visit<'ast> for Code {
 }
 
 fn is_test(attributes: &[Attribute]) -> bool {
+    has_attribute(attributes, "cfg", "test")
+}
+
+fn has_attribute(attributes: &[Attribute], name: &str, argument: &str) -> bool {
     attributes.iter().any(|attribute| {
-        attribute.path().is_ident("cfg")
-            && attribute.parse_args::<Ident>().is_ok_and(|condition| condition == "test")
+        attribute.path().is_ident(name)
+            && attribute.parse_args::<Ident>().is_ok_and(|found| found == argument)
     })
 }
 

@@ -29,7 +29,13 @@ const NODE_HANDLE: &[&str] = &[
     "node::LeaseTime",
 ];
 /// Metrics and logging, without the exporter of traces.
-const METRICS: &[&str] = &["telemetry::metrics", "telemetry::log_limit", "telemetry::stages"];
+const METRICS: &[&str] = &[
+    "telemetry::causes",
+    "telemetry::log_limit",
+    "telemetry::metrics",
+    "telemetry::stages",
+    "telemetry::times",
+];
 
 /// Each module, and the paths that it may use. A path includes everything below it, even when
 /// re-exported by a parent module.
@@ -68,8 +74,8 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             &["raft::message", "raft::peer_claim", "proto", "net"],
         ],
     ),
-    ("net", &[METRICS, &["config::ClientLimits", "platform"]]),
-    ("telemetry", &[&["node::status::entry_times", "node::clock", "proto", "net::dial"]]),
+    ("net", &[METRICS, &["platform"]]),
+    ("telemetry", &[&["proto"]]),
     ("backup", &[&["kv", "proto"]]),
     (
         "start",
@@ -108,7 +114,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
             continue;
         };
         let allowed = [&allowed.concat()[..], &COMMON, &[module]].concat();
-        for (line, target) in targets(file, code) {
+        for (line, target) in code.targets(|path| path.absolute(file)) {
             if !allowed.iter().any(|path| includes(path, &target, &library)) {
                 let what = format!("`{module}` must not use `{}`", target.join("::"));
                 findings.push(file.finding(line, what));
@@ -116,18 +122,6 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         }
     }
     findings
-}
-
-/// The paths of `file` into this crate, from its root, each with its line. They are written out, or
-/// begin with a name that the file imports.
-fn targets(file: &File, code: &Code) -> Vec<(usize, Vec<String>)> {
-    let through_import = |segments: &[String]| {
-        let (first, rest) = segments.split_first().filter(|(_, rest)| !rest.is_empty())?;
-        let import = code.paths.iter().find(|path| path.imported_as.as_ref() == Some(first))?;
-        Some([&import.absolute(file)?, rest].concat())
-    };
-    let target = |path: &code::Path| path.absolute(file).or_else(|| through_import(&path.segments));
-    code.paths.iter().filter_map(|path| Some((path.line, target(path)?))).collect()
 }
 
 /// Whether the permission for the path `allowed` includes `target`.

@@ -7,8 +7,10 @@
 //! `cargo metadata`, and do not use the crate. Deliberately absent: what rustfmt and clippy already
 //! check (function length, unwrap).
 
+mod aliases;
 mod banned;
 mod code;
+mod cycles;
 mod dependencies;
 mod layout;
 mod links;
@@ -40,6 +42,16 @@ fn for_each(
 fn modules_have_only_allowed_dependencies() {
     let tree = Tree::read();
     report("dependencies between modules (docs/ARCHITECTURE.md)", &dependencies::check(&tree));
+}
+
+#[test]
+fn files_do_not_import_each_other_in_a_circle() {
+    report("circles of imports", &cycles::check(&Tree::read()));
+}
+
+#[test]
+fn project_uses_no_old_paths() {
+    report("paths that are kept for earlier releases", &aliases::check(&Tree::read()));
 }
 
 #[test]
