@@ -2,7 +2,7 @@
 //!
 //! Linux buffers megabytes for a socket, and reports it writable only when a third of that is free.
 //! So writes do not show whether a slow client reads. The counts are those of `TCP_INFO`. They come
-//! from sock_diag(7), because that socket option needs unsafe code.
+//! from `sock_diag(7)`, because that socket option needs unsafe code.
 
 use std::net::SocketAddr;
 

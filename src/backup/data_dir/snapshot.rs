@@ -85,6 +85,7 @@ struct Root {
 
 /// The children of both folders are named by member id.
 #[derive(Deserialize)]
+#[allow(clippy::zero_sized_map_values, reason = "it is an object in JSON")]
 struct Cluster {
     members: Option<Folder<BTreeMap<String, Folder<MemberFiles>>>>,
     removed_members: Option<Folder<BTreeMap<String, IgnoredAny>>>,

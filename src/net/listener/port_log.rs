@@ -31,10 +31,11 @@ impl PortLog {
 
     /// Logs an action against a connection of `sender`, rate-limited.
     pub(super) fn warn(&self, sender: Option<IpAddr>, what: &'static str, why: Option<String>) {
-        let admitted = self.logged.locked().admit((what, why.clone(), sender), Instant::now());
+        let key = (what, why, sender);
+        let admitted = self.logged.locked().admit(key.clone(), Instant::now());
         let Some(suppressed) = admitted else { return };
         let sender = sender.map(|sender| sender.to_string());
         let suppressed = (suppressed > 0).then_some(suppressed);
-        warn!(port = self.port, sender, why, suppressed, "{what}");
+        warn!(port = self.port, sender, why = key.1, suppressed, "{what}");
     }
 }

@@ -36,8 +36,8 @@ fn is_superseded(member: &Report, witness: &Report) -> bool {
     let differ = differ_on_a_third(member, witness);
     // A history that has never met the member which contests it is the later one, whatever the
     // clocks say. That proves nothing if the other may have joined a later history.
-    let (accused, accuser) = if is_contested { (member, witness) } else { (witness, member) };
-    if is_contested != contests && (!differ || accused.may_list(accuser.id)) {
+    let (contested, other) = if is_contested { (member, witness) } else { (witness, member) };
+    if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
     }
     let order = member.origin_ms.cmp(&witness.origin_ms);

@@ -23,8 +23,8 @@ impl Survey {
             return None;
         }
         let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));
-        let (caller, callee) = if asked.is_some() { (&own, theirs) } else { (theirs, &own) };
-        let is_listed = caller.targets.contains(&callee.id);
+        let (caller, receiver) = if asked.is_some() { (&own, theirs) } else { (theirs, &own) };
+        let is_listed = caller.targets.contains(&receiver.id);
         let stranger = witness::are_apart(&own, theirs).then_some(Finding::Stranger);
         if theirs.id == own.id {
             return self.on_own_id(&own, theirs, asked.is_some() && is_listed).or(stranger);
@@ -36,7 +36,7 @@ impl Survey {
         if is_listed && stranger.is_some() {
             self.displaced_ms = Some(local.now_ms);
         }
-        if !is_heeded && !witness::are_compared(caller, callee) {
+        if !is_heeded && !witness::are_compared(caller, receiver) {
             return stranger;
         }
         // From here on `asked` is the address that this member has for the sender.

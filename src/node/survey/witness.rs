@@ -10,14 +10,15 @@ use super::report::Report;
 
 /// Whether the two sides of a survey may be compared. Each member surveys all of its peers, so it
 /// is enough to compare in the surveys that a member sends to the address that it has for a peer.
-pub(super) fn are_compared(caller: &Report, callee: &Report) -> bool {
-    let is_listed = caller.targets.contains(&callee.id);
+pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
+    let is_listed = caller.targets.contains(&receiver.id);
     mutate!(UnlistedCompared => let is_listed = true);
     // Only a founder can begin a second history by accident. A member that joined got its data
     // from the cluster that accepted it.
-    let is_founder = callee.is_founder;
+    let is_founder = receiver.is_founder;
     mutate!(JoinerClaimed => let is_founder = true);
-    is_listed && (caller.shares_a_directory(callee) || (is_founder && !conflict(caller, callee)))
+    is_listed
+        && (caller.shares_a_directory(receiver) || (is_founder && !conflict(caller, receiver)))
 }
 
 /// Whether each has met a member of the same id at another address.

@@ -31,7 +31,7 @@ impl Fixture {
         self.path("member/snap").join(name)
     }
 
-    fn replace_in_database(&self, old: &[u8; 5], new: &[u8; 5]) {
+    fn replace_in_database(&self, old: &[u8], new: &[u8]) {
         let mut bytes = fs::read(self.path(DATABASE)).expect("reads");
         while let Some(at) = bytes.windows(old.len()).position(|window| window == old) {
             bytes[at..at + new.len()].copy_from_slice(new);

@@ -51,6 +51,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// A connection and its slot at its port. `I` is the connection info for requests.
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Connection<I> {
     stream: Box<dyn ByteStream>,
     /// Until the protocol is known.
