@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::sync::MutexExt;
 
-use super::error::describe;
+use crate::telemetry::causes::describe;
 
 /// The wait for a DNS lookup before the cached addresses are tried.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
