@@ -306,6 +306,7 @@ instruments! {
         UnlistedCompared = "members are compared although neither lists the other",
         JoinerClaimed = "a member that joined yields to a cluster that lists its address",
         ConflictIgnored = "clusters whose members have other addresses count as one",
+        EmptyFounderClaimed = "an empty founder joins a cluster that lists its address",
         FamilyIgnored = "a restored cluster replaces one with another token",
         FamilyNotLearned = "members that joined do not know their cluster's plain id",
         RestoreYields = "a restored cluster yields to an old directory",

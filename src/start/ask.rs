@@ -14,7 +14,7 @@ pub(super) const TIMEOUTS: CallTimeouts =
 
 /// The backoff after a round without an answer.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The first answer to `ask`, and who gave it. `log` gets each failure of an address once.
 pub(super) async fn in_turn<T>(

@@ -25,7 +25,8 @@ impl Survey {
             Participation::Waiting
         } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
             // It has lost its votes and request numbers too, so a rebuild is the better repair.
-            let is_needed = confirmed_ms.is_some_and(|since| now_ms - since >= SETTLE_MS);
+            let is_settled = confirmed_ms.is_some_and(|since| now_ms - since >= SETTLE_MS);
+            let is_needed = is_settled && self.peers.need(self.settings.id, log);
             if is_needed { Participation::Replicating } else { Participation::Waiting }
         } else if self.is_displaced(log) {
             Participation::Replicating

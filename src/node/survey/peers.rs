@@ -101,6 +101,13 @@ impl Peers {
         self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
     }
 
+    /// Whether the quorum depends on the rolled-back member `own`. Those with lower ids are rebuilt
+    /// first, and do not count.
+    pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
+        let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
+        !is_quorum(&log.config, |id| counts(id) || self.is_unsurveyed(log, id))
+    }
+
     /// Whether the others can rebuild the member `own` now. Rolled-back members take turns, since
     /// each may be needed for the quorum that rebuilds the other.
     pub(super) fn can_rebuild(&self, own: NodeId, log: &LogView) -> bool {

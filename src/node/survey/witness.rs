@@ -21,14 +21,20 @@ pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
         && (caller.shares_a_directory(receiver) || (is_founder && !conflict(caller, receiver)))
 }
 
-/// Whether each has met a member of the same id at another address.
-fn conflict(one: &Report, other: &Report) -> bool {
+/// Whether the two have a member of the same id at different addresses. A single address in
+/// `RAFT_PEERS` may be out of date, so that counts only if both have met their member, or if they
+/// agree on no address but the receiver's.
+fn conflict(caller: &Report, receiver: &Report) -> bool {
     mutate!(ConflictIgnored => return false);
-    let differs = |(id, address): (&NodeId, &String)| {
-        let have_met = one.directory_of(*id).is_some() && other.directory_of(*id).is_some();
-        have_met && other.members.get(id).is_some_and(|its| !its.eq_ignore_ascii_case(address))
+    let agree = |id: &NodeId| {
+        let (one, other) = (caller.members.get(id)?, receiver.members.get(id)?);
+        Some(one.eq_ignore_ascii_case(other))
     };
-    one.members.iter().any(differs)
+    let ids = || caller.members.keys();
+    let agree_on_another = ids().any(|id| *id != receiver.id && agree(id) == Some(true));
+    mutate!(EmptyFounderClaimed => let agree_on_another = true);
+    let have_met = |id| caller.directory_of(id).is_some() && receiver.directory_of(id).is_some();
+    ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }
 
 /// Whether the two belong to different clusters or histories, whatever follows from that.

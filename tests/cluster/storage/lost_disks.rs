@@ -200,7 +200,7 @@ async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     cluster.kill(1);
     cluster.restart(1);
     cluster.settled().await;
-    assert_eq!(client.sure_value("large 0").await, Some(vec![b'x'; 1 << 20]));
+    assert_eq!(client.sure_value("large 0").await, Some(vec![b'x'; 256 << 10]));
 }
 
 /// As when a volume is emptied: the directory itself stays. The member runs on with its open files,

@@ -12,7 +12,7 @@ use crate::{catch_up, hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 57] = [
+const TRIALS: [(Mutant, Trial); 58] = [
     (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_stable_leader),
@@ -33,7 +33,8 @@ const TRIALS: [(Mutant, Trial); 57] = [
     (Mutant::RivalIgnored, scenarios::a_clone_that_reaches_only_a_peer_stops),
     (Mutant::CloneRebuilt, scenarios::an_outdated_clone_does_not_replace_the_original),
     (Mutant::EmptyStoreServed, scenarios::an_emptied_founder_is_rebuilt),
-    (Mutant::UnlistedCompared, outsiders::new_cluster_forms_at_a_freed_address),
+    (Mutant::UnlistedCompared, outsiders::staging_copy_stops_nobody),
+    (Mutant::EmptyFounderClaimed, outsiders::new_cluster_forms_at_a_freed_address),
     (Mutant::JoinerClaimed, outsiders::joiner_at_a_dead_members_address_stops_nobody),
     (Mutant::ConflictIgnored, outsiders::mistyped_member_addresses_stop_nobody),
     (Mutant::RefusalsObeyed, outsiders::mistyped_member_addresses_stop_nobody),
@@ -49,9 +50,9 @@ const TRIALS: [(Mutant, Trial); 57] = [
     (Mutant::RecreatedRefused, outsiders::recreated_empty_member_does_not_block_the_formation),
     (Mutant::NewestLogIgnored, outsiders::newest_volume_snapshot_is_elected),
     (Mutant::AssemblySkipped, outsiders::newest_volume_snapshot_is_elected),
-    (Mutant::RebuiltWithoutQuorum, outsiders::two_rolled_back_followers_are_rebuilt_in_turn),
-    (Mutant::RebuiltTogether, outsiders::two_rolled_back_followers_are_rebuilt_in_turn),
-    (Mutant::ReplicatingServes, outsiders::two_rolled_back_followers_are_rebuilt_in_turn),
+    (Mutant::RebuiltWithoutQuorum, outsiders::rolled_back_followers_are_rebuilt_in_turn),
+    (Mutant::RebuiltTogether, outsiders::rolled_back_followers_are_rebuilt_in_turn),
+    (Mutant::ReplicatingServes, outsiders::rolled_back_followers_are_rebuilt_in_turn),
     (Mutant::RolledBackVotes, outsiders::rolled_back_member_elects_no_older_log),
     (Mutant::StrandedWaits, outsiders::interrupted_rebuild_resumes_with_unknown_peers),
     (Mutant::UnknownSenderFollowed, hostile::non_member_changes_no_state),

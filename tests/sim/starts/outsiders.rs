@@ -43,11 +43,14 @@ pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
     })
 }
 
-/// The address stays in blue's `RAFT_PEERS`, and the founder there has the id that blue removed.
+/// The founder there has the id of blue's member, which is dead or removed. It starts first.
 pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
-        let (mut world, mut blue) = (World::formed(seed, 3)?, BLUE.to_vec());
-        world.shrink(&mut blue, 2)?;
+        let (mut world, mut blue) = (World::formed(seed, 3)?, vec![0, 1]);
+        if seed % 2 == 0 {
+            world.shrink(&mut blue, 2)?;
+        }
+        world.kill(2);
         let (green, freed) = (world.found(Color::Green, TOKEN, 3), world.hosts[2].listens.clone());
         let third = world.hosts[green[2]].id;
         for at in &green {
@@ -55,7 +58,25 @@ pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
         }
         world.hosts[green[2]].listens.clone_from(&freed);
         world.hosts[green[2]].env.advertise = freed;
+        world.kill(green[0]);
+        world.kill(green[1]);
+        world.run_ms(2000);
+        world.start(green[0]);
+        world.start(green[1]);
         assert_unharmed(&mut world, [&blue, &green])
+    })
+}
+
+/// A copy of the whole cluster runs at other addresses, and has a live member in `RAFT_JOIN`.
+pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        let green = world.found(Color::Green, TOKEN, 3);
+        for (original, copy) in green.iter().enumerate() {
+            world.hosts[*copy].disk = world.copy(original);
+            world.hosts[*copy].env.join = vec![world.hosts[(original + 1) % 3].listens.clone()];
+        }
+        assert_unharmed(&mut world, [&BLUE, &green])
     })
 }
 
@@ -64,9 +85,17 @@ pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         let dead = world.grow(&mut blue)?;
+        // With no other id in common, the addresses of the members show no conflict.
+        for _ in 0..3 {
+            world.grow(&mut blue)?;
+        }
+        for founder in BLUE {
+            world.shrink(&mut blue, founder)?;
+        }
         world.kill(dead);
+        blue.retain(|at| *at != dead);
         green.push(world.join(&green, Some(world.hosts[dead].listens.clone())));
-        assert_unharmed(&mut world, [&BLUE, &green])
+        assert_unharmed(&mut world, [&blue, &green])
     })
 }
 
@@ -207,21 +236,25 @@ pub fn forced_member_stops_those_it_left() -> Result<(), Failed> {
     })
 }
 
-pub fn two_rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
+/// Of four members, two are needed for the quorum that rebuilds the first.
+pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
-        let mut world = World::formed(seed, 3)?;
-        let [_, a, b] = roles(&world)?;
-        let volumes = [a, b].map(|at| (at, world.copy(at)));
+        let members: Vec<usize> = (0..3 + seed as usize % 2).collect();
+        let mut world = World::formed(seed, members.len())?;
+        let leader = world.leader().ok_or("nobody leads")?;
+        let followers: Vec<usize> = members.iter().copied().filter(|at| *at != leader).collect();
+        let volumes: Vec<_> = followers.iter().map(|at| (*at, world.copy(*at))).collect();
         world.run_ms(1000);
         for (at, volume) in volumes {
             world.put_back(at, volume);
         }
-        world.run_ms(4000);
-        let is_sound = |at| world.rebuilds(at) == 1;
-        let serves = [a, b].into_iter().any(|at| serves_data(&world, at) && !is_sound(at));
-        ensure(!serves, "a member serves with request numbers that it has used before")?;
-        assert_recovers(&mut world, &BLUE)?;
-        ensure([a, b].iter().all(|at| world.rebuilds(*at) == 1), "one is not rebuilt")
+        for _ in 0..60 {
+            world.run_ms(100);
+            let serves = |at: &usize| serves_data(&world, *at) && world.rebuilds(*at) == 0;
+            ensure(!followers.iter().any(serves), "a member serves before it is rebuilt")?;
+        }
+        assert_recovers(&mut world, &members)?;
+        ensure(followers.iter().all(|at| world.rebuilds(*at) == 1), "a member is not rebuilt")
     })
 }
 
