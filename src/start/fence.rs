@@ -73,8 +73,9 @@ fn newer(fence: &Fence) -> &'static str {
         Some(Newer::There) => "The other side has the newer data",
         Some(Newer::Unknown) => "`raft-node inspect` shows which side has the newer data",
         None => {
-            "An earlier release wrote this fence, perhaps because of another cluster (see \"Another \
-             cluster\" in docs/recovery.md). `raft-node inspect` shows which side has the newer data"
+            "An earlier release wrote this fence, perhaps because of another cluster (see \
+             \"Another cluster\" in docs/recovery.md). `raft-node inspect` shows which side has \
+             the newer data"
         }
     }
 }

@@ -277,8 +277,8 @@ pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
     })
 }
 
-/// Puts all `members` back to snapshots that were taken one after the other. The newest starts last,
-/// and is returned.
+/// Puts all `members` back to snapshots that were taken one after the other. The newest starts
+/// last, and is returned.
 pub(super) fn roll_back_all(world: &mut World, members: &[usize], delay_ms: u64) -> usize {
     let (mut volumes, mut kept) = (Vec::new(), [].into());
     let first = world.rng.below(members.len() as u64) as usize;

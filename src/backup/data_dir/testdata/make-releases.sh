@@ -100,7 +100,8 @@ end TERM 1
 save 3.5.16/forced
 
 # A leader without followers logs writes, and later receives a snapshot with a lower index.
-small=(--initial-cluster "$(entries 1 2 3)" --snapshot-count 5 --experimental-snapshot-catchup-entries 1)
+small=(--initial-cluster "$(entries 1 2 3)" --snapshot-count 5
+    --experimental-snapshot-catchup-entries 1)
 for n in 1 2 3; do start $n "${small[@]}"; done
 for n in 1 2 3; do retry ctl $n put key old; done
 for n in 2 3; do ctl $n move-leader "$(id 1 1)" 2>/dev/null || true; done
