@@ -24,7 +24,8 @@ async fn logged(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_log_names_cause_and_voters() {
-    let mut cluster = Cluster::start(Options::default()).await;
+    // On a busy host, a short election timeout can end before the connection does.
+    let mut cluster = Cluster::start(Options::default().patient()).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
     let new = cluster.settled().await;
