@@ -121,7 +121,7 @@ async fn json_gateway_refuses_cross_site_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_answer_load_balancers_and_permit_no_other_site() {
     let metrics = format!("127.0.0.1:{}", crate::common::free_port());
-    let options = Options::single().env("RAFT_METRICS_LISTEN", &format!("http://{metrics}"));
+    let options = Options::single().env("RAFT_METRICS_LISTEN", format!("http://{metrics}"));
     let mut cluster = Cluster::start(options).await;
     let clients = cluster.member(1).client_addr.clone();
     for (addr, preflight_status) in [(clients, 403), (metrics, 200)] {
