@@ -63,6 +63,9 @@ pub mod admin;
 pub mod backup;
 
 #[doc(hidden)]
+pub mod archive;
+
+#[doc(hidden)]
 pub mod net;
 
 #[doc(hidden)]

@@ -281,6 +281,12 @@ instruments! {
         SnapshotMislabelled = "a snapshot says that it holds one entry less than it does",
         RestoreSkipped = "a received snapshot advances the index but does not restore the state",
 
+        // The archive.
+        FailedSegmentSkipped = "a segment whose upload failed counts as archived",
+        MissingSegmentListed = "the revisions after a lost segment are offered for a restore",
+        LateTimeTrusted = "the time at which a member catches up counts as that of the commit",
+        RollbackArchivedOver = "a rolled-back cluster continues the history that it has left",
+
         // Slow disks.
         TimerRunsInSync = "election timers run while term and vote are written",
         ElectionsNotBackedOff = "a candidate does not back off after unanswered elections",

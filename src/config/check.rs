@@ -10,8 +10,8 @@ use crate::net::address::HostPort;
 use super::addresses::{self, Endpoint, Listen};
 use super::full::{self, FullConfig};
 use super::{
-    AutoCompaction, Config, MemoryLimit, Peer, Reader, auth, backups, clients, member_id, memory,
-    reachable, recovery, security, traces, value,
+    AutoCompaction, Config, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id,
+    memory, reachable, recovery, security, traces, value,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -56,6 +56,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let bootstrap = recovery::bootstrap(reader);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
+    let (archiving, archive_access) = (archive::read(reader), archive::access(reader));
     let traces = traces::read(reader);
     let members = members(reader, identity.as_ref(), listen.as_ref());
     let has_https = listen.as_ref().is_some_and(|listen| listen.has_tls);
@@ -128,6 +129,8 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         more_peer_listen: listen.more_peers,
         client_port: client_port?,
         log_outputs: log_outputs?,
+        archiving,
+        archive_access,
     })
 }
 

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 
 use super::addresses::{self, Endpoint, Sockets};
+use super::archive::{ArchiveAccess, Archiving};
 use super::{Config, Faults, Reader, auth, value};
 
 /// Everything that the variables set.
@@ -18,6 +19,8 @@ pub struct FullConfig {
     /// The addresses after the first in `RAFT_PEER_LISTEN`.
     pub(crate) more_peer_listen: Vec<SocketAddr>,
     pub(crate) log_outputs: Vec<LogOutput>,
+    pub(crate) archiving: Option<Archiving>,
+    pub(crate) archive_access: ArchiveAccess,
 }
 
 impl FullConfig {
@@ -70,6 +73,8 @@ impl From<Config> for FullConfig {
             client_port,
             more_peer_listen: Vec::new(),
             log_outputs: vec![LogOutput::StandardError],
+            archiving: None,
+            archive_access: ArchiveAccess::default(),
         }
     }
 }

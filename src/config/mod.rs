@@ -13,6 +13,7 @@
 //! file that a variable names are reported by the module that reads it.
 
 mod addresses;
+mod archive;
 mod auth;
 mod backups;
 mod cgroup;
@@ -58,6 +59,9 @@ pub use value::{AutoCompaction, LogFormat};
 pub use variables::{VARIABLES, Variable};
 
 pub(crate) use addresses::Sockets;
+#[cfg(feature = "archive")]
+pub(crate) use archive::Cloud;
+pub(crate) use archive::{ArchiveAccess, ArchiveUrl, ArchivedState, Archiving};
 pub(crate) use auth::{ROOT_PASSWORD, ROOT_PASSWORD_FILE, go_duration};
 pub(crate) use full::{ClientPort, LogOutput};
 pub(crate) use names::{injected_for_a_service, nearest};

@@ -13,6 +13,10 @@ usage: raft-node                     runs a node
        raft-node health [service]    checks the node that runs with this environment
        raft-node inspect [PATH] [--json]
                                      shows what is in a data directory or a file
+       raft-node archive list        shows from when to when the archive restores
+       raft-node archive restore [--to TIME|REVISION] FILE
+                                     replays the archive into a backup
+       raft-node archive verify      replays the archive, and compares its hash
        raft-node --version, -V       prints the version
        raft-node --help, -h          prints the variables and the exit codes
 A node is configured by RAFT_* environment variables and by no flag of its own.";

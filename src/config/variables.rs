@@ -48,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 91] = [
+pub static VARIABLES: [Variable; 97] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -137,7 +137,7 @@ pub static VARIABLES: [Variable; 91] = [
         "RAFT_RESTORE",
         "unset",
         "a backup with which a new cluster starts, on all initial members: a file of `etcdctl \
-         snapshot save`",
+         snapshot save`, or an archive as `URL?revision=NUMBER`",
     ),
     fixed(
         "RAFT_RESTORE_BUMP_REVISION",
@@ -166,6 +166,28 @@ pub static VARIABLES: [Variable; 91] = [
     path("RAFT_BACKUP_DIR", "unset", "the directory for scheduled backups"),
     fixed("RAFT_BACKUP_INTERVAL_MS", "3600000", "milliseconds between the backups of this member"),
     fixed("RAFT_BACKUP_KEEP", "24", "how many backups of this member are kept"),
+    path(
+        "RAFT_ARCHIVE_URL",
+        "unset",
+        "turns the archive on: a directory, or `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`",
+    ),
+    fixed("RAFT_ARCHIVE_INTERVAL_MS", "5000", "milliseconds between the uploads to the archive"),
+    fixed("RAFT_ARCHIVE_RETENTION", "7d", "how far back the archive restores"),
+    fixed(
+        "RAFT_ARCHIVE_VERIFY_INTERVAL_MS",
+        "21600000",
+        "milliseconds between the leader's verifications of the archive",
+    ),
+    path(
+        "RAFT_ARCHIVE_KEY_FILE",
+        "unset",
+        "the keys of the archive, one on each line; the first key encrypts",
+    ),
+    fixed(
+        "RAFT_ARCHIVE_METADATA_CREDENTIALS",
+        "false",
+        "whether the archive may get credentials from the cloud's metadata address",
+    ),
     fixed("RAFT_HEARTBEAT_INTERVAL_MS", "50", "milliseconds between a leader's heartbeats"),
     fixed(
         "RAFT_ELECTION_TIMEOUT_MIN_MS",

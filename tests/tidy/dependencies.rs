@@ -45,7 +45,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),
     ("storage", &[RAFT_TYPES, &["raft::peer_claim", "platform"]]),
-    ("node", &[METRICS, &["raft", "kv", "storage"]]),
+    ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed"]]),
     (
         "server",
         &[
@@ -79,10 +79,11 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("net", &[METRICS, &["platform"]]),
     ("telemetry", &[&["proto"]]),
     ("backup", &[&["kv", "proto"]]),
+    ("archive", &[METRICS, &["kv", "backup", "config"]]),
     (
         "start",
         &[
-            &["raft", "kv", "storage", "node::replay", "node::survey", "backup"],
+            &["raft", "kv", "storage", "node::replay", "node::survey", "backup", "archive"],
             &["api", "transport", "net", "proto", "telemetry::metrics"],
             &["config", "platform", "process::exit"],
         ],
@@ -90,12 +91,19 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     (
         "tasks",
         &[
-            &["raft", "kv", "storage", "node", "server", "backup", "start"],
+            &["raft", "kv", "storage", "node", "server", "backup", "archive", "start"],
             &["api", "transport", "net", "proto", "telemetry"],
             &["config", "platform"],
         ],
     ),
-    ("cli", &[RAFT_TYPES, &["storage", "backup", "api", "net", "config", "process"], DRY_RUN]),
+    (
+        "cli",
+        &[
+            RAFT_TYPES,
+            &["storage", "backup", "archive", "api", "net", "config", "process"],
+            DRY_RUN,
+        ],
+    ),
     ("compat", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
     ("process", &[&["config", "moved", "platform", "storage::error", "telemetry::metrics"]]),

@@ -5,6 +5,7 @@
 //! Most metrics are updated where the event happens. Those that are read when a scraper requests
 //! them are described as *as of the scrape*.
 
+mod archive;
 mod backups;
 mod clients;
 mod conditions;
@@ -33,6 +34,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+pub use archive::{ArchiveMetrics, ArchiveReport};
 pub use backups::BackupMetrics;
 pub(crate) use clients::{ClientTraffic, HealthChecks};
 pub use conditions::ConditionMetrics;
@@ -192,6 +194,8 @@ pub struct Metrics {
     pub leases: LeaseMetrics,
     /// Scheduled backups.
     pub backups: BackupMetrics,
+    /// The archive.
+    pub archive: ArchiveMetrics,
     /// Traces of requests.
     pub traces: TraceMetrics,
     /// Alarms and certificates; as of the scrape.
@@ -299,6 +303,7 @@ impl Metrics {
             store: StoreMetrics::default(),
             leases: LeaseMetrics::default(),
             backups: BackupMetrics::default(),
+            archive: ArchiveMetrics::default(),
             traces: TraceMetrics::default(),
             conditions: ConditionMetrics::default(),
             is_learner: Gauge::default(),
@@ -348,6 +353,7 @@ impl Metrics {
         self.store.register(&mut self.registry);
         self.leases.register(&mut self.registry);
         self.backups.register(self.registry.sub_registry_with_prefix("raft_node_backup"));
+        self.archive.register(self.registry.sub_registry_with_prefix("raft_node_archive"));
         self.traces.register(self.registry.sub_registry_with_prefix("raft_node_traces"));
         self.conditions.register(&mut self.registry);
         self.registry.register_collector(Box::new(constants));

@@ -1,0 +1,38 @@
+//! The storage of a build without the feature `archive`: it cannot be opened.
+
+use bytes::Bytes;
+
+use crate::archive::error::Error;
+use crate::config::ArchiveUrl;
+
+use super::Bucket;
+
+pub(crate) enum ObjectStorage {}
+
+impl ObjectStorage {
+    pub(crate) fn open(_: &ArchiveUrl, _: bool) -> Result<Self, String> {
+        Err("this binary has no archive: build it with the cargo feature `archive`".to_owned())
+    }
+}
+
+impl Bucket for ObjectStorage {
+    async fn put(&self, _: &str, _: Bytes) -> Result<(), Error> {
+        match *self {}
+    }
+
+    async fn get(&self, _: &str) -> Result<Bytes, Error> {
+        match *self {}
+    }
+
+    async fn delete(&self, _: &str) -> Result<(), Error> {
+        match *self {}
+    }
+
+    async fn folders(&self) -> Result<Vec<String>, Error> {
+        match *self {}
+    }
+
+    async fn list(&self, _: &str, _: &str, _: impl FnMut(&str, u64)) -> Result<(), Error> {
+        match *self {}
+    }
+}

@@ -1,0 +1,42 @@
+//! The requests that the archive makes of its storage. The simulation implements them too.
+
+#[cfg(not(feature = "archive"))]
+mod absent;
+#[cfg(feature = "archive")]
+mod credentials;
+#[cfg(feature = "archive")]
+mod object_storage;
+
+use bytes::Bytes;
+
+use super::error::Error;
+
+#[cfg(not(feature = "archive"))]
+pub(crate) use absent::ObjectStorage;
+#[cfg(feature = "archive")]
+pub(crate) use object_storage::ObjectStorage;
+
+/// Objects by path. A request that fails may still take effect, even much later.
+#[expect(async_fn_in_trait, reason = "the archive runs on one thread")]
+pub trait Bucket {
+    /// Stores an object, atomically and durably.
+    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error>;
+
+    /// Reads an object.
+    async fn get(&self, path: &str) -> Result<Bytes, Error>;
+
+    /// Deletes an object, if it exists.
+    async fn delete(&self, path: &str) -> Result<(), Error>;
+
+    /// The folders at the top.
+    async fn folders(&self) -> Result<Vec<String>, Error>;
+
+    /// Visits the path and size of each object in `folder` whose path sorts after `offset`, in any
+    /// order.
+    async fn list(
+        &self,
+        folder: &str,
+        offset: &str,
+        visit: impl FnMut(&str, u64),
+    ) -> Result<(), Error>;
+}

@@ -1,0 +1,114 @@
+//! The errors of the archive, worded for the operator.
+
+use std::fmt;
+
+use bytesize::ByteSize;
+
+use super::time::{Moment, Utc};
+
+/// Why the archive cannot be read or written. A `String` names the object, unless noted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A request failed with this text. A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A listed object cannot be found.
+    #[error("the object {0} is missing")]
+    Missing(String),
+    /// An object is invalid, for the given reason.
+    #[error("the object {0} is damaged: {1}")]
+    Damaged(String, &'static str),
+    /// No segment holds the entry with this index.
+    #[error("the segment with log entry {0} is missing")]
+    Gap(u64),
+    /// The key with this id is not in the key file.
+    #[error(
+        "the object {0} is encrypted with the key {1:08x}: set RAFT_ARCHIVE_KEY_FILE to a file \
+         that contains this key"
+    )]
+    UnknownKey(String, u32),
+    /// Anybody who can write to the bucket could have made this object.
+    #[error(
+        "the object {0} is not encrypted. If it was written before encryption was turned on, add \
+         the line `none` to the file in RAFT_ARCHIVE_KEY_FILE"
+    )]
+    Unencrypted(String),
+    /// An unknown format or command.
+    #[error("the object {0} was written by a later release: use that release")]
+    LaterRelease(String),
+    /// The replay and the cluster disagree.
+    #[error(
+        "the replayed store differs from the cluster's, as the object {0} records it. A member had \
+         corrupt data, or a copy of the cluster wrote to the same archive"
+    )]
+    Mismatch(String),
+    /// An entry was committed at some time between these two.
+    #[error(
+        "the writes between {} and {} have no exact times, because the member that archived them \
+         was restarting or catching up. Choose a revision instead",
+        Utc(*.0), Utc(*.1)
+    )]
+    InexactTime(u64, u64),
+    /// The data exceed this many bytes.
+    #[error(
+        "the data and their history exceed {}, which is all that fits the memory limit. Give the \
+         process as much memory as a member of the archived cluster had",
+        ByteSize(*.0)
+    )]
+    TooLarge(u64),
+    /// The archive does not cover this target.
+    #[error("{0} is outside the archive")]
+    Outside(String),
+    /// The choice among these histories is the operator's.
+    #[error(
+        "name one of these histories, with `--history NAME`, or `&history=NAME` in \
+         RAFT_RESTORE:{0}"
+    )]
+    Ambiguous(String),
+    /// No history has a complete base.
+    #[error("the archive has no complete base, so nothing can be restored: check its URL")]
+    Empty,
+}
+
+impl Error {
+    /// Whether one object cannot be used, so that another with the same content may help.
+    pub(super) fn is_unreadable_object(&self) -> bool {
+        use Error::{Damaged, Missing, Unencrypted, UnknownKey};
+        matches!(self, Missing(_) | Damaged(..) | UnknownKey(..) | Unencrypted(_))
+    }
+}
+
+/// A restore that did not reach its target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The cause.
+    pub error: Error,
+    /// The nearest restorable point before the target.
+    pub before: Option<Moment>,
+    /// The nearest restorable point after the target.
+    pub after: Option<Moment>,
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { error, before: None, after: None }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)?;
+        match (self.before, self.after) {
+            (Some(before), Some(after)) => {
+                write!(f, ". The nearest points that can be restored are {before} and {after}")
+            }
+            (Some(one), None) | (None, Some(one)) => {
+                write!(f, ". The nearest point that can be restored is {one}")
+            }
+            (None, None) if self.error.is_unreadable_object() => {
+                f.write_str(". Without this object, nothing can be restored")
+            }
+            (None, None) => Ok(()),
+        }
+    }
+}

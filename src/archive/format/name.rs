@@ -1,0 +1,136 @@
+//! The names of histories and objects. A name says all that a listing needs, so the archive has no
+//! index object that could be lost or outdated.
+
+use std::fmt;
+
+use crate::archive::time::Moment;
+
+use super::segment::Point;
+
+/// The folder of a history for segments.
+pub(crate) const LOG: &str = "log";
+/// The folder of a history for bases and hashes.
+pub(crate) const STATE: &str = "state";
+
+/// Identifies the data directory of the member that uploads. Cluster ids are not unique, but only
+/// members of one history know each other's directories.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Writer(pub u32);
+
+/// The folder for one sequence of log entries. A cluster that is restored, emptied or rolled back
+/// begins another history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct History {
+    /// Counts the histories of the archive from 1.
+    pub(crate) number: u32,
+    pub(crate) cluster_id: u64,
+    pub(crate) founder: Writer,
+}
+
+impl History {
+    pub(crate) fn parse(folder: &str) -> Option<Self> {
+        let mut fields = folder.split('-');
+        let history = Self {
+            number: fields.next()?.parse().ok()?,
+            cluster_id: u64::from_str_radix(fields.next()?, 16).ok()?,
+            founder: Writer(u32::from_str_radix(fields.next()?, 16).ok()?),
+        };
+        (history.to_string() == folder).then_some(history)
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:016x}-{:08x}", self.number, self.cluster_id, self.founder.0)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Segment,
+    /// A part of a base, other than the last.
+    Part,
+    /// The last part, which completes its base.
+    Base,
+    /// The hash of the leader's store.
+    Hash,
+}
+
+impl Kind {
+    const ALL: [Self; 4] = [Self::Segment, Self::Part, Self::Base, Self::Hash];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Self::Segment => "segment",
+            Self::Part => "part",
+            Self::Base => "base",
+            Self::Hash => "hash",
+        }
+    }
+}
+
+/// What an object holds. Ordered by position in the log; the parts of a base are adjacent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Label {
+    /// The last entry that the object covers.
+    pub(crate) end: Point,
+    /// No later entry was committed before this time.
+    pub(crate) time_ms: u64,
+    pub(crate) writer: Writer,
+    /// The entries of a segment, or the number of a part, from 0.
+    pub(crate) count: u32,
+    pub(crate) kind: Kind,
+}
+
+impl Label {
+    /// The index before the first entry of a segment.
+    pub(crate) fn previous_index(&self) -> u64 {
+        self.end.index.saturating_sub(self.count.into())
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { revision: self.end.revision, time_ms: self.time_ms }
+    }
+}
+
+/// The name of an object within its history, and the size that the listing gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name {
+    pub(crate) label: Label,
+    /// 0 for an unencrypted object.
+    pub(crate) key_id: u32,
+    pub(crate) checksum: u64,
+    pub(crate) size_bytes: u32,
+}
+
+impl Name {
+    pub(crate) fn path(&self, history: History) -> String {
+        let Label { end: Point { index, term, revision }, time_ms, writer, count, kind } =
+            self.label;
+        let folder = if kind == Kind::Segment { LOG } else { STATE };
+        let (writer, key, checksum) = (writer.0, self.key_id, self.checksum);
+        format!(
+            "{history}/{folder}/{index:020}-{term}-{revision}-{time_ms}-{count}-{writer:08x}-\
+             {key:08x}-{checksum:016x}.{}",
+            kind.extension()
+        )
+    }
+
+    /// None for a file that the archive did not write.
+    pub(crate) fn parse(history: History, path: &str, size_bytes: u64) -> Option<Self> {
+        let (stem, extension) = path.rsplit_once('/')?.1.split_once('.')?;
+        let mut fields = stem.split('-');
+        let mut next = |radix| u64::from_str_radix(fields.next()?, radix).ok();
+        let label = Label {
+            end: Point { index: next(10)?, term: next(10)?, revision: next(10)?.try_into().ok()? },
+            time_ms: next(10)?,
+            count: next(10)?.try_into().ok()?,
+            writer: Writer(next(16)?.try_into().ok()?),
+            kind: Kind::ALL.into_iter().find(|kind| kind.extension() == extension)?,
+        };
+        let (key_id, checksum) = (next(16)?.try_into().ok()?, next(16)?);
+        let size_bytes = size_bytes.try_into().unwrap_or(u32::MAX);
+        let name = Self { label, key_id, checksum, size_bytes };
+        (name.path(history) == path).then_some(name)
+    }
+}

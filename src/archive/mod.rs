@@ -1,0 +1,40 @@
+//! The committed log in object storage, and its replay to any revision or time (point-in-time
+//! recovery). `docs/archive-format.md` describes the objects.
+//!
+//! The applier of every member appends to a [`Feed`]. The leader's [`Uploader`] writes *segments*
+//! of that feed, and now and then a *base*: a snapshot of the store. A [`restore()`] loads a base
+//! and applies the segments after it to the same state machine, so the result is exact.
+//!
+//! No lock and no conditional write is needed. Committed entries are equal on all members, so the
+//! segments of two leaders may overlap, and a name contains the checksum of its content, so no
+//! object is ever replaced. The names alone make up the [`Catalog`].
+
+mod base;
+mod bucket;
+mod catalog;
+mod error;
+pub mod feed;
+mod format;
+mod objects;
+mod restore;
+#[cfg(all(test, feature = "archive"))]
+mod tests;
+mod time;
+mod uploader;
+
+pub use bucket::Bucket;
+pub(crate) use bucket::ObjectStorage;
+pub use catalog::{Catalog, Range};
+pub use error::{Error, Failure};
+pub use feed::Feed;
+pub use format::keys::Keys;
+pub use format::name::{History, Writer};
+pub use format::segment::{Point, Segment};
+pub use objects::Archive;
+pub(crate) use restore::file::{BackupFile, export};
+pub use restore::replay::{Limits, Restored, restore};
+pub use restore::target::Target;
+pub(crate) use restore::target::{bump, select};
+pub use time::Moment;
+pub(crate) use time::Utc;
+pub use uploader::{Member, Settings, Uploader};

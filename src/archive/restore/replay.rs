@@ -1,0 +1,290 @@
+//! Loads a base, and applies the segments after it up to a target. The result is the target's state
+//! or an error, never an older state.
+
+use std::sync::{PoisonError, RwLock};
+
+use futures_util::{StreamExt, stream};
+
+use crate::archive::base::{self, Snapshot};
+use crate::archive::bucket::Bucket;
+use crate::archive::catalog::{Base, Catalog, size_bytes};
+use crate::archive::error::{Error, Failure};
+use crate::archive::format::name::{Kind, Name};
+use crate::archive::format::segment::{Link, Point, Record, Segment};
+use crate::archive::objects::Archive;
+use crate::archive::time::Moment;
+use crate::kv::{Envelope, LogPosition, Machine, SnapshotError, SnapshotLoader};
+
+use super::target::Target;
+
+/// Changes examined by one step of physical compaction.
+const COMPACT_CHANGES: usize = 10_000;
+
+/// The resources of a replay.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Maximum size of the store.
+    pub store_bytes: u64,
+    /// Maximum concurrent downloads.
+    pub downloads: usize,
+}
+
+impl Limits {
+    /// For a process that does nothing else, under this memory limit.
+    pub fn offline(memory_bytes: Option<u64>) -> Self {
+        let memory_bytes = memory_bytes.unwrap_or(u64::MAX);
+        let downloads = (memory_bytes / (64 << 20)).clamp(1, 8) as usize;
+        Self { store_bytes: memory_bytes / 3 * 2, downloads }
+    }
+}
+
+/// The result of a replay.
+#[derive(Debug)]
+pub struct Restored {
+    /// The state.
+    pub machine: Machine,
+    /// The last entry applied.
+    pub end: Point,
+    /// The time of the last entry applied, or of the base.
+    pub time_ms: u64,
+    /// The revision at which the state was known to equal the cluster's, by its hash.
+    pub compared_at: i64,
+    /// Unreadable objects that the replay could do without.
+    pub warnings: Vec<Error>,
+}
+
+/// Replays the history of `catalog` up to `target`. `progress` gets the bytes read and to be read.
+pub async fn restore<B: Bucket>(
+    archive: &Archive<B>,
+    catalog: &Catalog,
+    target: Target,
+    limits: Limits,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Restored, Failure> {
+    let ranges = catalog.ranges();
+    let is_covered = match target {
+        Target::Latest => catalog.restores_its_end(),
+        _ => ranges.iter().any(|range| target.is_within(range)),
+    };
+    let (earlier, later): (Vec<&Base>, Vec<&Base>) =
+        catalog.bases.iter().partition(|base| target.compare(base.label.moment()).is_ge());
+    if !is_covered {
+        let mut failure = target.outside(&ranges);
+        if let Some(reached) = earlier.last().map(|base| catalog.reach(base).end)
+            && let Some(end) = catalog.end().filter(|end| end.end > reached)
+            && (target == Target::Latest || target.compare(end.moment()).is_le())
+        {
+            failure.error = Error::Gap(reached.index + 1);
+        }
+        return Err(failure);
+    }
+    let after = later.iter().find(|base| archive.has_key(base.parts[0].key_id));
+    let after = after.map(|base| base.label.moment());
+    let mut replay = Replay { archive, catalog, target, limits, progress, read: 0, total: 0 };
+    let mut warnings = Vec::new();
+    // An older base leads to the same state.
+    for base in earlier.into_iter().rev() {
+        match replay.load(base).await {
+            Ok(machine) => {
+                let (end, time_ms) = (base.label.end, base.label.time_ms);
+                let state = Restored { machine, end, time_ms, compared_at: end.revision, warnings };
+                return replay.finish(base, state, after).await;
+            }
+            Err(error) if error.is_unreadable_object() => warnings.push(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Failure { error: warnings.into_iter().next().unwrap_or(Error::Empty), before: None, after })
+}
+
+struct Replay<'a, B> {
+    archive: &'a Archive<B>,
+    catalog: &'a Catalog,
+    target: Target,
+    limits: Limits,
+    progress: &'a mut dyn FnMut(u64, u64),
+    read: u64,
+    total: u64,
+}
+
+impl<B: Bucket> Replay<'_, B> {
+    async fn load(&mut self, base: &Base) -> Result<Machine, Error> {
+        let (archive, history) = (self.archive, self.catalog.history);
+        let segments = self.catalog.chain(base).filter(|name| self.includes(name));
+        (self.read, self.total) = (0, size_bytes(base.parts.iter().chain(segments)));
+        let invalid = |name: &Name, error: SnapshotError| {
+            if error.is_of_later_release() {
+                return Error::LaterRelease(name.path(history));
+            }
+            Error::Damaged(name.path(history), "it is no valid snapshot")
+        };
+        let mut parts = stream::iter(&base.parts)
+            .map(|name| async move { (name, archive.read(history, *name).await) })
+            .buffered(self.limits.downloads);
+        let mut loader = SnapshotLoader::new();
+        while let Some((name, part)) = parts.next().await {
+            let size = base::load_part(part?, &mut loader).map_err(|error| invalid(name, error))?;
+            self.account(name, size)?;
+        }
+        let store = loader.finish().map_err(|error| invalid(&base.parts[0], error))?;
+        Ok(Machine::restore(store, base.label.end.index))
+    }
+
+    async fn finish(
+        &mut self,
+        base: &Base,
+        mut state: Restored,
+        after: Option<Moment>,
+    ) -> Result<Restored, Failure> {
+        let Err(error) = self.apply_chain(base, &mut state).await else { return Ok(state) };
+        let before = match error {
+            Error::Unavailable(_) | Error::TooLarge(_) => return Err(error.into()),
+            Error::Mismatch(_) => base.label.moment(),
+            _ => Moment { revision: state.end.revision, time_ms: state.time_ms },
+        };
+        let after = after.filter(|_| !matches!(error, Error::InexactTime(..)));
+        Err(Failure { error, before: Some(before), after })
+    }
+
+    async fn apply_chain(&mut self, base: &Base, state: &mut Restored) -> Result<(), Error> {
+        let (archive, catalog) = (self.archive, self.catalog);
+        let hash = catalog
+            .states
+            .iter()
+            .rfind(|name| name.label.kind == Kind::Hash && self.includes(name));
+        let mut segments = stream::iter(catalog.chain(base))
+            .map(|name| async move { (name, archive.segment(catalog.history, *name).await) })
+            .buffered(self.limits.downloads);
+        let mut link = Link::of_snapshot(state.end);
+        let mut obstacle = state.warnings.first().cloned();
+        while let Some((name, segment)) = segments.next().await {
+            let (at, end) = (state.end.index, name.label.end.index);
+            let continues =
+                |name: &Name| (name.label.previous_index()..name.label.end.index).contains(&at);
+            if !continues(name) {
+                continue;
+            }
+            let segment = match segment {
+                Ok(segment) => segment,
+                Err(error) if error.is_unreadable_object() => {
+                    state.warnings.push(error.clone());
+                    obstacle = Some(error);
+                    // Another leader may have uploaded the same entries.
+                    if catalog.chain(base).any(|other| other > name && continues(other)) {
+                        continue;
+                    }
+                    break;
+                }
+                Err(error) => return Err(error),
+            };
+            if !segment.link(at).is_some_and(|theirs| theirs.matches(link)) {
+                return Err(Error::Mismatch(name.path(catalog.history)));
+            }
+            self.apply_segment(name, &segment, hash, state).await?;
+            if state.end.index < end {
+                return Ok(());
+            }
+            link = segment.link(end).expect("its last entry");
+            self.account(name, state.machine.store().size_bytes())?;
+        }
+        if self.is_at_target(state) {
+            return Ok(());
+        }
+        Err(obstacle.unwrap_or(Error::Gap(state.end.index.saturating_add(1))))
+    }
+
+    /// Applies the entries of `segment` after `state`, as far as the target includes them.
+    async fn apply_segment(
+        &self,
+        name: &Name,
+        segment: &Segment,
+        hash: Option<&Name>,
+        state: &mut Restored,
+    ) -> Result<(), Error> {
+        let path = || name.path(self.catalog.history);
+        let applied = state.end.index - segment.previous.point.index;
+        for record in &segment.records[applied as usize..] {
+            if self.is_beyond_target(record)? {
+                break;
+            }
+            let end = record.point(state.end.index + 1);
+            if !record.command.is_empty() {
+                let command = Envelope::decode(&record.command);
+                let command = command.map_err(|_| Error::LaterRelease(path()))?;
+                let at = LogPosition { term: end.term, index: end.index };
+                // A refusal is an outcome like any other.
+                let _ = state.machine.apply(at, command);
+                state.time_ms = record.applied_ms;
+            }
+            if state.machine.store().revision() != end.revision {
+                return Err(Error::Mismatch(path()));
+            }
+            state.end = end;
+            if let Some(hash) = hash.filter(|hash| hash.label.end.index == end.index) {
+                self.compare(*hash, state).await?;
+            }
+        }
+        // The scan of a corruption check would pin compacted history.
+        drop(state.machine.take_hash_check());
+        while !state.machine.compact_step(COMPACT_CHANGES) {}
+        Ok(())
+    }
+
+    fn is_beyond_target(&self, record: &Record) -> Result<bool, Error> {
+        match self.target {
+            Target::Revision(revision) => Ok(record.revision > revision),
+            Target::Time(time_ms) if time_ms < record.applied_ms => {
+                let is_beyond = time_ms <= record.earliest_ms();
+                if is_beyond || record.command.is_empty() {
+                    return Ok(is_beyond);
+                }
+                Err(Error::InexactTime(record.earliest_ms(), record.applied_ms))
+            }
+            Target::Latest | Target::Time(_) => Ok(false),
+        }
+    }
+
+    /// Whether `state` is the target's, when no further entry can be read.
+    fn is_at_target(&self, state: &Restored) -> bool {
+        match self.target {
+            Target::Latest => self.catalog.end().is_some_and(|last| last.end == state.end),
+            Target::Revision(revision) => state.end.revision == revision,
+            Target::Time(time_ms) => {
+                let mut names = self.catalog.segments.iter().chain(&self.catalog.states);
+                names.any(|name| name.label.end == state.end && name.label.time_ms >= time_ms)
+            }
+        }
+    }
+
+    /// Compares `state` with the hash that the leader took of its own store.
+    async fn compare(&self, name: Name, state: &mut Restored) -> Result<(), Error> {
+        let expected = match self.archive.read(self.catalog.history, name).await {
+            Err(error) if error.is_unreadable_object() => {
+                state.warnings.push(error);
+                return Ok(());
+            }
+            expected => expected?,
+        };
+        let machine = RwLock::new(std::mem::take(&mut state.machine));
+        let hash = Snapshot::take(&machine, || ()).0.hash().await?;
+        state.machine = machine.into_inner().unwrap_or_else(PoisonError::into_inner);
+        if expected != hash[..] {
+            return Err(Error::Mismatch(name.path(self.catalog.history)));
+        }
+        state.compared_at = state.end.revision;
+        Ok(())
+    }
+
+    fn includes(&self, name: &Name) -> bool {
+        self.target.compare(name.label.moment()).is_ge()
+    }
+
+    fn account(&mut self, name: &Name, store_bytes: u64) -> Result<(), Error> {
+        self.read += u64::from(name.size_bytes);
+        (self.progress)(self.read, self.total.max(self.read));
+        if store_bytes > self.limits.store_bytes {
+            return Err(Error::TooLarge(self.limits.store_bytes));
+        }
+        Ok(())
+    }
+}

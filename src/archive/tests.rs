@@ -1,0 +1,79 @@
+//! The stored format, and the choice among histories. `tests/sim/archive` drives the uploader.
+
+use crate::config::{ArchiveAccess, ArchiveUrl};
+
+use super::format::name::{Kind, Label, Name};
+use super::*;
+
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archive-1");
+
+async fn restored_fixture(limits: Limits) -> Result<Restored, Failure> {
+    let key_file = Some(format!("{FIXTURE}/keys").into());
+    let access = ArchiveAccess { key_file, uses_metadata: false };
+    let archive = Archive::open(&ArchiveUrl::Directory(FIXTURE.into()), &access).expect("opens");
+    let catalogs = archive.catalogs().await?;
+    restore(&archive, &catalogs[0], Target::Latest, limits, &mut |_, _| {}).await
+}
+
+#[tokio::test]
+async fn format_1_restores_with_its_recorded_hash() {
+    let restored = restored_fixture(Limits::offline(Some(1 << 20))).await.expect("restores");
+    let store = restored.machine.store();
+    assert_eq!((store.revision(), store.live_keys(), store.leases().count()), (5, 2, 1));
+    assert!(store.auth().credential("alice").is_some());
+    assert_eq!((restored.compared_at, restored.warnings), (5, Vec::new()));
+}
+
+#[tokio::test]
+async fn replay_stops_at_the_memory_limit() {
+    let failure = restored_fixture(Limits::offline(Some(30))).await.expect_err("too large");
+    assert_eq!(failure.error, Error::TooLarge(20));
+}
+
+/// A history with a base and one segment, at these revisions and minutes.
+fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
+    let name = |at: usize, kind| {
+        let end = Point { index: at as u64, term: 1, revision: revisions[at] };
+        let (time_ms, count) = (minutes[at] * 60_000, at as u32);
+        let label = Label { end, time_ms, writer: Writer(1), count, kind };
+        vec![Name { label, key_id: 0, checksum: 0, size_bytes: 0 }]
+    };
+    let history = History { number, cluster_id: 1, founder: Writer(1) };
+    Catalog::new(history, name(1, Kind::Segment), name(0, Kind::Base))
+}
+
+#[test]
+fn history_is_chosen_only_where_the_target_is_unambiguous() {
+    let restored = history(2, [1050, 1060], [61, 70]);
+    let unbumped = history(2, [50, 60], [61, 70]);
+    let emptied = history(2, [1, 3], [61, 70]);
+    let neighbour = history(2, [1, 500], [10, 61]);
+    let minute = |minute: u64| Target::Time(minute * 60_000);
+    for (second, target, named, expected) in [
+        (&restored, Target::Latest, None, Some(2)),
+        (&restored, Target::Revision(50), None, Some(1)),
+        (&restored, Target::Revision(500), None, None),
+        (&restored, minute(30), None, Some(1)),
+        (&restored, minute(65), None, Some(2)),
+        (&unbumped, Target::Revision(50), None, Some(1)),
+        (&unbumped, Target::Revision(55), None, None),
+        (&emptied, Target::Latest, None, None),
+        (&emptied, Target::Latest, Some("1"), Some(1)),
+        (&emptied, Target::Latest, Some("2-0000000000000001-00000001"), Some(2)),
+        (&emptied, Target::Latest, Some("3"), None),
+        (&neighbour, Target::Latest, None, None),
+        (&neighbour, minute(30), None, None),
+    ] {
+        let catalogs = [history(1, [1, 100], [0, 60]), second.clone()];
+        let chosen = select(&catalogs, target, named).map(|catalog| catalog.history.number);
+        assert_eq!(chosen.ok(), expected, "{target} {named:?} {:?}", second.ranges());
+    }
+}
+
+#[test]
+fn second_restore_gets_a_higher_bump() {
+    let first = history(1, [1, 100], [0, 60]);
+    assert_eq!(bump(std::slice::from_ref(&first), 50), 1_000_000_000);
+    let second = history(2, [1_000_000_050, 1_000_000_060], [61, 70]);
+    assert_eq!(bump(&[first, second], 50), 2_000_000_000);
+}

@@ -1,0 +1,95 @@
+//! Uploads the feed as segments (log shipping).
+
+use std::convert::Infallible;
+
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::warn;
+
+use crate::archive::bucket::Bucket;
+use crate::archive::error::Error;
+use crate::archive::format::name::{History, Kind, Label};
+use crate::archive::format::segment::{Link, Record, Segment};
+use crate::testpoints::mutate;
+
+use super::observe::Job;
+use super::{Member, Tip, Uploader};
+
+/// An idle cluster uploads an empty segment this often. Without it, a restore could not tell a time
+/// without writes from a time whose writes were never uploaded.
+const HEARTBEAT_MS: u64 = 60_000;
+/// A time counts as exact if its bounds are this close. The real error is then a few milliseconds,
+/// unless the member stalled.
+const EXACT_MS: u64 = 1000;
+
+impl<B: Bucket, M: Member> Uploader<B, M> {
+    pub(super) async fn ship(&self) -> Infallible {
+        loop {
+            let next = Instant::now() + self.settings.interval;
+            match self.note(Job::Upload, self.flush().await) {
+                Some(()) => drop(timeout_at(next, self.feed.upload_due.notified()).await),
+                None => sleep(self.retry_pause()).await,
+            }
+        }
+    }
+
+    /// Uploads all entries that are applied by now, if this member leads or has just led.
+    pub async fn flush(&self) -> Result<(), Error> {
+        let (head, confirmed_ms) = self.feed.head();
+        while let Some((Tip { history, label: tip }, term)) =
+            self.tip().zip(self.shipping_term.get())
+        {
+            let is_heartbeat_due = confirmed_ms.saturating_sub(tip.time_ms) >= HEARTBEAT_MS;
+            if tip.end.index > head.index || (tip.end == head && !is_heartbeat_due) {
+                break;
+            }
+            let Some(mut segment) = self.feed.read(tip.end.index) else {
+                self.skip_to_head(history).await?;
+                warn!(
+                    after_revision = tip.end.revision,
+                    "the archive has a gap: the entries after this revision left memory before \
+                     they could be uploaded. A new base follows"
+                );
+                self.base_needed.notify_one();
+                break;
+            };
+            for record in &mut segment.records {
+                narrow_time(record, term, tip.time_ms);
+            }
+            let last_ms = segment.records.last().map_or(0, Record::earliest_ms);
+            let is_last = segment.end().index >= head.index;
+            let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
+            self.upload(history, segment, time_ms).await?;
+        }
+        Ok(())
+    }
+
+    /// Continues `history` after the newest entry. Nothing there restores until a base follows.
+    pub(super) async fn skip_to_head(&self, history: History) -> Result<(), Error> {
+        let (head, confirmed_ms) = self.feed.head();
+        let segment = Segment { previous: Link::of_snapshot(head), records: Vec::new() };
+        self.upload(history, segment, confirmed_ms).await?;
+        self.health.borrow_mut().has_base = false;
+        Ok(())
+    }
+
+    async fn upload(&self, history: History, segment: Segment, time_ms: u64) -> Result<(), Error> {
+        let (writer, count) = (self.settings.writer, segment.records.len() as u32);
+        let label = Label { end: segment.end(), time_ms, writer, count, kind: Kind::Segment };
+        let content = segment.encode();
+        drop(segment);
+        let written = self.archive.write(history, label, content).await;
+        mutate!(FailedSegmentSkipped => let written = Ok(()));
+        written?;
+        self.tip.send_replace(Some(Tip { history, label }));
+        Ok(())
+    }
+}
+
+/// Narrows the time of an entry that was committed after `archived_ms`. A leader applies the
+/// entries of its own term as it commits them.
+fn narrow_time(record: &mut Record, leader_term: u64, archived_ms: u64) {
+    let uncertainty_ms = record.uncertainty_ms.min(record.applied_ms.abs_diff(archived_ms));
+    let is_exact = record.term == leader_term || uncertainty_ms <= EXACT_MS;
+    mutate!(LateTimeTrusted => let is_exact = true);
+    record.uncertainty_ms = if is_exact { 0 } else { uncertainty_ms };
+}

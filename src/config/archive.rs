@@ -1,0 +1,225 @@
+//! Variables for the archive, and for a restore from it.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::{Fault, Reader, value};
+
+const URL: &str = "RAFT_ARCHIVE_URL";
+const INTERVAL: &str = "RAFT_ARCHIVE_INTERVAL_MS";
+const RETENTION: &str = "RAFT_ARCHIVE_RETENTION";
+const VERIFY_INTERVAL: &str = "RAFT_ARCHIVE_VERIFY_INTERVAL_MS";
+const RESTORE: &str = "RAFT_RESTORE";
+
+const HOUR_MS: u64 = 60 * 60 * 1000;
+const RETENTION_MAX: Duration = Duration::from_hours(100 * 366 * 24);
+
+/// The settings of the uploads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Archiving {
+    pub(crate) url: ArchiveUrl,
+    pub(crate) interval: Duration,
+    pub(crate) retention: Duration,
+    pub(crate) verify_interval: Duration,
+}
+
+/// What uploads and restores both need.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ArchiveAccess {
+    pub(crate) key_file: Option<PathBuf>,
+    /// Whether credentials may come from the cloud's metadata address.
+    pub(crate) uses_metadata: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cloud {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Cloud {
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::Google => "gs",
+            Self::Azure => "az",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveUrl {
+    Directory(PathBuf),
+    Bucket { provider: Cloud, bucket: String, prefix: String },
+}
+
+impl ArchiveUrl {
+    fn parse(raw: &str) -> Result<Self, String> {
+        const FORMS: &str = "a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
+                             az://CONTAINER/PREFIX. The server and the keys have their own \
+                             variables, such as AWS_ENDPOINT_URL";
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        // A mistyped URL such as `s3:/bucket` must not become a directory on the member's disk.
+        let url = match raw.split_once(':').filter(|(scheme, _)| !scheme.contains('/')) {
+            _ if raw.is_empty() || raw.contains('?') => None,
+            None => Some(Self::Directory(raw.into())),
+            Some(("file", path)) => {
+                path.starts_with("///").then(|| Self::Directory(path[2..].into()))
+            }
+            Some((scheme, rest)) => rest.strip_prefix("//").and_then(|rest| {
+                let mut providers = [Cloud::S3, Cloud::Google, Cloud::Azure].into_iter();
+                let provider = providers.find(|one| one.scheme().eq_ignore_ascii_case(scheme))?;
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
+                let is_valid = !bucket.is_empty() && bucket.bytes().all(is_name);
+                is_valid.then_some(Self::Bucket { provider, bucket, prefix })
+            }),
+        };
+        url.ok_or_else(|| FORMS.to_owned())
+    }
+}
+
+impl fmt::Display for ArchiveUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(f),
+            Self::Bucket { provider, bucket, prefix } => {
+                write!(f, "{}://{bucket}/{prefix}", provider.scheme())
+            }
+        }
+    }
+}
+
+/// A state in an archive, as `RAFT_RESTORE` names it: `URL?revision=N&history=NAME`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ArchivedState {
+    pub(crate) url: ArchiveUrl,
+    pub(crate) revision: i64,
+    pub(crate) history: Option<String>,
+}
+
+impl ArchivedState {
+    /// None if `restore` is the path of a file.
+    pub(crate) fn parse(restore: &Path) -> Option<Result<Self, String>> {
+        let raw = restore.to_str().filter(|_| !restore.is_file())?;
+        let (url, query) = raw.split_once('?').unwrap_or((raw, ""));
+        (url.contains("://") || query.contains('=')).then(|| Self::parse_url(url, query))
+    }
+
+    fn parse_url(url: &str, query: &str) -> Result<Self, String> {
+        const FORM: &str = "a file, or an archive as URL?revision=NUMBER, optionally with \
+                            &history=NAME. A revision makes all members begin alike: `raft-node \
+                            archive list` shows the revisions";
+        let (url, mut revision, mut history) = (ArchiveUrl::parse(url)?, None, None);
+        for pair in query.split('&') {
+            match pair.split_once('=') {
+                Some(("revision", number)) => revision = number.parse().ok(),
+                Some(("history", name)) => history = Some(name.to_owned()),
+                _ => return Err(FORM.to_owned()),
+            }
+        }
+        Ok(Self { url, revision: revision.filter(|number| *number > 0).ok_or(FORM)?, history })
+    }
+}
+
+pub(super) fn access(reader: &mut Reader) -> ArchiveAccess {
+    if let Some(raw) = reader.raw(RESTORE) {
+        let is_archive = reader.raw(URL).is_some_and(|url| Path::new(&url) == Path::new(&raw));
+        let state = ArchivedState::parse(raw.as_ref());
+        let state = state.or_else(|| is_archive.then(|| ArchivedState::parse_url(&raw, "")));
+        if let Some(Err(expected)) = state {
+            url_fault(reader, RESTORE, &raw, expected);
+        }
+    }
+    let uses_metadata = reader.get("RAFT_ARCHIVE_METADATA_CREDENTIALS", value::switch);
+    ArchiveAccess {
+        key_file: reader.raw("RAFT_ARCHIVE_KEY_FILE").map(PathBuf::from),
+        uses_metadata: uses_metadata.unwrap_or(false),
+    }
+}
+
+/// None without a URL.
+pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
+    let interval = reader.get(INTERVAL, |raw| value::milliseconds(100..=HOUR_MS, raw));
+    let verify_interval =
+        reader.get(VERIFY_INTERVAL, |raw| value::milliseconds(1000..=720 * HOUR_MS, raw));
+    let retention = reader.get(RETENTION, |raw| {
+        // A plain number could mean days, hours or milliseconds, and the wrong guess deletes.
+        let period = value::period(raw).filter(|_| raw.contains(char::is_alphabetic));
+        let period = period.filter(|time| (Duration::from_secs(1)..=RETENTION_MAX).contains(time));
+        period.ok_or_else(|| "a time with a unit, from 1s to 100y, such as 7d or 36h".to_owned())
+    });
+    let Some(raw) = reader.raw(URL) else {
+        for name in [INTERVAL, RETENTION, VERIFY_INTERVAL] {
+            if reader.is_set(name) {
+                reader.warnings.push(format!("{name} has no effect without {URL}"));
+            }
+        }
+        return None;
+    };
+    let url = ArchiveUrl::parse(&raw).map_err(|expected| url_fault(reader, URL, &raw, expected));
+    Some(Archiving {
+        url: url.ok()?,
+        interval: Duration::from_millis(interval?),
+        retention: retention?,
+        // Expired objects are deleted after a verification.
+        verify_interval: Duration::from_millis(verify_interval?).min(retention? / 2),
+    })
+}
+
+/// Records a fault without the keys that a URL may contain.
+fn url_fault(reader: &mut Reader, name: &str, raw: &str, expected: String) {
+    let (url, query) = raw.split_once('?').map_or((raw, ""), |(url, _)| (url, "?…"));
+    let shown = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
+    reader.faults.push(Fault::new(name, &(shown + query), expected));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::FullConfig;
+    use super::super::tests::fault;
+    use super::*;
+
+    #[test]
+    fn urls_and_directories_are_accepted() {
+        for (raw, shown) in [
+            ("s3://my.bucket/a/b/", "s3://my.bucket/a/b"),
+            ("\"GS://bucket\"\r", "gs://bucket/"),
+            ("az://container/a", "az://container/a"),
+            ("file:///var/archive", "/var/archive"),
+            ("../a:b", "../a:b"),
+        ] {
+            let config = FullConfig::from_pairs([(URL, raw)]).expect(raw);
+            let archiving = config.archiving.expect("on");
+            assert_eq!(archiving.url.to_string(), shown);
+            assert_eq!((archiving.interval.as_secs(), archiving.retention.as_secs()), (5, 604_800));
+        }
+    }
+
+    #[test]
+    fn mistyped_settings_are_faults_without_secrets() {
+        for raw in ["s3:/b", "s3://", "s3://host:9000/b", "https://host/b", "file://a", "/a?b=c"] {
+            fault(&[(URL, raw)], URL);
+        }
+        for raw in ["7", "0s", "1M", "for ever"] {
+            fault(&[(URL, "/a"), (RETENTION, raw)], RETENTION);
+        }
+        for raw in ["s3://id:hunter2@bucket", "az://container?sig=hunter2"] {
+            let faults = FullConfig::from_pairs([(URL, raw)]).expect_err(raw);
+            assert!(!faults.to_string().contains("hunter2"), "{faults}");
+        }
+    }
+
+    #[test]
+    fn restore_from_an_archive_needs_a_revision() {
+        for raw in ["s3://b/p", "s3://b?revision=latest", "/a?revision=0", "/a?rev=5", "/a/"] {
+            fault(&[(URL, "/a"), (RESTORE, raw)], RESTORE);
+        }
+        let url = ArchiveUrl::Directory("/a".into());
+        let state = ArchivedState { url, revision: 5, history: Some("2".to_owned()) };
+        assert_eq!(ArchivedState::parse("/a?history=2&revision=5".as_ref()), Some(Ok(state)));
+        assert_eq!(ArchivedState::parse("/a/which?.db".as_ref()), None);
+    }
+}
