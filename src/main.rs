@@ -34,6 +34,7 @@ fn main() -> ExitCode {
         ["health"] => configured(|config| cli::health(config, "ready")),
         ["health", service] => configured(|config| cli::health(config, service)),
         ["inspect", arguments @ ..] => cli::inspect(arguments),
+        ["archive", arguments @ ..] => configured(|config| cli::archive(config, arguments)),
         ["--version" | "-V" | "version"] => print(&cli::version()),
         ["--help" | "-h" | "help"] => print(&config::help()),
         _ => refuse(exit::CONFIGURATION, config::USAGE),

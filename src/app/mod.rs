@@ -17,6 +17,7 @@
 //! | `clients` | runtime of the client port: gRPC and HTTP | sockets | clients |
 //! | `handshakes`, for each port with TLS | TLS handshakes | sockets | new connections |
 //! | `offer`, only before an import of etcd's data | the peer port | sockets | peers |
+//! | `archive`, if that is on | the archive's uploader | applied entries, in a ring buffer | applier |
 //! | `scrub` | searches the data directory for damage | – | – |
 //! | `certificates` | reloads the files for TLS | – | – |
 //! | `stop` | waits for the other threads when the node stops | – | – |

@@ -28,6 +28,7 @@ use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::start::open::{Opened, open};
 use crate::start::{Bootstrap, Identity};
+use crate::tasks::archive;
 use crate::tasks::survey::SurveyParts;
 
 /// Maximum number of peer messages queued for the driver.
@@ -43,6 +44,7 @@ pub struct Node {
     pub(super) clients: Clients,
     pub(super) consensus: Consensus,
     pub(super) workers: Workers,
+    pub(super) archive: Option<archive::Running>,
     pub(super) host: Host,
 }
 
@@ -55,6 +57,7 @@ impl Node {
         bootstrap: Bootstrap,
         host: &Host,
     ) -> Result<Self, StartError> {
+        let archive = archive::Prepared::new(config)?;
         let Listeners { clients, peers } =
             Listeners::bind(config)?.with_peers(&config.more_peer_listen)?;
         let clients = clients.with_sockets(&config.client_port.sockets)?;
@@ -73,6 +76,7 @@ impl Node {
         let (watchdog, (replies, callers)) = (Watchdog::new(), mpsc::unbounded_channel());
         let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
         let leases: Vec<_> = replayed.machine.store().leases().collect();
+        let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
         let machine = Arc::new(RwLock::new(replayed.machine));
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
@@ -96,6 +100,15 @@ impl Node {
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
         name_members(&handle.member_registry(), &attributes, identity.node_id(), &membership);
 
+        let source = archive::Source {
+            handle: handle.clone(),
+            machine: Arc::clone(&machine),
+            disk: disk.clone(),
+            directory: own,
+        };
+        let archive = archive.zip(feed.clone());
+        let archive = archive.map(|(one, feed)| one.start(feed, source, &metrics)).transpose()?;
+
         let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let (latest, log_bytes) = (replayed.latest_snapshot, replayed.log_bytes);
@@ -114,6 +127,7 @@ impl Node {
             disk_space: disk_space.clone(),
             revisions,
             replies,
+            feed,
         })?;
         let driver = DriverParts {
             identity: driver::Identity {
@@ -156,7 +170,16 @@ impl Node {
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
-        Ok(Self { handle, verdict, metrics, clients, consensus, workers, host: host.clone() })
+        Ok(Self {
+            handle,
+            verdict,
+            metrics,
+            clients,
+            consensus,
+            workers,
+            archive,
+            host: host.clone(),
+        })
     }
 
     /// Waits until this node has to end.

@@ -72,7 +72,7 @@ impl Node {
     /// Blocks the thread until the node has freed its ports and its data directory, so that another
     /// one can start in this process. Only the graceful end of a process does not wait for that.
     pub(super) fn end(self, shutdown: Shutdown) {
-        let Self { handle, mut clients, consensus, workers, host, .. } = self;
+        let Self { handle, mut clients, consensus, workers, archive, host, .. } = self;
         let deadline = match shutdown {
             Shutdown::Graceful(grace) => {
                 let began = Instant::now();
@@ -98,6 +98,9 @@ impl Node {
         }
         // Traces need the other members' entry times, so flush before the peer connections close.
         clients.flush_traces(deadline);
+        if let (Some(archive), Shutdown::Graceful(_)) = (archive, shutdown) {
+            archive.finish();
+        }
         if let (Host::Process, Shutdown::Graceful(_)) = (host, shutdown) {
             // The remaining connections close with the process.
             let parts: [Part; 2] = [

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::{mpsc, watch};
 
+use crate::archive::Feed;
 use crate::kv::Machine;
 use crate::node::client::reply_batcher::ReplyBatch;
 use crate::node::workers::applier::{self, Applier, ApplierHandle};
@@ -51,6 +52,7 @@ pub(super) struct WorkersParts {
     pub(super) disk_space: DiskSpace,
     pub(super) revisions: watch::Sender<i64>,
     pub(super) replies: mpsc::UnboundedSender<ReplyBatch>,
+    pub(super) feed: Option<Arc<Feed>>,
 }
 
 /// The running threads. Each ends when there are no more senders of its work. Only the log writer
@@ -71,7 +73,7 @@ impl Workers {
         let (to_applier, applier_jobs) = thread_channel::channel();
         let WorkersParts { wal, snapshots, applied, config, machine, .. } = parts;
         let WorkersParts { completions, metrics, advice, disk, disk_space, revisions, .. } = parts;
-        let WorkersParts { replies, host, .. } = parts;
+        let WorkersParts { replies, host, feed, .. } = parts;
 
         let wal_channels = persister::Channels {
             jobs: persister_jobs,
@@ -90,8 +92,17 @@ impl Workers {
         let log = Arc::new(Mutex::new(log));
         let wal_handle = WalHandle::new(Arc::clone(&log), persister.clone(), Arc::clone(&metrics));
         let (leases, halted) = (Vec::new(), None);
-        let applier =
-            Applier { machine, applied, config, snapshots, metrics, revisions, halted, leases };
+        let applier = Applier {
+            machine,
+            applied,
+            config,
+            snapshots,
+            metrics,
+            revisions,
+            halted,
+            leases,
+            feed,
+        };
         let applier = Arc::new(Mutex::new(applier));
         let applier_handle = ApplierHandle::new(Arc::clone(&applier), to_applier, replies.clone());
         let applier_channels = applier::Channels {

@@ -1,11 +1,13 @@
 //! The commands of the binary that start no member.
 
+mod archive;
 mod check;
 mod health;
 mod inspect;
 
 use crate::api;
 
+pub use archive::archive;
 pub(crate) use check::check;
 pub use health::health;
 pub use inspect::inspect;

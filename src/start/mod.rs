@@ -28,7 +28,7 @@ pub mod route;
 pub(crate) mod security;
 pub mod wipe;
 
-use crate::config::Config;
+use crate::config::{Config, FullConfig};
 use crate::storage::{self, RealDisk};
 
 use identity::is_launched;
@@ -42,7 +42,7 @@ pub(crate) use identity::Identity;
 
 /// The cluster of this member. Joins it first, if necessary.
 pub(crate) async fn find_cluster(
-    config: &Config,
+    config: &FullConfig,
     identity: &Identity,
     security: &Security,
 ) -> Result<Bootstrap, StartError> {
@@ -72,6 +72,7 @@ pub(crate) async fn find_cluster(
             if may_form && !storage::has_data(&disk) {
                 import::running_etcd::check(identity, security).await?;
             }
+            restore::archive::stage(config, &disk).await?;
             open::initial_cluster(config, identity, &disk)
         }
         Route::OpenAccepted => Ok(as_configured()),

@@ -1,5 +1,6 @@
 //! The background tasks of a running member.
 
+pub(crate) mod archive;
 pub(crate) mod backups;
 pub(crate) mod load;
 pub(crate) mod memory;

@@ -22,6 +22,7 @@ use super::workers::committed::{command_of, position_of};
 use super::workers::snapshot_stream::{self, Loader};
 
 mod alone;
+mod feed;
 #[cfg(test)]
 mod tests;
 
@@ -49,6 +50,8 @@ pub struct Replayed<D: Disk> {
     pub log_bytes: u64,
     /// The restart counter of the directory.
     pub restarts: u64,
+    /// The revision before the entries in `restored`, and after each of them that is applied.
+    pub revisions: Vec<i64>,
 }
 
 /// Why a member cannot be read from its directory.
@@ -132,6 +135,7 @@ pub fn replay<D: Disk>(
         None => Machine::new(),
     };
     let mut replay = Replay {
+        revisions: VecDeque::from([machine.store().revision()]),
         machine,
         applied: base.last,
         config: base.config.clone(),
@@ -163,6 +167,7 @@ pub fn replay<D: Disk>(
         wal,
         snapshots,
         restarts,
+        revisions: replay.revisions.into(),
     })
 }
 
@@ -194,6 +199,8 @@ struct Replay {
     /// Where `entries` begin.
     base: SnapshotMeta,
     entries: VecDeque<Entry>,
+    /// As [`Replayed::revisions`].
+    revisions: VecDeque<i64>,
     entry_bytes: usize,
     commit: Index,
     cache_bytes_max: usize,
@@ -246,6 +253,7 @@ impl Replay {
                 self.config.clone_from(config);
             }
             self.applied = entry.id;
+            self.revisions.push_back(self.machine.store().revision());
         }
         while self.entry_bytes > self.cache_bytes_max
             // By index: an entry of an older term may lie beyond what is applied.
@@ -257,6 +265,7 @@ impl Replay {
                 self.base.config = *config;
             }
             self.base.last = entry.id;
+            self.revisions.pop_front();
         }
     }
 }

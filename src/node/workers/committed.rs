@@ -3,6 +3,9 @@
 //! The applier and the replay at startup both use this. So both stop before the same command if
 //! this version does not understand it.
 
+use bytes::Bytes;
+
+use crate::archive::feed::Point;
 use crate::kv::{DecodeError, Envelope, LogPosition};
 use crate::raft::{Entry, EntryId, Payload};
 use crate::testpoints::mutate;
@@ -22,4 +25,17 @@ pub(crate) fn command_of(entry: &Entry) -> Result<Option<Envelope>, DecodeError>
 /// The position of an entry, as the state machine takes it.
 pub(crate) fn position_of(id: EntryId) -> LogPosition {
     LogPosition { term: id.term.0, index: id.index.0 }
+}
+
+/// The position of an entry and the `revision` after it, as the archive takes them.
+pub(crate) fn point_of(id: EntryId, revision: i64) -> Point {
+    Point { index: id.index.0, term: id.term.0, revision }
+}
+
+/// The bytes of the command in `entry`; empty if it holds none.
+pub(crate) fn encoded_command(entry: &Entry) -> Bytes {
+    match &entry.payload {
+        Payload::Command(proposal) => proposal.data.clone(),
+        Payload::Noop | Payload::Config(_) => Bytes::new(),
+    }
 }

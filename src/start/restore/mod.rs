@@ -6,6 +6,7 @@
 //! begins with anything else is refused. The data directory stores a fingerprint of the two,
 //! because the variables and the file may be absent at later starts.
 
+pub(super) mod archive;
 pub(super) mod etcd_directory;
 
 use std::fs::TryLockError;
@@ -106,7 +107,7 @@ pub(super) fn find(config: &Config, disk: &RealDisk) -> Result<Option<u64>, Star
     let (is_formed, recorded) = (storage::identity(disk)?.is_some(), storage::restored_from(disk)?);
     match decide(Facts { names_backup: config.restore.is_some(), is_formed, recorded }) {
         Decision::Named => {
-            let path = config.restore.as_ref().expect("a backup is named");
+            let path = &archive::file(config).expect("a backup is named");
             let named = fingerprint(&read(path, config)?, config);
             if recorded != Some(named) {
                 storage::restore_from(disk, named)?;
@@ -130,14 +131,15 @@ pub(super) fn begin(
     replayed: &mut Replayed<RealDisk>,
 ) -> Result<bool, StartError> {
     let is_blank = replayed.is_blank();
-    let path = config.restore.as_ref().filter(|_| is_blank);
-    let backup = path.map(|path| read(path, config)).transpose()?;
+    let path = archive::file(config).filter(|_| is_blank);
+    let backup = path.as_ref().map(|path| read(path, config)).transpose()?;
     let named = backup.as_ref().map(|backup| fingerprint(backup, config));
     let names_backup = config.restore.is_some();
     match decide_log(LogFacts { is_blank, recorded, names_backup, named }) {
         LogDecision::Write => {
             let (path, backup) = path.zip(backup).expect("a backup was read");
-            write(config, path, backup, replayed)?;
+            write(config, &path, backup, replayed)?;
+            archive::remove_staged(config);
             Ok(true)
         }
         LogDecision::Keep => Ok(false),

@@ -156,6 +156,7 @@ impl Process {
             revisions: tokio::sync::watch::Sender::default(),
             halted: None,
             leases: Vec::new(),
+            feed: None,
         };
         let persister = Persister::new(replayed.wal, replayed.snapshots.clone());
         // Each operation requests one thing at a time.

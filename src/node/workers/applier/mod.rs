@@ -22,6 +22,7 @@ use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
+use crate::archive::feed::Feed;
 use crate::kv::{self, DecodeError, Envelope, LeaseChange, Machine, SnapshotCursor};
 use crate::node::client::reply::{Applied, ProposalReply, Replies, ReplyChannels};
 use crate::node::client::reply_batcher::ReplyBatch;
@@ -34,7 +35,7 @@ use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::metrics::Metrics;
 use crate::testpoints::mutate;
 
-use super::committed::{command_of, position_of};
+use super::committed::{command_of, encoded_command, point_of, position_of};
 use super::snapshotter;
 use super::throttle::Throttle;
 
@@ -92,6 +93,8 @@ pub struct Applier<D: Disk> {
     pub halted: Option<UnknownCommand>,
     /// Changes of leases since the last [`report`](Self::report).
     pub leases: Vec<LeaseChange>,
+    /// Gets each applied entry, if the archive is on.
+    pub feed: Option<Arc<Feed>>,
 }
 
 /// A committed entry whose command this version does not understand.
@@ -124,6 +127,7 @@ impl<D: Disk> Applier<D> {
         let halted_before = self.halted;
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
         let mut machine = self.machine.write_locked();
+        let mut feed = self.feed.as_deref().map(Feed::appender);
         let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
         while bytes < SLICE_BYTES
             && let Some((entry, reply)) = entries.next()
@@ -162,8 +166,12 @@ impl<D: Disk> Applier<D> {
             if let Payload::Config(config) = &entry.payload {
                 self.config.clone_from(config);
             }
+            if let Some(feed) = &mut feed {
+                feed.push(point_of(entry.id, machine.store().revision()), encoded_command(&entry));
+            }
             self.applied = entry.id;
         }
+        drop(feed);
         // Keeps physical compaction going, however busy the log is.
         machine.compact_step(COMPACT_WITH_SLICE);
         let revision = machine.store().revision();
@@ -199,6 +207,9 @@ impl<D: Disk> Applier<D> {
         let replaced = machine.replace(restored);
         let revision = machine.store().revision();
         let leases = machine.store().leases().collect();
+        if let Some(feed) = &self.feed {
+            feed.reset(point_of(meta.last, revision));
+        }
         drop(machine);
         self.leases.push(LeaseChange::Replaced(leases));
         self.revisions.send_replace(revision);

@@ -52,6 +52,7 @@ impl Desk {
             revisions: watch::Sender::default(),
             halted: None,
             leases: Vec::new(),
+            feed: None,
         }));
         let (to_thread, jobs) = thread_channel::channel();
         let (to_callers, replies) = mpsc::unbounded_channel();
@@ -233,6 +234,7 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
         revisions: watch::Sender::default(),
         halted: None,
         leases: Vec::new(),
+        feed: None,
     };
     let mut log = Persister::new(found.wal, found.snapshots.clone());
     let metas = indexes.map(|index| SnapshotMeta {
