@@ -322,3 +322,14 @@ fn arbitrary_tls_files_and_first_record_cause_no_panic() {
     ];
     throw(&files.map(<[u8]>::to_vec), targets::tls_input);
 }
+
+#[test]
+fn archive_segment_round_trips_or_is_refused() {
+    let link: &[u8] = b"\x0d\x0a\x06\x08\x07\x10\x02\x18\x05\x15abcd";
+    let record: &[u8] = b"\x0d\x08\x02\x10\x06\x18\x09\x20\x01\x2a\x03put";
+    let valid = [link, record, record].concat();
+    assert!(targets::archive_segment(&valid));
+    assert!(!targets::archive_segment(&valid[..valid.len() - 1]));
+    assert!(!targets::archive_segment(&[link, &vec![0; 1 << 24]].concat()), "empty records");
+    throw(&[valid], |bytes| _ = targets::archive_segment(bytes));
+}

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use prost::Message as _;
 use raft_node::api::bare as api;
+use raft_node::archive::Segment;
 use raft_node::backup::bare as etcd;
 use raft_node::config::Config;
 use raft_node::kv::{
@@ -486,4 +487,12 @@ pub fn token(bytes: &[u8]) {
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, CA);
     let signature = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
     TOKENS[0].user_in(&format!("{signed}.{signature}"));
+}
+
+/// The content of a segment of the archive. Returns whether it was accepted.
+pub fn archive_segment(bytes: &[u8]) -> bool {
+    let Some(segment) = Segment::decode(Bytes::copy_from_slice(bytes)) else { return false };
+    let again = Segment::decode(segment.encode().into()).expect("an encoded segment decodes");
+    assert_eq!((again.end(), &again), (segment.end(), &segment));
+    true
 }

@@ -5,7 +5,7 @@
 //! [`checks`] has the invariants; [`run`] is the course of a run, from the faults to the checks at
 //! its end. [`workloads`] has the clients, and [`member`] connects the production code. [`runner`]
 //! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
-//! histories may split.
+//! histories may split, and so is [`archive`].
 //!
 //! Two more suites that depend on no clock share this binary: [`model`] and [`linearizability`].
 //!
@@ -18,6 +18,7 @@ use libtest_mimic::Arguments;
 
 use crate::runner::{cli, trials};
 
+mod archive;
 mod catch_up;
 mod checks;
 mod configurations;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
         return command.run();
     }
     let mut all = trials::all();
+    all.extend(archive::trials());
     all.extend(catch_up::trials());
     all.extend(model::trials::all());
     all.extend(linearizability::trials());

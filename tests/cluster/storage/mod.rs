@@ -1,5 +1,6 @@
 //! Data directories that are damaged, lost, outdated or of another release; snapshots and backups.
 
+mod archive;
 mod backups;
 mod corruption;
 pub mod disks;

@@ -8,11 +8,15 @@ use libtest_mimic::Failed;
 use raft_node::testpoints::{self, Mutant};
 
 use crate::starts::{outsiders, scenarios, snapshots};
-use crate::{catch_up, hostile, versions};
+use crate::{archive, catch_up, hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 64] = [
+const TRIALS: [(Mutant, Trial); 68] = [
+    (Mutant::FailedSegmentSkipped, archive::failovers_and_failed_requests_leave_no_gap),
+    (Mutant::MissingSegmentListed, archive::lost_or_damaged_object_is_never_passed_over),
+    (Mutant::LateTimeTrusted, archive::late_entries_refuse_a_restore_by_time),
+    (Mutant::RollbackArchivedOver, archive::rolled_back_cluster_begins_another_history),
     (Mutant::TimerRunsInSync, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_stable_leader),

@@ -1,0 +1,157 @@
+//! The archive with real members and the real commands: in a directory, and in an S3 server.
+
+mod s3;
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use raft_node::proto::etcdserverpb as pb;
+
+use crate::common::http;
+use crate::common::{Client, Cluster, Options, PATIENCE, eventually};
+
+const INTERVAL: &str = "RAFT_ARCHIVE_INTERVAL_MS";
+
+/// Runs `raft-node archive` with the variables of member 1. Returns its exit code and output.
+fn command(cluster: &mut Cluster, arguments: &[&str]) -> (i32, String) {
+    let mut command = cluster.member(1).command();
+    command.current_dir(cluster.root()).arg("archive").args(arguments);
+    let output = command.output().expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.code().expect("an exit code"), text)
+}
+
+/// Waits until the listing offers `revision`, and returns the listing.
+async fn archived(cluster: &mut Cluster, revision: i64) -> String {
+    eventually(&format!("revision {revision} in the archive"), async || {
+        let (_, text) = command(cluster, &["list"]);
+        let last = text.lines().rfind(|line| line.contains("restorable")).unwrap_or_default();
+        if number_after(last, " to revision ") >= Some(revision) { Ok(text) } else { Err(text) }
+    })
+    .await
+}
+
+fn number_after(text: &str, words: &str) -> Option<i64> {
+    text.split_once(words)?.1.split_whitespace().next()?.parse().ok()
+}
+
+/// Restores to a file. Returns the file and its revision.
+fn restore(cluster: &mut Cluster, to: &str) -> (PathBuf, i64) {
+    let (code, text) = command(cluster, &["restore", "--to", to, "restored.db"]);
+    assert!(code == 0 && text.contains("RAFT_RESTORE_BUMP_REVISION=1000000000"), "{text}");
+    let revision = number_after(&text, "restored revision ").expect("a revision");
+    (cluster.root().join("restored.db"), revision)
+}
+
+async fn keys(client: &Client, revision: i64) -> Vec<raft_node::proto::mvccpb::KeyValue> {
+    let all =
+        pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..<_>::default() };
+    client.range(all).await.expect("a read").kvs
+}
+
+/// Writes keys, and deletes their prefix a second later. Returns the time and revision between.
+async fn delete_a_prefix(cluster: &mut Cluster) -> (String, i64) {
+    archived(cluster, 1).await;
+    let mut revision = 0;
+    for key in 0..20 {
+        revision = cluster.client(1).put(&format!("app/{key}"), "v").await.expect("a write");
+    }
+    archived(cluster, revision).await;
+    let before = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let prefix =
+        pb::DeleteRangeRequest { key: "app/".into(), range_end: "app0".into(), prev_kv: false };
+    cluster.client(1).kv().delete_range(prefix).await.expect("a deletion");
+    archived(cluster, revision + 1).await;
+    (before, revision)
+}
+
+/// Deletes all disks, and starts the members from the archive.
+async fn restore_cluster(cluster: &mut Cluster, url: &str, revision: i64) {
+    for id in cluster.ids() {
+        let member = cluster.member(id);
+        fs::remove_dir_all(&member.data_dir).expect("remove the data");
+        member.set("RAFT_RESTORE", &format!("{url}?revision={revision}"));
+        member.set("RAFT_RESTORE_BUMP_REVISION", "1000000000");
+        cluster.restart(id);
+    }
+    cluster.settled().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_restarts_from_the_second_before_a_deletion() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [url, key] =
+        ["an archive", "key"].map(|name| folder.path().join(name).display().to_string());
+    fs::write(&key, "1".repeat(64)).expect("a key");
+    let options = Options::default().patient().env("RAFT_ARCHIVE_URL", &url).env(INTERVAL, "200");
+    let mut cluster = Cluster::start(options.env("RAFT_ARCHIVE_KEY_FILE", &key)).await;
+    let (before, revision) = delete_a_prefix(&mut cluster).await;
+    let expected = keys(cluster.client(1), revision).await;
+    let leader = cluster.settled().await.id;
+    let addr = cluster.member(leader).client_addr.clone();
+    eventually("a verification", async || {
+        let metrics = http::get(&addr, "/metrics").await.body;
+        metrics
+            .contains("\nraft_node_archive_last_verification_replayed 1")
+            .then_some(())
+            .ok_or_else(String::new)
+    })
+    .await;
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+    assert_eq!(restore(&mut cluster, "latest").1, revision + 1);
+    assert_eq!(restore(&mut cluster, &before).1, revision);
+    let (code, text) = command(&mut cluster, &["restore", "--to", "2020-01-01 12:00", "old.db"]);
+    assert!(code == 1 && text.contains("local time") && text.contains("is revision 1 ("), "{text}");
+    assert!(!cluster.root().join("old.db").exists());
+
+    restore_cluster(&mut cluster, &url, revision).await;
+    assert_eq!(keys(cluster.client(2), 0).await, expected);
+    let listing = archived(&mut cluster, 1_000_000_000).await;
+    assert_eq!(listing.matches("restorable").count(), 2, "{listing}");
+    assert_eq!(command(&mut cluster, &["verify", "--history", "1"]).0, 0);
+    fs::write(&key, "2".repeat(64)).expect("another key");
+    let (code, text) = command(&mut cluster, &["verify"]);
+    assert!(code == 78 && text.contains("is encrypted with the key"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crash_leaves_no_gap_and_stop_uploads_the_last_writes() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    let mut cluster = Cluster::start(options.env(INTERVAL, "1h")).await;
+    archived(&mut cluster, 1).await;
+    for _ in 0..5 {
+        cluster.client(1).put("key", "before").await.expect("a write");
+    }
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.settled().await;
+    archived(&mut cluster, 6).await;
+    cluster.client(1).put("key", "after").await.expect("a write");
+    cluster.stop(1).await;
+    for revision in 1..=7 {
+        assert_eq!(restore(&mut cluster, &revision.to_string()).1, revision);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
+    let mut cluster = Cluster::prepare(Options::single().env(INTERVAL, "200")).await;
+    let obstacle = cluster.root().join("obstacle").display().to_string();
+    fs::write(&obstacle, "a file").expect("a file");
+    let member = cluster.member(1);
+    member.set("RAFT_ARCHIVE_URL", &format!("{obstacle}/archive"));
+    member.set("RAFT_ARCHIVE_KEY_FILE", &obstacle);
+    member.start();
+    assert_eq!(member.exit(PATIENCE).await.code(), Some(78));
+    member.unset("RAFT_ARCHIVE_KEY_FILE");
+    member.start();
+    member.logged("the archive is unavailable").await;
+    cluster.client(1).surely_put("key", "v").await;
+    fs::remove_file(&obstacle).expect("remove the file");
+    archived(&mut cluster, 2).await;
+}
