@@ -72,6 +72,9 @@ LABEL org.opencontainers.image.title="raft-node" \
 
 # By number: there is no /etc/passwd here. A new named volume takes its owner from this directory.
 COPY --from=builder --chown=65532:65532 /out/data /data
+COPY --from=builder --chown=65532:65532 /out/data /archive
+# The CA roots, for an archive in a bucket.
+COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=builder /out/raft-node /out/raft-drill /
 USER 65532:65532
 VOLUME /data

@@ -11,7 +11,7 @@ FROM ${NODE_IMAGE} AS node
 
 FROM ${DEBIAN_IMAGE}
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends etcd-client \
+ && apt-get install --yes --no-install-recommends ca-certificates etcd-client \
  && rm -rf /var/lib/apt/lists/* \
  && ln -s /usr/bin/etcdctl /usr/local/bin/etcdctl \
  && ln -s raft-node /usr/local/bin/etcd

@@ -64,9 +64,27 @@ backup:
   size: 8Gi
   storageClass: ""
 
-# A backup with which a new cluster starts.
+# The log in a bucket, from which any second can be restored: see docs/archive.md.
+archive:
+  # Turns it on: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX.
+  url: ""
+  interval: 5s
+  retention: 7d
+  # The next three also apply to `restore.url`.
+  # A Secret whose keys are the provider's variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # Instead: the role of the node or the pod, from the cloud's metadata address.
+  metadataCredentials: false
+  # A Secret with the key file in `keys`. Without it the archive is not encrypted.
+  keySecret: ""
+
+# The data with which a new cluster starts.
 restore:
-  # A volume that all members mount, and the path of the file in it.
+  # An archive and a revision in it; the history only if several have that revision.
+  url: ""
+  revision: 0
+  history: ""
+  # Or a backup: a volume that all members mount, and the path of the file in it.
   volume: {}
   file: ""
   # Added to the backup's revision, so that clients reload their caches.

@@ -165,6 +165,38 @@ groups:
           runbook: "docs/runbooks.md#raftbackupsfail"
           summary: "{{ $labels.instance }} cannot write its backups"
 
+      - alert: RaftArchiveLags
+        expr: >-
+          raft_node_archive_lag_seconds{job="raft-node"}
+          > 24 * raft_node_archive_interval_seconds{job="raft-node"}
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#raftarchivelags"
+          summary: "{{ $labels.instance }} has writes that the archive lacks"
+
+      - alert: RaftArchiveGap
+        expr: >-
+          max by (job) (raft_node_archive_gaps{job="raft-node"} > 0 and
+          time() - raft_node_archive_restorable_from_timestamp_seconds{job="raft-node"} < 3600)
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#raftarchivegap"
+          summary: "The archive has a new gap"
+
+      - alert: RaftArchiveUnverified
+        expr: >-
+          max by (job)
+          (increase(raft_node_archive_verification_failures_total{job="raft-node"}[1h])) > 0
+          or time()
+          - max by (job) (raft_node_archive_last_verification_timestamp_seconds{job="raft-node"})
+          > 2 * max by (job) (raft_node_archive_verify_interval_seconds{job="raft-node"} > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#raftarchiveunverified"
+          summary: "The archive's verification has failed or is overdue"
+
       - alert: RaftDataNearQuota
         expr: >-
           etcd_mvcc_db_total_size_in_bytes{job="raft-node"}

@@ -362,3 +362,75 @@ tests:
             exp_annotations:
               runbook: "docs/runbooks.md#raftconnectionsrefused"
               summary: a has no room for more connections of clients
+
+  - name: an outage of the bucket, a gap, damage, and no further verification
+    interval: 1m
+    input_series:
+      - series: >-
+          raft_node_archive_interval_seconds{job="raft-node", instance="a"}
+        values: '5x200'
+      - series: >-
+          raft_node_archive_lag_seconds{job="raft-node", instance="a"}
+        values: '60x20 60+60x9 5x169'
+      - series: >-
+          raft_node_archive_gaps{job="raft-node", instance="a"}
+        values: '0x30 1x169'
+      - series: >-
+          raft_node_archive_restorable_from_timestamp_seconds{job="raft-node", instance="a"}
+        values: '0x30 1860x169'
+      - series: >-
+          raft_node_archive_verify_interval_seconds{job="raft-node", instance="a"}
+        values: '3600x200'
+      - series: >-
+          raft_node_archive_last_verification_timestamp_seconds{job="raft-node", instance="a"}
+        values: '0x200'
+      - series: >-
+          raft_node_archive_verification_failures_total{job="raft-node", instance="a"}
+        values: '0x30 1x169'
+    alert_rule_test:
+      - {eval_time: 20m, alertname: RaftArchiveLags}
+      - {eval_time: 20m, alertname: RaftArchiveGap}
+      - {eval_time: 20m, alertname: RaftArchiveUnverified}
+      - eval_time: 29m
+        alertname: RaftArchiveLags
+        exp_alerts:
+          - exp_labels: {job: raft-node, instance: a, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftarchivelags"
+              summary: "a has writes that the archive lacks"
+      - eval_time: 35m
+        alertname: RaftArchiveGap
+        exp_alerts:
+          - exp_labels: {job: raft-node, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftarchivegap"
+              summary: "The archive has a new gap"
+      - eval_time: 50m
+        alertname: RaftArchiveUnverified
+        exp_alerts:
+          - exp_labels: {job: raft-node, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftarchiveunverified"
+              summary: "The archive's verification has failed or is overdue"
+      - {eval_time: 110m, alertname: RaftArchiveLags}
+      - {eval_time: 110m, alertname: RaftArchiveGap}
+      - {eval_time: 110m, alertname: RaftArchiveUnverified}
+      - eval_time: 150m
+        alertname: RaftArchiveUnverified
+        exp_alerts:
+          - exp_labels: {job: raft-node, severity: warning}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftarchiveunverified"
+              summary: "The archive's verification has failed or is overdue"
+
+  - name: a cluster without an archive
+    interval: 1m
+    input_series:
+      - series: >-
+          raft_node_archive_verify_interval_seconds{job="raft-node", instance="a"}
+        values: '0x60'
+      - series: >-
+          raft_node_archive_last_verification_timestamp_seconds{job="raft-node", instance="a"}
+        values: '0x60'
+    alert_rule_test:
+      - {eval_time: 50m, alertname: RaftArchiveUnverified}

@@ -38,10 +38,10 @@ numbered from 0, and etcd's data has the members' addresses.
 {{- define "raft-node.checkLayout" -}}
 {{- $name := include "raft-node.name" . }}
 {{- if include "raft-node.bitnami" . }}
-{{- if or .Values.restore.file (not .Values.persistence.enabled) }}
+{{- if or .Values.restore.file .Values.restore.url (not .Values.persistence.enabled) }}
 {{- fail "bitnami.enabled continues on etcd's claims: it needs persistence, and excludes restore" }}
 {{- end }}
-{{- else if not .Values.restore.file }}
+{{- else if not (or .Values.restore.file .Values.restore.url) }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne (dig "spec" "serviceName" "" $set) (include "raft-node.headless" .) }}
 {{- $claim := printf "data-%s-0" $name }}

@@ -44,8 +44,31 @@ RAFT_BACKUP_DIR: /backup
 RAFT_BACKUP_INTERVAL_MS: {{ quote .Values.backup.interval }}
 RAFT_BACKUP_KEEP: {{ .Values.backup.keep | int | quote }}
 {{- end }}
-{{- with .Values.restore.file }}
-RAFT_RESTORE: {{ printf "/restore/%s" . | quote }}
-RAFT_RESTORE_BUMP_REVISION: {{ $.Values.restore.bumpRevision | int64 | quote }}
+{{- with .Values.archive }}
+{{- if .url }}
+RAFT_ARCHIVE_URL: {{ quote .url }}
+RAFT_ARCHIVE_INTERVAL_MS: {{ .interval | default "5s" | quote }}
+RAFT_ARCHIVE_RETENTION: {{ .retention | default "7d" | quote }}
+{{- end }}
+{{- if .keySecret }}
+RAFT_ARCHIVE_KEY_FILE: /archive-keys/keys
+{{- end }}
+{{- if .metadataCredentials }}
+RAFT_ARCHIVE_METADATA_CREDENTIALS: "true"
+{{- end }}
+{{- end }}
+{{- with .Values.restore }}
+{{- if or .url .revision }}
+{{- if or .file (not (and .url .revision)) }}
+{{- fail "restore.url and restore.revision need each other, and exclude restore.file" }}
+{{- end }}
+{{- $history := empty .history | ternary "" (printf "&history=%v" .history) }}
+RAFT_RESTORE: {{ printf "%s?revision=%d%s" .url (int64 .revision) $history | quote }}
+{{- else if .file }}
+RAFT_RESTORE: {{ printf "/restore/%s" .file | quote }}
+{{- end }}
+{{- if or .url .file }}
+RAFT_RESTORE_BUMP_REVISION: {{ .bumpRevision | int64 | quote }}
+{{- end }}
 {{- end }}
 {{- end }}

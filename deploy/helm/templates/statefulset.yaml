@@ -95,7 +95,11 @@ spec:
               value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
               {{- end }}
             {{- end }}
-          {{- with .Values.envFrom }}
+          {{- $sources := .Values.envFrom | default list }}
+          {{- with (.Values.archive).credentialsSecret }}
+          {{- $sources = append $sources (dict "secretRef" (dict "name" .)) }}
+          {{- end }}
+          {{- with $sources }}
           envFrom: {{ toJson . }}
           {{- end }}
           # A member has ten minutes to read its data. One that fails a probe is not held.
@@ -125,6 +129,9 @@ spec:
             {{- if .Values.backup.enabled }}
             - {name: backup, mountPath: /backup}
             {{- end }}
+            {{- if (.Values.archive).keySecret }}
+            - {name: archive-keys, mountPath: /archive-keys, readOnly: true}
+            {{- end }}
             {{- if .Values.restore.file }}
             - {name: restore, mountPath: /restore, readOnly: true}
             {{- end }}
@@ -145,6 +152,10 @@ spec:
         {{- if and .Values.backup.enabled .Values.backup.volume }}
         - name: backup
           {{- toYaml .Values.backup.volume | nindent 10 }}
+        {{- end }}
+        {{- with (.Values.archive).keySecret }}
+        - name: archive-keys
+          secret: {secretName: {{ quote . }}}
         {{- end }}
         {{- if .Values.restore.file }}
         {{- if not .Values.restore.volume }}{{ fail "restore.file needs restore.volume" }}{{ end }}
