@@ -53,7 +53,7 @@ impl Export {
             term,
             keys: Tree::default(),
             last_row: EMPTY_REVISION,
-            pages: Pages { next: PAGES_IN_FRONT, bytes: Vec::new() },
+            pages: Pages { next: PAGES_IN_FRONT, bytes: None },
             stage: Stage::Measure,
         }
     }
@@ -80,25 +80,27 @@ impl Export {
         let scanned = scan.step(store, keys_max, |sub, kv| {
             let at = schema::revision(kv.mod_revision, sub);
             *last_row = kv.mod_revision;
-            keys.push(&at, schema::key_value(kv), 0, pages);
+            keys.push_change(at, schema::key_value(kv), pages);
         })?;
         let end = if scanned { Some(self.finish()) } else { None };
         match (&self.stage, end) {
             (Stage::Measure, Some(meta)) => {
                 self.scan.rewind();
-                self.pages = Pages { next: PAGES_IN_FRONT, bytes: front(&meta) };
+                self.pages = Pages { next: PAGES_IN_FRONT, bytes: Some(front(&meta)) };
                 self.stage = Stage::Write(meta);
                 return Ok(Some(Bytes::new()));
             }
-            (Stage::Measure, None) => self.pages.bytes.clear(),
             (Stage::Write(meta), Some(end)) => {
                 assert_eq!(*meta, end, "what is pinned is the same on both passes");
                 self.stage = Stage::Done(end);
             }
-            (Stage::Write(_), None) => {}
+            (Stage::Measure | Stage::Write(_), None) => {}
             (Stage::Done(_), _) => unreachable!("nothing is looked at then"),
         }
-        Ok(Some(std::mem::take(&mut self.pages.bytes).into()))
+        let Some(bytes) = &mut self.pages.bytes else { return Ok(Some(Bytes::new())) };
+        // The next part is about as long, and a vector that grows is copied.
+        let next = Vec::with_capacity(bytes.len() + bytes.len() / 8);
+        Ok(Some(std::mem::replace(bytes, next).into()))
     }
 
     /// Writes the pages after the keys.

@@ -271,11 +271,11 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         if number < 2 || number >= self.meta.end {
             return Err(damaged("it is outside of the file"));
         }
-        let mut head = [0; HEADER_BYTES];
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset_bytes = number * page_bytes;
-        self.source.read_at(&mut head, offset_bytes)?;
-        let (own, further) = (number_of(&head), u64::from(word(&head, 12)));
+        let mut page = vec![0; page_bytes as usize];
+        self.source.read_at(&mut page, offset_bytes)?;
+        let (own, further) = (number_of(&page), u64::from(word(&page, 12)));
         if own != number {
             return Err(damaged("its header has the wrong page number"));
         }
@@ -285,8 +285,10 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         }
         let left = self.pages_left.get().checked_sub(1 + further);
         self.pages_left.set(left.ok_or_else(|| damaged("pages are used twice"))?);
-        let mut page = vec![0; bytes as usize];
-        self.source.read_at(&mut page, offset_bytes)?;
+        if further > 0 {
+            page.resize(bytes as usize, 0);
+            self.source.read_at(&mut page[page_bytes as usize..], offset_bytes + page_bytes)?;
+        }
         Ok(page.into())
     }
 }
@@ -361,8 +363,8 @@ fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Err
     Ok(meta)
 }
 
-fn number_of(head: &[u8; HEADER_BYTES]) -> u64 {
-    u64::from_le_bytes(*head.first_chunk().expect("a header is longer"))
+fn number_of(page: &[u8]) -> u64 {
+    u64::from_le_bytes(*page.first_chunk().expect("a header is longer"))
 }
 
 fn flags(page: &[u8]) -> u16 {

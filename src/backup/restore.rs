@@ -7,8 +7,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::kv::{
-    Auth, KeyValue, LEASE_TTL_MAX_S, LeaseId, LeaseState, LiveKeys, LiveSnapshot, SnapshotError,
-    SnapshotLoader,
+    Auth, ForeignVersions, KeyValue, LEASE_TTL_MAX_S, LeaseId, LeaseState, LiveSnapshot,
+    SnapshotError, SnapshotLoader,
 };
 use crate::proto::mvccpb;
 
@@ -25,7 +25,7 @@ const REVISION_MAX: i64 = 1 << 62;
 #[derive(Debug)]
 pub struct Backup {
     revision: i64,
-    keys: LiveKeys,
+    keys: ForeignVersions,
     leases: BTreeMap<LeaseId, LeaseState>,
     hash: u64,
     auth: Auth,
@@ -44,7 +44,7 @@ impl Backup {
         let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
         let keys_at =
             buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
-        let mut keys = LiveKeys::new();
+        let mut keys = ForeignVersions::default();
         reader.walk(keys_at, &mut |at, value| {
             let (main, sub, deleted) = schema::parse_revision(at)?;
             revision = revision.max(main);
@@ -88,10 +88,12 @@ impl Backup {
         self,
         mut write: impl FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut snapshot = LiveSnapshot::new(self.revision, self.keys, &self.leases, &self.auth)?;
+        let Self { revision, keys, leases, auth, .. } = self;
+        let mut snapshot = LiveSnapshot::with_history(revision, revision, keys, &leases, &auth);
         let mut check = SnapshotLoader::new();
         while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
             check.chunk(&chunk)?;
+            check.discard_versions();
             write(chunk)?;
         }
         check.finish()?;
@@ -151,23 +153,23 @@ pub(super) fn auth<S: Source + ?Sized>(
 
 /// Adds a change to the keys. Changes must be added in order.
 fn take(
-    keys: &mut LiveKeys,
+    keys: &mut ForeignVersions,
     (main, sub): (i64, u32),
     deleted: bool,
     value: Bytes,
 ) -> Result<(), Error> {
     let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
+    keys.remove(&kv.key);
     if deleted {
-        keys.remove(&kv.key);
         return Ok(());
     }
     if kv.key.is_empty() || kv.mod_revision != main {
         return Err(Error::Content("a key's mod_revision differs from its revision"));
     }
+    if kv.version < 1 {
+        return Err(Error::Content("a key has no version"));
+    }
     let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-    // Copied, since slices would keep their pages in memory.
-    let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
-    let kv = KeyValue { key: key.clone(), create_revision, mod_revision, version, value, lease };
-    keys.insert(key, (sub, kv));
+    keys.insert(sub, &KeyValue { key, create_revision, mod_revision, version, value, lease });
     Ok(())
 }

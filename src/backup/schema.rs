@@ -112,10 +112,9 @@ pub(super) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Err
     kv.map(Some).map_err(|_| Error::Content("a key cannot be decoded"))
 }
 
-pub(super) fn key_value(kv: KeyValue) -> Vec<u8> {
+pub(super) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-    let kv = mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease };
-    kv.encode_to_vec()
+    mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
 pub(super) fn lease(state: LeaseState) -> Vec<u8> {

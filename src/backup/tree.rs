@@ -6,9 +6,17 @@
 //! bbolt panics when it rebalances below a branch with a single child. So a full branch passes its
 //! last child on to the next one, which thus starts with two.
 
+use prost::Message;
+
+use crate::proto::mvccpb;
+
 use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,
 };
+
+/// A leaf grows by further pages while more than this fraction of it would be padding. With one
+/// page for each leaf, values of 2 KiB would make a file of twice their size.
+const PADDING_PART: usize = 16;
 
 /// A tree that is being written. Each bucket is a tree.
 #[derive(Debug, Default)]
@@ -34,8 +42,31 @@ struct Element {
 
 #[derive(Debug)]
 enum Value {
-    Leaf { flags: u32, value: Vec<u8> },
+    Leaf { flags: u32, value: Content },
     Child(u64),
+}
+
+#[derive(Debug)]
+enum Content {
+    Encoded(Vec<u8>),
+    /// Shares its bytes with the store, and is encoded straight into the page.
+    Change(mvccpb::KeyValue),
+}
+
+impl Content {
+    fn len(&self) -> usize {
+        match self {
+            Self::Encoded(bytes) => bytes.len(),
+            Self::Change(change) => change.encoded_len(),
+        }
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Encoded(bytes) => out.extend_from_slice(bytes),
+            Self::Change(change) => change.encode(out).expect("a vector grows"),
+        }
+    }
 }
 
 impl Element {
@@ -53,14 +84,26 @@ impl Element {
 pub(super) struct Pages {
     /// The number of the next page.
     pub(super) next: u64,
-    /// The pages that have not been taken yet.
-    pub(super) bytes: Vec<u8>,
+    /// The pages that have not been taken yet. None if pages are only counted.
+    pub(super) bytes: Option<Vec<u8>>,
 }
 
 impl Tree {
     /// Adds an element at the end. `flags` are those of an element of a leaf.
     pub(super) fn push(&mut self, key: &[u8], value: Vec<u8>, flags: u32, pages: &mut Pages) {
-        self.add(0, Element { key: key.to_vec(), value: Value::Leaf { flags, value } }, pages);
+        let value = Value::Leaf { flags, value: Content::Encoded(value) };
+        self.add(0, Element { key: key.to_vec(), value }, pages);
+    }
+
+    /// Adds a row of the bucket of keys at the end.
+    pub(super) fn push_change(
+        &mut self,
+        key: Vec<u8>,
+        change: mvccpb::KeyValue,
+        pages: &mut Pages,
+    ) {
+        let value = Value::Leaf { flags: 0, value: Content::Change(change) };
+        self.add(0, Element { key, value }, pages);
     }
 
     /// Writes the remaining pages, and returns the number of the root page.
@@ -87,7 +130,13 @@ impl Tree {
         let bytes = element.bytes();
         let level = &mut self.levels[at];
         let (least, passed_on) = if at == 0 { (1, 0) } else { (2, 1) };
-        let is_full = HEADER_BYTES + level.bytes + bytes > PAGE_BYTES;
+        let used = HEADER_BYTES + level.bytes;
+        let is_full = if at == 0 {
+            let padding = used.next_multiple_of(PAGE_BYTES) - used;
+            bytes > padding && padding <= used / PADDING_PART
+        } else {
+            used + bytes > PAGE_BYTES
+        };
         let mut next = Vec::new();
         if is_full && level.elements.len() >= least + passed_on {
             next = level.elements.split_off(level.elements.len() - passed_on);
@@ -122,8 +171,8 @@ fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
     let count = u16::try_from(elements.len()).expect("a page holds few elements");
     let number = pages.next;
     pages.next += 1 + u64::from(further);
-    let from = pages.bytes.len();
-    let out = &mut pages.bytes;
+    let Some(out) = &mut pages.bytes else { return number };
+    let from = out.len();
     header(out, number, if is_branch { BRANCH } else { LEAF }, count, further);
     // The offset is relative to the element that contains it.
     let element_bytes = if is_branch { BRANCH_ELEMENT_BYTES } else { LEAF_ELEMENT_BYTES };
@@ -148,7 +197,7 @@ fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
     for element in elements {
         out.extend_from_slice(&element.key);
         if let Value::Leaf { value, .. } = element.value {
-            out.extend_from_slice(&value);
+            value.write(out);
         }
     }
     fill(out, from);
@@ -204,22 +253,35 @@ mod tests {
         }
     }
 
-    /// Writes rows with these lengths of key and value, and checks the tree.
-    fn check(sizes: &[(usize, usize)]) {
+    /// Writes rows with these lengths of key and value, and checks the tree. Returns its length.
+    fn check(sizes: &[(usize, usize)]) -> usize {
         let key = |at: usize, bytes: usize| [&at.to_be_bytes()[..], &vec![0; bytes - 8]].concat();
         let keys: Vec<_> = sizes.iter().enumerate().map(|(at, size)| key(at, size.0)).collect();
         let rows: Vec<_> = keys.iter().zip(sizes).map(|(key, size)| (&key[..], size.1)).collect();
         let (mut tree, mut pages) =
-            (Tree::default(), Pages { next: FIRST_PAGE as u64, bytes: Vec::new() });
+            (Tree::default(), Pages { next: FIRST_PAGE as u64, bytes: Some(Vec::new()) });
         for (key, value_bytes) in &rows {
             tree.push(key, vec![0; *value_bytes], 0, &mut pages);
         }
         let root = tree.finish(&mut pages);
-        let mut walk = Walk { bytes: &pages.bytes, pages: Vec::new(), rows: Vec::new() };
+        let mut walk = Walk {
+            bytes: pages.bytes.as_ref().expect("kept"),
+            pages: Vec::new(),
+            rows: Vec::new(),
+        };
         walk.page(root as usize, true);
         assert!(walk.rows == rows, "other rows than were written");
         walk.pages.sort_unstable();
         assert!(walk.pages.into_iter().eq(FIRST_PAGE..pages.next as usize), "each page once");
+        walk.bytes.len()
+    }
+
+    #[test]
+    fn padding_is_small_for_any_size_of_values() {
+        for value_bytes in [700, 1400, 2048, 3000, 4096, 9000, 70_000] {
+            let (file, rows) = (check(&[(17, value_bytes); 300]), 300 * (33 + value_bytes));
+            assert!(file < rows + rows / 10, "{file} bytes for values of {value_bytes}");
+        }
     }
 
     /// A branch holds 123 keys of 17 bytes, as revisions are, and 4 of 1000 bytes.

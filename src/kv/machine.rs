@@ -113,6 +113,12 @@ impl Machine {
         replaced
     }
 
+    /// Frees the store ahead of [`replace`](Self::replace). Nobody may read it in between. The
+    /// [`AuthSwitch`] and the [`StoreFigures`] keep their values.
+    pub(crate) fn free_store(&mut self) {
+        self.store = Store::new();
+    }
+
     /// Whether requests need an identity. The switch can be read without the lock of this machine.
     pub fn auth_switch(&self) -> AuthSwitch {
         self.auth.clone()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::kv::{KeyValue, LeaseId, LiveSnapshot};
+use crate::kv::{ForeignVersions, KeyValue, LiveSnapshot};
 use crate::proto::{etcdserverpb as pb, mvccpb};
 
 use super::super::reader::{Bucket, Error, Reader, Source};
@@ -15,7 +15,6 @@ use super::messages::parse_id;
 
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
-const NEVER_COMPACTED: i64 = -1;
 /// The first release that takes its members from the database.
 const MEMBERS_IN_DATABASE: (u32, u32) = (3, 6);
 
@@ -90,24 +89,20 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
     let buckets = reader.buckets()?;
     let compacted = check::meta(&reader, &buckets)?.compacted;
     let mut versions = Versions {
-        keys: BTreeMap::new(),
+        keys: ForeignVersions::default(),
         revision: compacted.max(EMPTY_REVISION),
         horizon: if history == History::Kept { compacted } else { i64::MAX },
     };
     let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
     reader.walk(keys, &mut |at, value| versions.push(at, value))?;
     let (leases, auth) = (restore::leases(&reader, &buckets)?, restore::auth(&reader, &buckets)?);
-    let revision = versions.revision;
-    let (compacted, versions) = versions.finish(|lease| leases.contains_key(&LeaseId(lease)));
-    Ok(LiveSnapshot::with_history(revision, compacted, versions, &leases, &auth))
+    let Versions { keys, revision, horizon } = versions;
+    Ok(LiveSnapshot::with_history(revision, horizon.min(revision), keys, &leases, &auth))
 }
 
-/// A state of a key, and its position within its revision. A deletion has version 0.
-type Version = (u32, KeyValue);
-
-/// The versions of all keys, oldest first.
+/// The rows of the bucket of keys so far.
 struct Versions {
-    keys: BTreeMap<Bytes, Vec<Version>>,
+    keys: ForeignVersions,
     revision: i64,
     /// The revision at which the result is compacted.
     horizon: i64,
@@ -127,50 +122,14 @@ impl Versions {
         if kv.key.is_empty() || (!is_deletion && kv.mod_revision != main) {
             return Err(Error::Content("a key's mod_revision differs from its revision"));
         }
-        if is_deletion && main < self.horizon {
-            self.keys.remove(&kv.key);
-            return Ok(());
-        }
-        let mvccpb::KeyValue { key, create_revision, version, value, lease, .. } = kv;
-        // Copied, since slices would keep their pages in memory.
-        let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
-        let versions = self.keys.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1));
         if main <= self.horizon {
-            versions.clear();
+            self.keys.remove(&kv.key);
         }
-        let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
-        versions.push((sub, kv));
+        if !is_deletion || main >= self.horizon {
+            let mvccpb::KeyValue { key, create_revision, version, value, lease, .. } = kv;
+            let kv = KeyValue { key, create_revision, mod_revision: main, version, value, lease };
+            self.keys.insert(sub, &kv);
+        }
         Ok(())
-    }
-
-    /// The compacted revision, and the versions that remain, by key and age.
-    fn finish(mut self, lease_exists: impl Fn(i64) -> bool) -> (i64, Vec<Version>) {
-        let horizon = self.horizon.min(self.revision);
-        let mut has_change_at_horizon = false;
-        for versions in self.keys.values_mut() {
-            let older = versions.partition_point(|(_, kv)| kv.mod_revision <= horizon);
-            if let Some((_, base)) = older.checked_sub(1).map(|at| &versions[at]) {
-                let stays = base.version > 0 || base.mod_revision == horizon;
-                has_change_at_horizon |= base.mod_revision == horizon;
-                versions.drain(..older - usize::from(stays));
-            }
-            // etcd keeps a key whose lease it has lost.
-            if let Some((_, newest)) = versions.last_mut().filter(|(_, kv)| !lease_exists(kv.lease))
-            {
-                newest.lease = 0;
-            }
-        }
-        if horizon > EMPTY_REVISION && !has_change_at_horizon {
-            // Every revision of a store has a change, and that one was a deletion.
-            let mut key = vec![0];
-            while self.keys.contains_key(key.as_slice()) {
-                key.push(0);
-            }
-            let key = Bytes::from(key);
-            let gone = KeyValue { key: key.clone(), mod_revision: horizon, ..KeyValue::default() };
-            self.keys.insert(key, vec![(0, gone)]);
-        }
-        let compacted = if horizon > EMPTY_REVISION { horizon } else { NEVER_COMPACTED };
-        (compacted, self.keys.into_values().flatten().collect())
     }
 }

@@ -2,11 +2,11 @@
 //! contains them.
 //!
 //! The index is ordered by key, and sorting all keys at once would need memory for all of them. So
-//! each pass over the index collects the next [`GATHERED_MAX`] changes, and there are as many
-//! passes as necessary.
+//! each pass over the index collects a share of the changes, the oldest that are left.
 //!
 //! Like every scan it runs in steps, and pins its revision.
 
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Bound;
 
@@ -17,8 +17,11 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
-/// Maximum number of changes collected in one pass. Each takes 16 bytes.
-const GATHERED_MAX: usize = 1 << 20;
+/// A pass may always collect this many changes. Each takes 24 bytes.
+const GATHERED_MIN: usize = 1 << 20;
+
+/// A pass over a larger store collects more, so that the time stays linear in the number of keys.
+const PASSES_MAX: usize = 8;
 
 /// A step ends after this many bytes, regardless of the number of keys, since the caller copies
 /// them.
@@ -50,7 +53,8 @@ enum Stage {
     },
     /// Visits the collected changes.
     Visit {
-        sorted: std::vec::IntoIter<Located>,
+        /// A heap, because sorting at once would hold the store's lock for too long.
+        left: BinaryHeap<Reverse<Located>>,
         more: bool,
         last: Option<Revision>,
     },
@@ -66,7 +70,7 @@ impl Stage {
 impl LiveScan {
     /// Begins a scan of `store` as it is now.
     pub fn new(store: &Store) -> Self {
-        Self::within(store, GATHERED_MAX)
+        Self::within(store, GATHERED_MIN.max(store.live_keys().div_ceil(PASSES_MAX)))
     }
 
     /// Like [`new`](Self::new), but collects up to `gathered_max` keys in one pass.
@@ -118,18 +122,22 @@ impl LiveScan {
                     let version = store.index.record(*slot).live_at(end);
                     let at = version.map(crate::kv::store::key_index::Version::revision);
                     let Some(at) = at.filter(|at| Some(*at) > *above) else { continue };
-                    least.push((at, slot.number()));
-                    if least.len() > self.gathered_max {
-                        *more = true;
-                        least.pop();
+                    if least.len() < self.gathered_max {
+                        least.push((at, slot.number()));
+                        continue;
+                    }
+                    *more = true;
+                    if let Some(mut newest) = least.peek_mut().filter(|newest| at < newest.0) {
+                        *newest = (at, slot.number());
                     }
                 }
-                let (sorted, more) = (std::mem::take(least).into_sorted_vec().into_iter(), *more);
-                self.stage = Stage::Visit { sorted, more, last: None };
+                let left = std::mem::take(least).into_iter().map(Reverse).collect();
+                self.stage = Stage::Visit { left, more: *more, last: None };
             }
-            Stage::Visit { sorted, more, last } => {
+            Stage::Visit { left, more, last } => {
                 let mut bytes = 0;
-                for (at, number) in sorted.take(keys_max.max(1)) {
+                for _ in 0..keys_max.max(1) {
+                    let Some(Reverse((at, number))) = left.pop() else { break };
                     let record = store.index.numbered(number);
                     let version = record.and_then(|record| record.live_at(end));
                     let version = version.expect("what lives at a pinned revision stays");
@@ -141,7 +149,7 @@ impl LiveScan {
                         break;
                     }
                 }
-                if sorted.len() == 0 {
+                if left.is_empty() {
                     self.stage = if *more { Stage::gather(*last) } else { Stage::Done };
                 }
             }

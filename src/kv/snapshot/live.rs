@@ -1,8 +1,4 @@
 //! Builds a snapshot of a store from single keys, for data from other sources.
-//!
-//! The snapshot has no history before its revision. Every revision of a store must contain a
-//! change, but the last change at the snapshot's revision may have been a deletion, which leaves no
-//! key. Then a deletion of a key that does not exist is added there.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,11 +8,11 @@ use crate::kv::auth::Auth;
 use crate::kv::command::codec::put_u64;
 use crate::kv::read::hash::Hasher;
 use crate::kv::snapshot;
-use crate::kv::store::key_index::{Fields, Version};
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{KeyValue, LeaseId, LeaseState};
 
 use super::error::SnapshotError;
+use super::foreign::{ForeignVersions, Retained};
 use super::sections::{self, Section};
 
 /// The existing keys, each with the position of its last change within its revision.
@@ -26,11 +22,10 @@ pub type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 #[derive(Debug)]
 pub struct LiveSnapshot {
     head: Option<Vec<u8>>,
-    keys: std::vec::IntoIter<(u32, KeyValue)>,
+    keys: Retained,
     sections: VecDeque<Section>,
     hasher: Hasher,
     versions: u64,
-    scratch: Vec<u8>,
     done: bool,
 }
 
@@ -43,51 +38,40 @@ impl LiveSnapshot {
     /// [`SnapshotError::Invalid`] if the revision of a key is invalid.
     pub fn new(
         revision: i64,
-        mut keys: LiveKeys,
+        keys: LiveKeys,
         leases: &BTreeMap<LeaseId, LeaseState>,
         auth: &Auth,
     ) -> Result<Self, SnapshotError> {
-        let written = revision > Revision::EMPTY_MAIN;
-        for (_, kv) in keys.values_mut() {
+        let mut versions = ForeignVersions::default();
+        for (key, (sub, kv)) in keys {
             if kv.mod_revision > revision || kv.version < 1 {
                 return Err(SnapshotError::Invalid("invalid version"));
             }
-            if !leases.contains_key(&LeaseId(kv.lease)) {
-                kv.lease = 0;
-            }
+            versions.insert(sub, &KeyValue { key, ..kv });
         }
-        if written && !keys.values().any(|(_, kv)| kv.mod_revision == revision) {
-            let mut key = vec![0];
-            while keys.contains_key(key.as_slice()) {
-                key.push(0);
-            }
-            let gone = KeyValue { mod_revision: revision, ..KeyValue::default() };
-            keys.insert(key.into(), (0, gone));
-        }
-        let compacted = if written { revision } else { Revision::NEVER_COMPACTED };
-        let versions = keys.into_iter().map(|(key, (sub, kv))| (sub, KeyValue { key, ..kv }));
-        Ok(Self::with_history(revision, compacted, versions.collect(), leases, auth))
+        Ok(Self::with_history(revision, revision, versions, leases, auth))
     }
 
-    /// A snapshot with the history after `compacted`. `versions` are ordered by key and then by
-    /// age, each with its position within its revision. A deletion has version 0.
+    /// Like [`new`](Self::new), with the history after `compacted`.
     pub(crate) fn with_history(
         revision: i64,
         compacted: i64,
-        versions: Vec<(u32, KeyValue)>,
+        versions: ForeignVersions,
         leases: &BTreeMap<LeaseId, LeaseState>,
         auth: &Auth,
     ) -> Self {
+        let keys = versions.retained(compacted, leases.keys().copied().collect());
+        let is_compacted = compacted > Revision::EMPTY_MAIN;
+        let compacted = if is_compacted { compacted } else { Revision::NEVER_COMPACTED };
         Self {
             head: Some(snapshot::head(revision, compacted)),
-            keys: versions.into_iter(),
+            keys,
             sections: [sections::leases(leases.values().copied())]
                 .into_iter()
                 .chain(sections::auth(auth))
                 .collect(),
             hasher: Hasher::default(),
             versions: 0,
-            scratch: Vec::new(),
             done: false,
         }
     }
@@ -100,18 +84,11 @@ impl LiveSnapshot {
         }
         let mut out = Vec::new();
         while out.len() < bytes_max
-            && let Some((sub, kv)) = self.keys.next()
+            && let Some(version) = self.keys.next()
         {
             if out.is_empty() {
                 out.push(snapshot::VERSIONS);
             }
-            let fields = Fields {
-                at: Revision { main: kv.mod_revision, sub },
-                create: kv.create_revision,
-                version: kv.version,
-                lease: kv.lease,
-            };
-            let version = Version::new(&kv.key, &kv.value, &fields, &mut self.scratch);
             snapshot::put_version(&mut out, &version);
             self.hasher.add(&version);
             self.versions += 1;

@@ -18,6 +18,7 @@
 //! by `storage` and `transport`.
 
 pub(crate) mod error;
+pub(crate) mod foreign;
 pub(crate) mod live;
 pub(crate) mod sections;
 
@@ -32,7 +33,7 @@ use super::command::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use super::read::hash::Hasher;
 use super::store::Store;
 use super::store::key::Key;
-use super::store::key_index::{Builder, Fields, Version};
+use super::store::key_index::{Builder, Fields, Record, Version};
 use super::store::pins::Pin;
 use super::store::revision::Revision;
 use super::store::revision_log::RevisionLog;
@@ -195,6 +196,7 @@ pub struct SnapshotLoader {
     attached: Vec<(Key, i64)>,
     tables: Tables,
     versions: u64,
+    size_bytes: u64,
     hasher: Hasher,
     done: bool,
 }
@@ -231,6 +233,22 @@ impl SnapshotLoader {
                 self.hasher.add_section(bytes);
                 self.tables.read(kind, reader)
             }
+        }
+    }
+
+    /// The size of the versions so far, as the quota counts it.
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Frees the versions so far, except the last, to which the next is compared. The snapshot is
+    /// still validated in full, but the store from [`finish`](Self::finish) must not be used.
+    pub(crate) fn discard_versions(&mut self) {
+        let built = std::mem::take(&mut self.builder);
+        if let Some(last) = built.last().map(Record::head) {
+            let (create, version, lease) = (last.create, last.version, last.lease);
+            let fields = Fields { at: last.revision(), create, version, lease };
+            self.builder.push(last.key(), last.value(), &fields);
         }
     }
 
@@ -315,6 +333,7 @@ impl SnapshotLoader {
             self.attached.push((Key::new(key), lease));
         }
         self.versions += 1;
+        self.size_bytes += Store::version_bytes(key, value, lease != 0);
         self.hasher.add(record.head());
         Ok(())
     }

@@ -8,10 +8,21 @@ fn export(store: &Store, bytes_max: usize) -> Vec<Bytes> {
     std::iter::from_fn(|| cursor.next_chunk(store, bytes_max).unwrap()).collect()
 }
 
+/// Also asserts that a loader that discards its versions comes to the same verdict.
 fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
-    let mut loader = SnapshotLoader::new();
-    chunks.iter().try_for_each(|chunk| loader.chunk(chunk))?;
-    loader.finish()
+    let [kept, discarded] = [false, true].map(|discards| {
+        let mut loader = SnapshotLoader::new();
+        for chunk in chunks {
+            loader.chunk(chunk)?;
+            if discards {
+                loader.discard_versions();
+            }
+        }
+        loader.finish()
+    });
+    assert_eq!(kept.as_ref().err(), discarded.as_ref().err());
+    assert!(!discarded.is_ok_and(|store| store.keys() > 1));
+    kept
 }
 
 /// A store with history, tombstones and keys of all lengths, part of which is compacted.

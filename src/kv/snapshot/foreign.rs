@@ -1,0 +1,120 @@
+//! Sorts the changes in another program's database into the order of a snapshot.
+//!
+//! Each change is held once, in the form that the store uses, and is freed when it is taken. So a
+//! store that is built meanwhile reuses that memory.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeSet, btree_set};
+use std::iter::Peekable;
+
+use crate::kv::store::key_index::{Fields, Version};
+use crate::kv::store::revision::Revision;
+use crate::kv::types::{KeyValue, LeaseId};
+
+/// Versions of keys. A deletion has version 0.
+#[derive(Debug, Default)]
+pub(crate) struct ForeignVersions {
+    versions: BTreeSet<ByKeyAndAge>,
+    scratch: Vec<u8>,
+}
+
+impl ForeignVersions {
+    /// Adds `kv`, which is change `sub` of its revision.
+    pub(crate) fn insert(&mut self, sub: u32, kv: &KeyValue) {
+        let fields = Fields {
+            at: Revision { main: kv.mod_revision, sub },
+            create: kv.create_revision,
+            version: kv.version,
+            lease: kv.lease,
+        };
+        let version = Version::new(&kv.key, &kv.value, &fields, &mut self.scratch);
+        self.versions.insert(ByKeyAndAge(version));
+    }
+
+    /// Removes all versions of `key`.
+    pub(crate) fn remove(&mut self, key: &[u8]) {
+        while let Some(oldest) = self.oldest(key) {
+            self.versions.remove(&oldest);
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.versions.len()
+    }
+
+    /// The versions that a compaction at `compacted` leaves. A key whose lease is not in `leases`
+    /// is not attached to any.
+    ///
+    /// Every revision of a store must contain a change, but that of `compacted` may have been a
+    /// deletion, which has left nothing. Then a deletion of a key that does not exist is added.
+    pub(super) fn retained(mut self, compacted: i64, leases: BTreeSet<LeaseId>) -> Retained {
+        let is_written = compacted > Revision::EMPTY_MAIN;
+        if is_written && !self.versions.iter().any(|version| version.0.main == compacted) {
+            let mut key = vec![0];
+            while self.oldest(&key).is_some() {
+                key.push(0);
+            }
+            let gone = KeyValue { key: key.into(), mod_revision: compacted, ..KeyValue::default() };
+            self.insert(0, &gone);
+        }
+        Retained { versions: self.versions.into_iter().peekable(), compacted, leases }
+    }
+
+    fn oldest(&mut self, key: &[u8]) -> Option<ByKeyAndAge> {
+        let at = Revision { main: i64::MIN, sub: 0 };
+        let fields = Fields { at, create: 0, version: 0, lease: 0 };
+        let before_all = ByKeyAndAge(Version::new(key, &[], &fields, &mut self.scratch));
+        self.versions.range(before_all..).next().filter(|next| next.0.key() == key).cloned()
+    }
+}
+
+/// See [`ForeignVersions::retained`].
+#[derive(Debug)]
+pub(super) struct Retained {
+    versions: Peekable<btree_set::IntoIter<ByKeyAndAge>>,
+    compacted: i64,
+    leases: BTreeSet<LeaseId>,
+}
+
+impl Iterator for Retained {
+    type Item = Version;
+
+    fn next(&mut self) -> Option<Version> {
+        loop {
+            let ByKeyAndAge(mut version) = self.versions.next()?;
+            let newer = self.versions.peek().filter(|next| next.0.key() == version.key());
+            let is_replaced = newer.is_some_and(|newer| newer.0.main <= self.compacted);
+            if is_replaced || (version.is_tombstone() && version.main < self.compacted) {
+                continue;
+            }
+            // etcd keeps a key whose lease it has lost.
+            if newer.is_none() && !self.leases.contains(&LeaseId(version.lease)) {
+                version.lease = 0;
+            }
+            return Some(version);
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+struct ByKeyAndAge(Version);
+
+impl Ord for ByKeyAndAge {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (self.0.key(), self.0.revision()).cmp(&(other.0.key(), other.0.revision()))
+    }
+}
+
+impl PartialOrd for ByKeyAndAge {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for ByKeyAndAge {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for ByKeyAndAge {}
