@@ -123,11 +123,13 @@ instruments! {
         CheckpointTakenBack = "a keep-alive had to clear a lease checkpoint first",
         ProposalResubmitted = "a proposal that was lost with its leader was submitted again",
         ReadsAskedAgain = "a request for a read index without a reply was repeated",
-        SnapshotAwaited = "a follower had to wait until a snapshot was written",
+        SnapshotAwaited = "a follower had to wait for a snapshot",
         LogKeptForLaggard = "the log was kept beyond its size limit for a reachable follower",
         LaggardGivenUp = "a reachable follower lagged by more than the log may retain",
         SnapshotOvertaken = "a received snapshot was adopted before the previous one was loaded",
         FormedAnew = "a member's first start had been interrupted",
+        StagedStateInstalled = "a snapshot was installed as it had been decoded on arrival",
+        StateFreedBeforeLoad = "the old state was freed before a snapshot was loaded",
     }
 }
 

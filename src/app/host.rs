@@ -35,6 +35,12 @@ impl Host {
         }
     }
 
+    /// How much the old state and that of a received snapshot may take together. An embedded member
+    /// has no limit: after a failed load in place of the old state, the process must end.
+    pub(crate) fn staging_limit(&self, quota_bytes: u64) -> Option<u64> {
+        matches!(self, Self::Process).then_some(quota_bytes)
+    }
+
     /// Whether no other cluster can know this member's address.
     pub(crate) fn is_private(&self) -> bool {
         match self {

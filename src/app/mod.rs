@@ -86,6 +86,7 @@ mod scrape;
 mod serve;
 mod settings;
 mod signals;
+mod snapshots;
 mod starter;
 mod stop;
 mod supervisor;

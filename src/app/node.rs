@@ -10,6 +10,7 @@ use crate::config::FullConfig;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::survey::Verdict;
+use crate::node::workers::staging::Staging;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
@@ -77,6 +78,7 @@ impl Node {
         let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
         let leases: Vec<_> = replayed.machine.store().leases().collect();
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
+        let staging = Staging::beside(&replayed.machine, host.staging_limit(config.quota_bytes));
         let machine = Arc::new(RwLock::new(replayed.machine));
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
@@ -115,7 +117,7 @@ impl Node {
         let replica = Replica::new(settings, replayed.restored, latest, log_bytes);
         let (workers, persister, applier) = Workers::start(WorkersParts {
             wal: replayed.wal,
-            snapshots: replayed.snapshots.clone(),
+            snapshots: replayed.snapshots,
             applied: replayed.applied,
             config: replayed.config.clone(),
             machine,
@@ -128,6 +130,8 @@ impl Node {
             revisions,
             replies,
             feed,
+            staging,
+            demand: handle.large_writes().demand().clone(),
         })?;
         let driver = DriverParts {
             identity: driver::Identity {
@@ -149,7 +153,7 @@ impl Node {
             large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
-        let (snapshots, peer_calls) = (replayed.snapshots, Arc::default());
+        let peer_calls = Arc::default();
         let links = ClientLinks {
             peer_calls: Arc::clone(&peer_calls),
             replies: callers,
@@ -158,7 +162,6 @@ impl Node {
         };
         let network = Network {
             messages,
-            snapshots,
             directories,
             survey,
             peer_calls,

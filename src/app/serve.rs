@@ -34,7 +34,7 @@ use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::security::Security;
-use crate::storage::{PeerDirectories, RealDisk, SnapshotStore};
+use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Tracer;
 use crate::transport;
@@ -48,6 +48,7 @@ use super::peer_calls::CallsByTransport;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
+use super::snapshots::Transfers;
 use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
@@ -61,7 +62,6 @@ pub(super) const RESPONSE_WORK_MAX: usize = 64;
 /// The consensus thread's links to the peers.
 pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
-    pub(super) snapshots: SnapshotStore<RealDisk>,
     pub(super) directories: PeerDirectories<RealDisk>,
     pub(super) survey: SurveyParts,
     /// Set once there is a transport, for the threads that serve clients.
@@ -109,7 +109,7 @@ impl Consensus {
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
                 let mut server = transport::server_builder(&transport_config);
-                let Network { messages, snapshots, directories, survey, peer_calls, .. } = network;
+                let Network { messages, directories, survey, peer_calls, .. } = network;
                 let members = handle.member_registry();
                 let directories = Arc::new(Mutex::new(directories));
                 let member = survey::Member {
@@ -133,7 +133,7 @@ impl Consensus {
                     transport_config,
                     [],
                     inbox.clone(),
-                    inbox.snapshot_files(snapshots),
+                    Transfers::of(&driver),
                     Arc::new(|_name, work| tokio::spawn(work).abort_handle()),
                 );
                 // This is the only place that sets it.

@@ -14,6 +14,8 @@ use crate::node::client::reply_batcher::ReplyBatch;
 use crate::node::workers::applier::{self, Applier, ApplierHandle};
 use crate::node::workers::persister::{self, Persister, WalHandle};
 use crate::node::workers::snapshotter::Snapshotter;
+use crate::node::workers::staging::Staging;
+use crate::node::workers::throttle::Demand;
 use crate::node::{DiskSpace, Event, ReplyChannels};
 use crate::platform::threads::{SystemError, start_thread};
 use crate::process::exit;
@@ -53,6 +55,8 @@ pub(super) struct WorkersParts {
     pub(super) revisions: watch::Sender<i64>,
     pub(super) replies: mpsc::UnboundedSender<ReplyBatch>,
     pub(super) feed: Option<Arc<Feed>>,
+    pub(super) staging: Staging,
+    pub(super) demand: Demand,
 }
 
 /// The running threads. Each ends when there are no more senders of its work. Only the log writer
@@ -73,7 +77,7 @@ impl Workers {
         let (to_applier, applier_jobs) = thread_channel::channel();
         let WorkersParts { wal, snapshots, applied, config, machine, .. } = parts;
         let WorkersParts { completions, metrics, advice, disk, disk_space, revisions, .. } = parts;
-        let WorkersParts { replies, host, feed, .. } = parts;
+        let WorkersParts { replies, host, feed, staging, demand, .. } = parts;
 
         let wal_channels = persister::Channels {
             jobs: persister_jobs,
@@ -87,6 +91,7 @@ impl Workers {
             persister: persister.clone(),
             done: completions.clone(),
             metrics: Arc::clone(&metrics),
+            demand,
         };
         let log = Persister::new(wal, snapshots.clone()).with_disk_space(disk_space.clone());
         let log = Arc::new(Mutex::new(log));
@@ -102,6 +107,7 @@ impl Workers {
             halted,
             leases,
             feed,
+            staging,
         };
         let applier = Arc::new(Mutex::new(applier));
         let applier_handle = ApplierHandle::new(Arc::clone(&applier), to_applier, replies.clone());

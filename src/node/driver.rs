@@ -44,7 +44,7 @@ const BURST_MAX: usize = 256;
 pub trait PeerSender {
     /// Sends a message, or drops it when the peer is slow or not connected. Never waits.
     fn send(&self, message: Message);
-    /// Begins to send the latest snapshot; the outcome comes as [`Event::SnapshotSent`].
+    /// Begins to send a snapshot; the outcome comes as [`Event::SnapshotSent`].
     fn send_snapshot(&self, to: NodeId);
     /// Replaces the table of peers.
     fn set_peers(&self, table: PeerTable);

@@ -92,7 +92,7 @@ pub enum Event<T: Replies> {
     },
     /// Forces a snapshot, whether one is due or not.
     SaveSnapshot,
-    /// The snapshot up to this index could not be read for a transfer to a peer.
+    /// The snapshot up to this index could not be read.
     SnapshotUnreadable {
         /// Its last index.
         upto: Index,
@@ -197,7 +197,7 @@ pub enum Effect<T: Replies> {
     LeaseTimes(T::LeaseTimes, Vec<Option<LeaseTime>>),
     /// Write a snapshot of the applied state, in the background.
     SaveSnapshot,
-    /// Stream the latest snapshot to this peer, then report [`Event::SnapshotSent`].
+    /// Stream the applied state to this peer, then report [`Event::SnapshotSent`].
     SendSnapshot {
         /// The receiver.
         to: NodeId,

@@ -7,21 +7,25 @@ pub(crate) mod threads;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
 use rustix::io::Errno;
 
-pub(crate) use system::{allocate_zeros, forget_cached, lower_thread_priority, socket_address};
+pub(crate) use system::{
+    allocate_zeros, forget_cached, lower_thread_priority, socket_address, start_writeback,
+};
 
 #[cfg(target_os = "linux")]
 mod system {
+    use std::num::NonZero;
     use std::os::linux::net::SocketAddrExt;
 
     use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
     use rustix::process::setpriority_process;
 
-    use super::{File, OsStr, SocketAddr, io};
+    use super::{File, OsStr, Range, SocketAddr, io};
 
     /// Makes the first `bytes` of `file` zero without writing them. Fails with
     /// [`io::ErrorKind::Unsupported`] if the file system cannot do that.
@@ -32,6 +36,12 @@ mod system {
     /// Advises the system to drop the cached pages of `file`, so that reads reach the disk.
     pub(crate) fn forget_cached(file: &File) {
         let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
+
+    /// Starts to write these dirty `bytes` of `file` to the disk. Linux does that when it is
+    /// advised to drop them, and keeps the pages that are not written yet.
+    pub(crate) fn start_writeback(file: &File, bytes: Range<u64>) {
+        let _ = fadvise(file, bytes.start, NonZero::new(bytes.end - bytes.start), Advice::DontNeed);
     }
 
     /// Gives the calling thread this `nice` value, if the system allows it.
@@ -50,13 +60,15 @@ mod system {
 
 #[cfg(not(target_os = "linux"))]
 mod system {
-    use super::{File, OsStr, SocketAddr, io};
+    use super::{File, OsStr, Range, SocketAddr, io};
 
     pub(crate) fn allocate_zeros(_file: &File, _bytes: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     pub(crate) fn forget_cached(_file: &File) {}
+
+    pub(crate) fn start_writeback(_file: &File, _bytes: Range<u64>) {}
 
     /// Here `setpriority` would slow the whole process down.
     pub(crate) fn lower_thread_priority(_nice: i32) {}

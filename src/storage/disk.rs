@@ -9,6 +9,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,6 +73,9 @@ pub trait DiskFile: Send + 'static {
     /// only marks the blocks as blank. Fails with [`io::ErrorKind::Unsupported`] if it cannot do
     /// that.
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()>;
+    /// Has the disk begin to write these bytes, and does not wait. This is advice, and makes
+    /// nothing durable.
+    fn start_writeback(&self, _bytes: Range<u64>) {}
     /// Makes everything written so far, and the length, durable.
     fn sync_data(&self) -> io::Result<()>;
     /// The current length.
@@ -237,6 +241,10 @@ impl DiskFile for RealFile {
 
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
         platform::allocate_zeros(&self.0, bytes)
+    }
+
+    fn start_writeback(&self, bytes: Range<u64>) {
+        platform::start_writeback(&self.0, bytes);
     }
 
     fn sync_data(&self) -> io::Result<()> {

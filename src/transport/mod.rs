@@ -295,8 +295,8 @@ pub struct Config {
     pub vote_timeout: Duration,
     /// The size of the pieces of a snapshot.
     pub snapshot_chunk_bytes: usize,
-    /// How fast a snapshot is sent to one peer. It is limited because consensus runs on the same
-    /// thread.
+    /// A fixed limit on how fast a snapshot is sent to one peer. By default the source sets the
+    /// pace.
     pub snapshot_bytes_per_second: Option<u64>,
     /// The transfer of a snapshot is aborted after this long without progress.
     pub snapshot_stall_timeout: Duration,
@@ -326,7 +326,7 @@ impl Config {
             ping_interval: Duration::from_secs(1),
             vote_timeout: Duration::from_secs(1),
             snapshot_chunk_bytes: 256 << 10,
-            snapshot_bytes_per_second: Some(192 << 20),
+            snapshot_bytes_per_second: None,
             snapshot_stall_timeout: Duration::from_secs(10),
         }
     }

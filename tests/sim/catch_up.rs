@@ -23,7 +23,7 @@ pub fn trials() -> Vec<Trial> {
         Trial::test("quick_snapshot_slows_no_writer", quick_snapshot),
         Trial::test("second_snapshot_is_reported_and_gets_more_time", second_snapshot),
         Trial::test("briefly_silent_laggard_keeps_its_log", silent_laggard),
-        Trial::test("outdated_snapshot_in_progress_is_not_sent", outdated_snapshot),
+        Trial::test("unfinished_own_snapshot_delays_no_transfer", unfinished_snapshot),
         Trial::test("stuck_laggard_releases_writers", stuck_laggard),
         Trial::test("dead_laggard_releases_writers", dead_laggard),
         Trial::test("hopeless_laggard_releases_writers", hopeless_laggard),
@@ -44,11 +44,7 @@ struct World {
     network: VecDeque<Message>,
     now: u64,
     link: Link,
-    save_ticks: u64,
     transfer_ticks: u64,
-    /// The leader's latest snapshot.
-    latest: Option<SnapshotMeta>,
-    saving: Option<(u64, SnapshotMeta)>,
     sending: Option<(u64, SnapshotMeta)>,
     snapshots_sent: usize,
     warnings: usize,
@@ -119,10 +115,7 @@ impl World {
             network: VecDeque::new(),
             now: 0,
             link: Link::Nothing,
-            save_ticks: 5,
             transfer_ticks,
-            latest: None,
-            saving: None,
             sending: None,
             snapshots_sent: 0,
             warnings: 0,
@@ -152,10 +145,6 @@ impl World {
                     Command::Put(PutRequest { key, value, ..PutRequest::default() }).encode();
                 member.handle(Event::Propose { data, reply: 0 });
             }
-        }
-        if let Some((_, meta)) = self.saving.take_if(|(at, _)| *at <= self.now) {
-            self.latest = Some(meta.clone());
-            self.members[0].handle(Event::SnapshotSaved { meta });
         }
         if let Some((_, meta)) = self.sending.take_if(|(at, _)| *at <= self.now) {
             let (upto, term, ok) = (meta.last.index, meta.last.term, self.link != Link::Nothing);
@@ -209,13 +198,9 @@ impl World {
                             }
                         }
                     }
-                    Effect::SaveSnapshot => {
+                    Effect::SendSnapshot { .. } if self.sending.is_none() => {
                         let last = EntryId { index: member.applied(), term: member.seen().term };
                         let meta = SnapshotMeta { last, config: voters() };
-                        self.saving = Some((self.now + self.save_ticks, meta));
-                    }
-                    Effect::SendSnapshot { .. } if self.sending.is_none() => {
-                        let meta = self.latest.clone().expect("a snapshot was saved");
                         self.sending = Some((self.now + self.transfer_ticks, meta));
                     }
                     Effect::Notice(Notice::SnapshotRepeated { .. }) => self.warnings += 1,
@@ -294,10 +279,10 @@ pub fn silent_laggard() -> Result<(), Failed> {
     world.expect_caught_up(1)
 }
 
-/// The leader began a snapshot while the follower was away, and has discarded the log after it.
-fn outdated_snapshot() -> Result<(), Failed> {
+/// The leader began a snapshot file while the follower was away, and never completes it.
+fn unfinished_snapshot() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(SECOND / 10);
-    (world.link, world.save_ticks) = (Link::Nothing, SECOND);
+    world.link = Link::Nothing;
     world.members[0].handle(Event::SaveSnapshot);
     world.pass(SECOND / 2);
     world.link = Link::Everything;

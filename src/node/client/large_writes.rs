@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::node::workers::throttle::pause_after;
+use crate::node::workers::throttle::{Demand, pause_after};
 use crate::raft::{Entry, Payload};
 use crate::sync::MutexExt;
 
@@ -49,6 +49,7 @@ struct Turns {
     created: Instant,
     /// Until when large writes take turns, in milliseconds since `created`.
     until_ms: AtomicU64,
+    demand: Demand,
 }
 
 /// The turn of a write. It ends when this is dropped.
@@ -66,6 +67,7 @@ impl Default for LargeWrites {
             pause_ends: Mutex::new(Instant::now()),
             created: Instant::now(),
             until_ms: AtomicU64::new(0),
+            demand: Demand::default(),
         }))
     }
 }
@@ -75,6 +77,12 @@ impl LargeWrites {
     pub(super) fn note_small_request(&self) {
         let until = self.0.created.elapsed() + SMALL_LATELY;
         self.0.until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
+        self.0.demand.note_request();
+    }
+
+    /// The small requests, to which background work gives way too.
+    pub(crate) fn demand(&self) -> &Demand {
+        &self.0.demand
     }
 
     /// Notes the small writes among committed entries.

@@ -20,6 +20,7 @@ use crate::testpoints::mutate;
 
 use super::workers::committed::{command_of, position_of};
 use super::workers::snapshot_stream::{self, Loader};
+use super::workers::throttle::SYNC_BYTES_MAX;
 
 mod alone;
 mod feed;
@@ -100,6 +101,7 @@ impl<D: Disk> Replayed<D> {
         assert!(self.is_blank(), "existing data is never replaced");
         let meta = SnapshotMeta { last, config: self.config.clone() };
         let mut writer = self.snapshots.create(&meta)?;
+        writer.set_sync_interval(SYNC_BYTES_MAX);
         produce(&mut |chunk| {
             writer.write(&snapshot_stream::head(chunk))?;
             writer.write(chunk)
@@ -189,6 +191,19 @@ pub fn load<D: Disk>(
     loader.finish(id.index.0).map(Some).map_err(unusable)
 }
 
+/// Completes a compaction at once. Otherwise a start would hold every version that the log has.
+fn free_compacted(machine: &mut Machine) {
+    const STEP_CHANGES: usize = 1000;
+    while machine.store().compaction_pending() {
+        let is_held = machine.compact_step(STEP_CHANGES) && machine.store().compaction_pending();
+        // The only reader is the scan of a hash check. Without it this member does not report, as
+        // after a snapshot.
+        if is_held && machine.take_hash_check().is_none() {
+            return;
+        }
+    }
+}
+
 /// The state of reading the log.
 struct Replay {
     machine: Machine,
@@ -254,6 +269,7 @@ impl Replay {
             }
             self.applied = entry.id;
             self.revisions.push_back(self.machine.store().revision());
+            free_compacted(&mut self.machine);
         }
         while self.entry_bytes > self.cache_bytes_max
             // By index: an entry of an older term may lie beyond what is applied.

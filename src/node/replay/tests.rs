@@ -4,7 +4,7 @@ use std::sync::RwLock;
 
 use bytes::Bytes;
 
-use crate::kv::{Command, PutRequest, SnapshotCursor};
+use crate::kv::{Command, CompactionRequest, HashCheckRequest, PutRequest, SnapshotCursor};
 use crate::node::workers::persister::{Job, Persister};
 use crate::node::workers::snapshotter::{self, Saving};
 use crate::raft::{DirectoryId, HardState, NodeId, Persist, PersistSeq, Proposal, RequestId, Term};
@@ -67,6 +67,33 @@ fn stale_entry_beyond_the_snapshot_is_not_applied() {
     let kept: Vec<EntryId> = found.restored.entries.iter().map(|entry| entry.id).collect();
     assert_eq!(kept, [id(3, 2)], "what the old leader wrote is gone");
     assert_eq!(found.restored.base.last, id(2, 2));
+}
+
+#[test]
+fn compacted_history_is_freed_during_the_replay() {
+    let (key, value) = ("key".into(), vec![0; 10_000].into());
+    let put = Command::Put(PutRequest { key, value, ..PutRequest::default() });
+    for compacts in [false, true] {
+        let mut commands = vec![put.clone(); 10];
+        commands.push(Command::HashCheck(HashCheckRequest { members: vec![1] }));
+        commands.extend(compacts.then_some(Command::Compact(CompactionRequest { revision: 11 })));
+        let entry = |(command, sequence): (&Command, u64)| {
+            let request = RequestId { origin: node_id(), sequence };
+            let payload = Payload::Command(Proposal { id: request, data: command.encode() });
+            Entry { id: id(sequence, 1), payload }
+        };
+        let entries: Vec<_> = commands.iter().zip(1..).map(entry).collect();
+        let disk = SimDisk::new(1);
+        let mut found = open(&disk);
+        let hard_state = batch(1, 1, entries.len() as u64, &[]).hard_state;
+        found.wal.append(hard_state, None, &entries).expect("room");
+        found.wal.sync().expect("a sound disk");
+        drop(found);
+
+        let machine = open(&disk).machine;
+        assert_eq!(machine.store().size_in_use_bytes() / 10_000, if compacts { 1 } else { 10 });
+        assert_eq!(machine.take_hash_check().is_some(), !compacts);
+    }
 }
 
 /// An emptied member of a restored cluster begins with the backup again.

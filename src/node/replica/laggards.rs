@@ -41,7 +41,7 @@ pub(super) struct Laggard {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Transfer {
-    /// The snapshot is being written or sent. The transport ends a transfer that stalls.
+    /// The snapshot is being sent. The transport ends a transfer that stalls.
     Pending,
     #[default]
     Ended,

@@ -1,6 +1,4 @@
-//! When a snapshot is due, which followers wait for one, and which received ones are removed.
-
-use std::collections::BTreeMap;
+//! When a snapshot is due, when a follower gets one, and which received ones are removed.
 
 use crate::node::client::reply::Replies;
 use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, SnapshotMeta};
@@ -21,10 +19,6 @@ pub(super) struct SnapshotWork {
     pub(super) saving: Option<u64>,
     /// The last index of the latest one; 0 if there is none that can be read.
     pub(super) latest: Index,
-    /// The snapshot in progress reaches at least this index.
-    pub(super) saving_upto: Index,
-    /// The followers that wait for a snapshot, each with the index that it must reach.
-    pub(super) wanted_by: BTreeMap<NodeId, Index>,
     /// The disk is almost full: snapshots are made earlier, so that the log is shorter.
     pub(super) disk_space_short: bool,
     /// Failed snapshots since the last successful one.
@@ -42,10 +36,6 @@ const SHORT_PART: u64 = 16;
 /// While no member is known to need old entries, the log in memory is this fraction of the data. It
 /// serves followers that are a little behind when this member becomes their leader.
 const UNNEEDED_PART: usize = 32;
-
-/// A follower gets the latest snapshot if the log after it takes at most this fraction of the limit
-/// in memory. The rest is for the writes during the transfer.
-const RECENT_PART: usize = 4;
 
 /// Maximum number of doublings of the retry delay, which starts from an election timeout.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -77,36 +67,22 @@ impl<T: Replies> Replica<T> {
         self.snapshots.log_bytes
     }
 
+    /// The follower gets the applied state, and then the log after it.
     pub(super) fn snapshot_wanted(&mut self, peer: NodeId) {
-        let SnapshotWork { latest, log_bytes, saving, saving_upto, .. } = self.snapshots;
-        // The core repeats its request during a long transfer.
-        let is_sending = latest > Index(0) && !self.snapshots.wanted_by.contains_key(&peer);
-        if is_sending && self.is_snapshot_pending(peer) {
-            self.effects.push(Effect::SendSnapshot { to: peer });
-            return;
-        }
-        let recent_bytes = self.config.log_cache_limits.lagging_bytes_max / RECENT_PART;
-        // With a halted state machine or a full disk, no later one may come.
-        let is_recent = log_bytes <= recent_bytes as u64 || latest >= self.applied;
-        let is_best = is_recent || self.snapshots.is_retrying();
-        if self.log_continues(latest) && is_best {
-            self.snapshots.wanted_by.remove(&peer);
-            self.laggard_awaits(peer, latest);
-            self.effects.push(Effect::SendSnapshot { to: peer });
-            return;
-        }
         mark(Mark::SnapshotAwaited);
-        // A snapshot that began while the follower was away may end before the log begins.
-        let is_in_progress = saving.is_some() && self.log_continues(saving_upto);
-        let upto = if is_in_progress { saving_upto } else { self.applied };
-        // A repeated request must not put the goal beyond the snapshot that is being written.
-        let upto = *self.snapshots.wanted_by.entry(peer).or_insert(upto);
-        self.laggard_awaits(peer, upto);
-        self.save_snapshot();
+        // A new leader may still be loading a snapshot itself. The core repeats a failed request.
+        if self.applied == Index(0) || !self.log_continues(self.applied) || !self.knows_members() {
+            self.raft.snapshot_sent(peer, false, Index(0));
+            return;
+        }
+        // The core also repeats its request during a long transfer.
+        if !self.is_snapshot_pending(peer) {
+            self.laggard_awaits(peer, self.applied);
+        }
+        self.effects.push(Effect::SendSnapshot { to: peer });
     }
 
-    /// Starts a new snapshot at once: sending the unreadable one would fail at the same offset for
-    /// every peer.
+    /// Starts a new snapshot at once, because the next start could not load the unreadable one.
     pub(super) fn snapshot_unreadable(&mut self, upto: Index) {
         if upto == self.snapshots.latest {
             self.snapshots.latest = Index(0);
@@ -152,14 +128,16 @@ impl<T: Replies> Replica<T> {
 
     /// A member that joined has an empty configuration before the first one in its log: a snapshot
     /// of such an index would have no members.
+    fn knows_members(&self) -> bool {
+        !self.raft.membership_at(self.applied).voters.is_empty()
+    }
+
     pub(super) fn save_snapshot(&mut self) {
-        let known = !self.raft.membership_at(self.applied).voters.is_empty();
         let rested = self.now >= self.snapshots.retry_at;
         // While the state machine is halted, one snapshot is enough.
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
-        if known && rested && !same && self.snapshots.saving.is_none() {
+        if self.knows_members() && rested && !same && self.snapshots.saving.is_none() {
             self.snapshots.saving = Some(self.snapshots.log_bytes);
-            self.snapshots.saving_upto = self.applied;
             self.effects.push(Effect::SaveSnapshot);
         }
     }
@@ -177,7 +155,7 @@ impl<T: Replies> Replica<T> {
     pub(super) fn tick_snapshots(&mut self) {
         self.shrink_log();
         let due = self.snapshots.log_bytes > self.enough_log_bytes();
-        if self.snapshots.is_retrying() && (due || !self.snapshots.wanted_by.is_empty()) {
+        if self.snapshots.is_retrying() && due {
             self.save_snapshot();
         }
     }
@@ -188,13 +166,5 @@ impl<T: Replies> Replica<T> {
             self.snapshots.log_bytes = self.snapshots.log_bytes.saturating_sub(covered);
         }
         self.snapshots.latest = self.snapshots.latest.max(meta.last.index);
-        let latest = self.snapshots.latest;
-        let is_continued = self.log_continues(latest);
-        let served =
-            self.snapshots.wanted_by.extract_if(.., |_, upto| is_continued || *upto <= latest);
-        self.effects.extend(served.map(|(to, _)| Effect::SendSnapshot { to }));
-        if !self.snapshots.wanted_by.is_empty() {
-            self.save_snapshot();
-        }
     }
 }

@@ -111,16 +111,15 @@ fn settle(replica: &mut Replica<u32>) -> Vec<Effect<u32>> {
     }
 }
 
-/// Each transfer would fail at the same place.
 #[test]
-fn leader_replaces_an_unreadable_snapshot_before_resending() {
+fn leader_sends_its_state_without_waiting_for_a_file() {
     let config_of_two =
         Configuration { learners: [id(2)].into(), ..Configuration::of_voters([id(1)]) };
     let last = EntryId { index: Index(100), term: Term(1) };
     let base = SnapshotMeta { last, config: config_of_two };
     let restored = Restored {
         hard_state: HardState { term: last.term, vote: None, commit: last.index },
-        base: base.clone(),
+        base,
         entries: Vec::new(),
         applied: last.index,
         rejoined_in: None,
@@ -147,9 +146,7 @@ fn leader_replaces_an_unreadable_snapshot_before_resending() {
     leader.handle(message(2, term, Body::HeartbeatReply { round: 0 }));
     let effects = settle(&mut leader);
     let saves = effects.iter().filter(|effect| matches!(effect, Effect::SaveSnapshot)).count();
-    assert_eq!((saves, sends(&effects)), (1, false), "{effects:?}");
-    leader.handle(Event::SnapshotSaved { meta: base });
-    assert!(sends(&settle(&mut leader)));
+    assert_eq!((saves, sends(&effects)), (1, true), "{effects:?}");
 }
 
 #[test]

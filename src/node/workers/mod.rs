@@ -5,6 +5,10 @@ pub(crate) mod committed;
 pub mod disk_space;
 pub mod persister;
 pub mod received;
+pub mod sending;
 pub mod snapshot_stream;
 pub mod snapshotter;
-pub(crate) mod throttle;
+pub mod staging;
+#[cfg(test)]
+mod tests;
+pub mod throttle;

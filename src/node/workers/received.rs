@@ -1,8 +1,8 @@
-//! A snapshot that a leader sends: it is written to its file and validated at the same time.
+//! A snapshot that a leader sends: it is written to its file and decoded at the same time.
 //!
 //! An installed snapshot replaces the log and the state, and each start begins with it. So it is
-//! installed only after all of its content was decoded. That needs the memory of a second state
-//! while it is received, as restoring it does in any case.
+//! installed only after all of its content was decoded. The decoded state is
+//! [staged](super::staging) if there is memory for it.
 
 use crate::node::replay::Error;
 use crate::raft::{EntryId, SnapshotMeta};
@@ -10,19 +10,37 @@ use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SnapshotWriter};
 use crate::testpoints::mutate;
 
 use super::snapshot_stream::Loader;
+use super::staging::Staging;
 
 /// The file, and the state decoded from it so far.
 pub struct Receiving<D: Disk> {
     writer: SnapshotWriter<D>,
     loader: Loader,
     last: EntryId,
+    /// None if the content is only validated.
+    staging: Option<Staging>,
 }
 
 impl<D: Disk> Receiving<D> {
     /// Begins the file of the snapshot `meta`.
     pub fn begin(store: &SnapshotStore<D>, meta: &SnapshotMeta) -> Result<Self, storage::Error> {
         let writer = store.create(meta)?;
-        Ok(Self { writer, loader: Loader::default(), last: meta.last })
+        Ok(Self { writer, loader: Loader::default(), last: meta.last, staging: None })
+    }
+
+    /// Like [`begin`](Self::begin), and leaves the decoded state in `staging` if it fits.
+    pub fn begin_staged(
+        store: &SnapshotStore<D>,
+        meta: &SnapshotMeta,
+        staging: &Staging,
+    ) -> Result<Self, storage::Error> {
+        staging.clear();
+        Ok(Self { staging: Some(staging.clone()), ..Self::begin(store, meta)? })
+    }
+
+    /// From now on, syncs the file after this many bytes.
+    pub(crate) fn set_sync_interval(&mut self, bytes: u64) {
+        self.writer.set_sync_interval(bytes);
     }
 
     /// Writes the next piece.
@@ -34,6 +52,10 @@ impl<D: Disk> Receiving<D> {
         mutate!(SnapshotUnread => return Ok(self.writer.write(piece)?));
         let id = self.last;
         self.loader.take(piece).map_err(|source| Error::Snapshot { id, source })?;
+        self.staging.take_if(|staging| !staging.fits(self.loader.chunks.size_bytes()));
+        if self.staging.is_none() {
+            self.loader.chunks.discard_versions();
+        }
         Ok(self.writer.write(piece)?)
     }
 
@@ -43,10 +65,13 @@ impl<D: Disk> Receiving<D> {
     ///
     /// If the disk fails, or the content is incomplete.
     pub fn finish(self) -> Result<SnapshotInfo, Error> {
-        let Self { writer, loader, last: id } = self;
+        let Self { writer, loader, last: id, staging } = self;
         mutate!(SnapshotUnread => return Ok(writer.finish_received()?));
-        let state = loader.finish(id.index.0);
-        drop(state.map_err(|source| Error::Snapshot { id, source })?);
-        Ok(writer.finish_received()?)
+        let state = loader.finish(id.index.0).map_err(|source| Error::Snapshot { id, source })?;
+        let info = writer.finish_received()?;
+        if let Some(staging) = staging {
+            staging.put(id, state);
+        }
+        Ok(info)
     }
 }

@@ -14,7 +14,7 @@ use crate::sync::RwLockExt;
 pub use self::Loader as Import;
 
 /// The approximate bytes read under one hold of the store's lock.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The longest valid chunk: one version can be as large as a request.
 const CHUNK_BYTES_MAX: usize = 256 << 20;
@@ -42,7 +42,7 @@ pub fn head(chunk: &Bytes) -> [u8; 4] {
 #[derive(Default)]
 pub struct Loader {
     pending: BytesMut,
-    chunks: SnapshotLoader,
+    pub(super) chunks: SnapshotLoader,
 }
 
 impl Loader {

@@ -9,6 +9,7 @@
 
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, RwLock};
+use std::thread;
 use std::time::Instant;
 
 use tokio::sync::mpsc;
@@ -21,7 +22,7 @@ use crate::raft::SnapshotMeta;
 use crate::storage::{self, Disk, SnapshotStore, SnapshotWriter};
 use crate::telemetry::metrics::Metrics;
 
-use super::throttle::Throttle;
+use super::throttle::{Demand, STEP_BYTES, Throttle};
 use super::{persister, snapshot_stream};
 
 /// One snapshot to write.
@@ -83,6 +84,8 @@ pub struct Snapshotter<D: Disk> {
     pub done: mpsc::Sender<Event<ReplyChannels>>,
     /// Records the count and the duration of snapshots.
     pub metrics: Arc<Metrics>,
+    /// The requests to which the writing gives way.
+    pub demand: Demand,
 }
 
 impl<D: Disk> Snapshotter<D> {
@@ -118,14 +121,20 @@ impl<D: Disk> Snapshotter<D> {
 
     fn write(&self, job: Job) -> Result<u64, Error> {
         let mut saving = Saving::begin(job, &self.snapshots)?;
-        let mut throttle = Throttle::begin();
-        while saving.write(&self.machine)? {
-            if self.done.is_closed() {
-                return Err(Error::Ending);
+        let mut throttle = Throttle::new(&self.demand);
+        while !self.done.is_closed() {
+            let began = Instant::now();
+            for _ in 0..STEP_BYTES / snapshot_stream::CHUNK_BYTES {
+                if !saving.write(&self.machine)? {
+                    return saving.finish();
+                }
             }
-            throttle.rest();
+            if let Some(pause) = throttle.step(began.elapsed()) {
+                thread::sleep(pause);
+            }
+            saving.writer.set_sync_interval(throttle.sync_interval_bytes());
         }
-        saving.finish()
+        Err(Error::Ending)
     }
 }
 

@@ -241,6 +241,9 @@ pub(super) struct Writing {
     unix_s: i64,
     /// How many bytes must stay free on the file system.
     left_bytes: u64,
+    /// How much is written between two syncs. A sync of the log may have to wait for as much.
+    pub(super) sync_interval_bytes: u64,
+    unsynced_bytes: u64,
     is_finished: bool,
 }
 
@@ -265,17 +268,32 @@ impl Writing {
         let path = dir.join(names.name(unix_s));
         let left_bytes = left_bytes(dir, data_dir).at(dir)?;
         let dir = dir.to_owned();
-        Ok(Self { file, temporary, path, dir, unix_s, left_bytes, is_finished: false })
+        Ok(Self {
+            file,
+            temporary,
+            path,
+            dir,
+            unix_s,
+            left_bytes,
+            sync_interval_bytes: 0,
+            unsynced_bytes: 0,
+            is_finished: false,
+        })
     }
 
-    /// Writes the next piece and syncs it.
+    /// Writes the next piece, and syncs the file if that is due.
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, Error> {
         let free_bytes = Space::of(&self.dir).at(&self.dir)?.free_bytes;
         let needed_bytes = self.left_bytes;
         if free_bytes < needed_bytes + piece.len() as u64 {
             return Err(Error::Room { left_bytes: free_bytes, needed_bytes });
         }
-        self.file.write_all(piece).and_then(|()| self.file.sync_data()).at(&self.temporary)?;
+        self.file.write_all(piece).at(&self.temporary)?;
+        self.unsynced_bytes += piece.len() as u64;
+        if self.unsynced_bytes >= self.sync_interval_bytes {
+            self.file.sync_data().at(&self.temporary)?;
+            self.unsynced_bytes = 0;
+        }
         Ok(self)
     }
 

@@ -6,9 +6,10 @@
 //! turns, which are spread evenly over the interval by the clock. So they need no messages to
 //! agree, and a restart neither repeats nor skips a turn.
 //!
-//! A backup must not harm the member. It is written in small pieces with pauses between them, so
-//! that the log can use the disk. If it is on the same file system as the data, it leaves enough
-//! room for these. Failures are counted and logged. A backup that was not written is tried again.
+//! A backup must not harm the member. While requests come, it is written in small pieces with
+//! pauses between them, so that the log can use the disk. If it is on the same file system as the
+//! data, it leaves enough room for these. Failures are counted and logged. A backup that was not
+//! written is tried again.
 
 mod file;
 
@@ -25,16 +26,13 @@ use crate::api::Snapshots;
 use crate::config::{self, Config};
 use crate::kv::Store;
 use crate::node::Status;
+use crate::node::workers::throttle::{STEP_BYTES, Throttle};
 use crate::platform::threads::off_loop;
 use crate::server::Server;
 use crate::telemetry::metrics::Metrics;
 
 use file::{Ahead, Error, Names, Writing};
 
-/// How much is written and synced at a time. A sync of the log may have to wait for it.
-const PIECE_BYTES: usize = 256 << 10;
-/// The longest pause after a piece. Usually the pause is as long as writing the piece took.
-const REST_MAX: Duration = Duration::from_millis(20);
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
 /// The backoff after a failure, and the longest sleep between clock checks, since an operator may
@@ -202,16 +200,20 @@ impl Backups {
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
         let data_dir = self.data_dir.clone();
         let mut file = file::apart(move || Writing::begin(&dir, &names, unix_s, &data_dir)).await?;
-        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        let mut throttle = Throttle::new(self.server.handle().large_writes().demand());
+        let mut piece = Vec::with_capacity(STEP_BYTES);
         loop {
             let message = messages.next().await.transpose()?;
             let is_last = message.is_none();
-            piece.extend(message.into_iter().flat_map(|message| message.blob));
-            if is_last || piece.len() >= PIECE_BYTES {
+            piece.extend_from_slice(&message.unwrap_or_default().blob);
+            if is_last || piece.len() >= STEP_BYTES {
                 let writing = Instant::now();
-                let full = std::mem::take(&mut piece);
+                let full = std::mem::replace(&mut piece, Vec::with_capacity(STEP_BYTES));
+                file.sync_interval_bytes = throttle.sync_interval_bytes();
                 file = file::apart(move || file.write(&full)).await?;
-                sleep(writing.elapsed().min(REST_MAX)).await;
+                if let Some(pause) = throttle.step(writing.elapsed()) {
+                    sleep(pause).await;
+                }
             }
             if is_last {
                 break;

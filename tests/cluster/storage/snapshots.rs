@@ -56,6 +56,30 @@ async fn a_member_far_behind_gets_a_snapshot() {
     crate::common::load::same_data(&cluster, &cluster.ids()).await;
 }
 
+/// The old data and the snapshot together exceed the quota.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
+    let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "16777216");
+    let mut cluster = Cluster::start(options.env("RAFT_LOG_CACHE_BYTES", "1048576")).await;
+    let lead = cluster.settled().await;
+    let straggler = cluster.others(lead.id)[0];
+    churn(cluster.client(lead.id), 8 << 20).await;
+    cluster.caught_up(straggler, lead.id).await;
+    cluster.kill(straggler);
+    let client = cluster.client(lead.id);
+    for _ in 0..2 {
+        client.surely_put("last", "value").await;
+        let revision = client.get("last").await.expect("a read").kvs[0].mod_revision;
+        let compact = CompactionRequest { revision, physical: true };
+        client.timely(client.kv().compact(compact)).await.expect("a compaction");
+        churn(client, 10 << 20).await;
+    }
+    cluster.restart(straggler);
+    cluster.member(straggler).logged("in place of the old data").await;
+    cluster.settled().await;
+    crate::common::load::same_data(&cluster, &cluster.ids()).await;
+}
+
 /// The leader's log no longer has the entries that a new machine needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_that_joins_gets_a_snapshot() {
@@ -72,13 +96,11 @@ async fn a_machine_that_joins_gets_a_snapshot() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The transfer of that file fails at the same place each time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    // Exactly one snapshot, recent enough to be sent: it is due after 16 MiB of log, if the data
-    // with its history is smaller than that.
+    // Exactly one snapshot: it is due after 16 MiB of log, if the data with its history is smaller.
     let client = cluster.client(lead.id);
     churn(client, 12 << 20).await;
     let revision = client.put("last", "value").await.expect("a write");
@@ -104,7 +126,7 @@ async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot
     cluster.settled().await;
     cluster.caught_up(emptied, lead.id).await;
     got_a_snapshot(&mut cluster, emptied);
-    cluster.member(lead.id).logged("is damaged").await;
+    crate::common::load::same_data(&cluster, &cluster.ids()).await;
 }
 
 /// All members start from snapshot and log together, with more in them than one segment holds.

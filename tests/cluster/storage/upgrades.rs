@@ -236,6 +236,30 @@ async fn snapshots_are_compatible_with_earlier_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the earlier release"]
+async fn emptied_members_are_rebuilt_from_and_by_earlier_release() {
+    let earlier = std::env::var_os("FB6FC0D_NODE").map(PathBuf::from);
+    let earlier = earlier.expect("FB6FC0D_NODE names a binary; .ci/earlier-release builds one");
+    let options = Options::default().patient().env("RAFT_LOG_CACHE_BYTES", "1048576");
+    let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
+    churn(cluster.client(1), 12 << 20).await;
+    let traffic = Load::start(cluster.clients());
+    for (leader, emptied, program) in [(1, 2, &current), (2, 3, &earlier)] {
+        cluster.lead_with(leader, &[1, 2, 3]).await;
+        cluster.kill(emptied);
+        fs::remove_dir_all(&cluster.member(emptied).data_dir).expect("remove the data");
+        cluster.member(emptied).program.clone_from(program);
+        cluster.restart(emptied);
+        cluster.member(leader).logged("snapshot sent").await;
+        cluster.member(emptied).logged("snapshot received").await;
+        cluster.settled().await;
+        traffic.acknowledged(50).await;
+    }
+    traffic.stop().await.judge(&mut cluster).await;
+    load::same_data(&cluster, &cluster.ids()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the earlier release"]
 async fn log_segments_are_compatible_with_earlier_release() {
     let earlier = earlier_release();
     let mut cluster = Cluster::prepare(Options::single()).await;

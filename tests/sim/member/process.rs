@@ -10,6 +10,7 @@ use raft_node::node::replay::Replayed;
 use raft_node::node::workers::applier::{Applier, Batch};
 use raft_node::node::workers::persister::{self, Persister};
 use raft_node::node::workers::snapshotter::{self, Saving};
+use raft_node::node::workers::staging::Staging;
 use raft_node::node::{
     Event, Handle, Limits, PeerTable, Replica, ReplicaConfig, Replies, ReplyChannels, Status,
 };
@@ -142,6 +143,9 @@ impl Process {
     ) -> Self {
         let (id, seed) = (config.raft.id, config.raft.seed);
         let leases = replayed.machine.store().leases().collect();
+        // The old state and a received one fit together always, sometimes, or never.
+        let staging_limit = [None, Some(20_000), Some(0)][(seed % 3) as usize];
+        let staging = Staging::beside(&replayed.machine, staging_limit);
         let machine = Arc::new(RwLock::new(replayed.machine));
         let replica =
             Replica::new(config, replayed.restored, replayed.latest_snapshot, replayed.log_bytes)
@@ -157,6 +161,7 @@ impl Process {
             halted: None,
             leases: Vec::new(),
             feed: None,
+            staging,
         };
         let persister = Persister::new(replayed.wal, replayed.snapshots.clone());
         // Each operation requests one thing at a time.

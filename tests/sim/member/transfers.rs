@@ -1,14 +1,13 @@
-//! The transfer of snapshots from one member's disk to another's, piece by piece, as in the
-//! transport and the bridge of the real node. The receiver's core gets the snapshot only when its
-//! file is complete and durable.
-
-use bytes::Bytes;
+//! The transfer of snapshots from one member's store to another's disk, piece by piece, as in the
+//! real node. The sender applies entries between the pieces. The receiver's core gets the snapshot
+//! only when its file is complete and durable.
 
 use raft_node::node::workers::received::Receiving;
+use raft_node::node::workers::sending::Sending;
 use raft_node::node::{Event, replay};
 use raft_node::raft::{Body, Index, Message, SnapshotMeta, Term};
+use raft_node::storage;
 use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, SnapshotReader};
 
 use crate::simulator::{SimEvent, Simulator};
 
@@ -26,9 +25,7 @@ pub struct Transfer {
     to_life: u32,
     term: Term,
     meta: SnapshotMeta,
-    reader: SnapshotReader<SimDisk>,
-    /// What is left of the last chunk.
-    rest: Bytes,
+    sending: Sending,
     writer: Option<Receiving<SimDisk>>,
     /// The receiver has begun a file.
     begun: bool,
@@ -48,7 +45,7 @@ enum Piece {
 }
 
 impl Simulator {
-    /// Sends a leader's latest snapshot. A lane carries one snapshot at a time, and queues one
+    /// Sends a leader's applied state. A lane carries one snapshot at a time, and queues one
     /// more.
     pub fn send_snapshot(&mut self, from: usize, to: usize) {
         if !self.process(from).contacts.table.peers.contains_key(&Self::id(to)) {
@@ -61,19 +58,12 @@ impl Simulator {
         // As the transport does: a snapshot is sent in the term in which its sender leads, though
         // its core may have heard of a later one meanwhile.
         let term = self.members[from].led;
-        let snapshots = &self.process(from).snapshots;
-        let upto = snapshots.latest().map_or(Index(0), |latest| latest.meta.last.index);
-        let read = snapshots.read();
-        let has_failed = read.is_err();
-        let Ok(Some(reader)) = read else {
-            let life = self.members[from].life;
-            if has_failed {
-                self.tell_unreadable(from, life, upto);
-            }
-            self.tell_sent(from, life, to, Index(0), false);
+        let (meta, sending) = Sending::begin(&self.process(from).applier.lock());
+        // The receiver's transport refuses such a header.
+        if meta.last.term > term {
+            self.tell_sent(from, self.members[from].life, to, meta.last.index, false);
             return;
-        };
-        let meta = reader.info().meta.clone();
+        }
         self.tell(|| format!("member {from} sends its snapshot of {} to {to}", meta.last));
         self.transfers_begun += 1;
         let transfer = Transfer {
@@ -83,8 +73,7 @@ impl Simulator {
             to_life: self.members[to].life,
             term,
             meta,
-            reader,
-            rest: Bytes::new(),
+            sending,
             writer: None,
             begun: false,
             stalled_us: 0,
@@ -161,24 +150,16 @@ impl Simulator {
             return Piece::Broken;
         }
         let Some(mut writer) = transfer.writer.take() else { return self.open_file(transfer) };
-        if transfer.rest.is_empty() {
-            match transfer.reader.next_chunk() {
-                Ok(Some(chunk)) => transfer.rest = chunk,
-                Ok(None) => {
-                    return match writer.finish() {
-                        Ok(_) => Piece::Whole,
-                        Err(error) => self.not_received(to, &error),
-                    };
-                }
-                Err(error) => {
-                    let upto = transfer.meta.last.index;
-                    self.tell_unreadable(from, transfer.from_life, upto);
-                    return self.broken(from, &error);
-                }
+        let piece = match transfer.sending.next_piece(self.plan.sizes.piece_bytes) {
+            Ok(Some(piece)) => piece,
+            Ok(None) => {
+                return match writer.finish() {
+                    Ok(_) => Piece::Whole,
+                    Err(error) => self.not_received(to, &error),
+                };
             }
-        }
-        let bytes = self.plan.sizes.piece_bytes.min(transfer.rest.len());
-        let piece = transfer.rest.split_to(bytes);
+            Err(_replaced) => return Piece::Broken,
+        };
         if let Err(error) = writer.write(&piece) {
             return self.not_received(to, &error);
         }
@@ -196,7 +177,7 @@ impl Simulator {
         }
     }
 
-    /// The disk of one end fails: the transfer is given up, the process goes on.
+    /// The receiver's disk fails: the transfer is given up, the process goes on.
     fn broken(&self, at: usize, error: &storage::Error) -> Piece {
         self.tell(|| format!("a snapshot breaks off at member {at}: {error}"));
         Piece::Broken
@@ -208,7 +189,8 @@ impl Simulator {
         if process.receiving {
             return Piece::Broken;
         }
-        let writer = match Receiving::begin(&process.snapshots, &transfer.meta) {
+        let staging = process.applier.lock().staging.clone();
+        let writer = match Receiving::begin_staged(&process.snapshots, &transfer.meta, &staging) {
             Ok(writer) => writer,
             Err(error) => return self.broken(transfer.to, &error),
         };
@@ -240,12 +222,6 @@ impl Simulator {
         if again {
             self.send_snapshot(from, to);
         }
-    }
-
-    fn tell_unreadable(&mut self, from: usize, life: u32, upto: Index) {
-        let event = Event::SnapshotUnreadable { upto };
-        let at_us = self.now_us + self.plan.links.latency_us + 1;
-        self.queue.push(at_us, SimEvent::Give { at: from, life, event });
     }
 
     fn tell_sent(&mut self, from: usize, life: u32, to: usize, upto: Index, ok: bool) {

@@ -30,14 +30,14 @@ use crate::node::error::RequestError;
 use crate::node::event::Event;
 use crate::node::replay::{self, Error};
 use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
-use crate::storage::{Disk, SnapshotStore};
+use crate::storage::{Disk, SnapshotReader, SnapshotStore};
 use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::metrics::Metrics;
-use crate::testpoints::mutate;
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::committed::{command_of, encoded_command, point_of, position_of};
 use super::snapshotter;
-use super::throttle::Throttle;
+use super::staging::Staging;
 
 #[cfg(test)]
 mod tests;
@@ -95,6 +95,8 @@ pub struct Applier<D: Disk> {
     pub leases: Vec<LeaseChange>,
     /// Gets each applied entry, if the archive is on.
     pub feed: Option<Arc<Feed>>,
+    /// The state of the last received snapshot, if it is decoded already.
+    pub staging: Staging,
 }
 
 /// A committed entry whose command this version does not understand.
@@ -124,6 +126,8 @@ pub struct Slice<T> {
 impl<D: Disk> Applier<D> {
     /// Applies the next slice of `batch`, and leaves the rest. After a halt, nothing is applied.
     pub fn apply_slice<T>(&mut self, batch: &mut Batch<T>) -> Slice<T> {
+        // The log continues the old state, so the core has probably ignored the snapshot.
+        self.staging.clear();
         let halted_before = self.halted;
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
         let mut machine = self.machine.write_locked();
@@ -184,12 +188,13 @@ impl<D: Disk> Applier<D> {
     /// Replaces the state by the received snapshot `meta`. The log names this one, or a newer one
     /// that is restored after it.
     ///
-    /// After each piece this calls `goes_on`, which may pause. If that returns false, the state
-    /// stays as it was, and nothing more can be applied to it.
+    /// While the file is loaded beside the old state, this calls `goes_on` after each piece. If
+    /// that returns false, the state stays as it was, and nothing more can be applied to it.
     ///
     /// # Errors
     ///
-    /// If the snapshot cannot be read or decoded.
+    /// If the snapshot cannot be read or decoded. With a limit on [`Staging`], the store may then
+    /// stay locked, and the process must end.
     pub fn restore(
         &mut self,
         meta: &SnapshotMeta,
@@ -202,8 +207,15 @@ impl<D: Disk> Applier<D> {
             (self.applied, self.config) = (meta.last, meta.config.clone());
             return Ok(());
         });
-        let Some(restored) = replay::load(reader, goes_on)? else { return Ok(()) };
-        let mut machine = self.machine.write_locked();
+        let (restored, mut machine) = if let Some(staged) = self.staging.take(meta.last) {
+            mark(Mark::StagedStateInstalled);
+            (staged, self.lock())
+        } else if self.staging.is_unlimited() {
+            let Some(loaded) = replay::load(reader, goes_on)? else { return Ok(()) };
+            (loaded, self.lock())
+        } else {
+            self.free_and_load(reader)?
+        };
         let replaced = machine.replace(restored);
         let revision = machine.store().revision();
         let leases = machine.store().leases().collect();
@@ -221,6 +233,25 @@ impl<D: Disk> Applier<D> {
             info!(index = unknown.id.index.0, "apply resumed: a snapshot covers the unknown entry");
         }
         Ok(())
+    }
+
+    /// Frees the old state, and then loads the new one. Readers wait for the returned lock, so none
+    /// sees the empty store in between.
+    fn free_and_load(
+        &self,
+        reader: SnapshotReader<D>,
+    ) -> Result<(Machine, RwLockWriteGuard<'_, Machine>), Error> {
+        mark(Mark::StateFreedBeforeLoad);
+        info!("loading the snapshot in place of the old data; this member's clients wait");
+        let mut machine = self.lock();
+        machine.free_store();
+        match replay::load(reader, || true) {
+            Ok(loaded) => Ok((loaded.expect("it goes on to the end"), machine)),
+            Err(error) => {
+                std::mem::forget(machine);
+                Err(error)
+            }
+        }
     }
 
     fn announce(&self, revision: i64) {
@@ -326,6 +357,11 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         Self { applier, jobs, replies, unreported: 0 }
     }
 
+    /// The applier, for threads that may wait for its lock.
+    pub(crate) fn shared(&self) -> Arc<Mutex<Applier<D>>> {
+        Arc::clone(&self.applier)
+    }
+
     /// Executes `job`. A quick job runs inline, and its report is returned. Otherwise the thread
     /// runs it, and reports to the driver.
     pub fn submit(&mut self, job: Job<T::Proposal>) -> Option<Event<T>> {
@@ -367,8 +403,9 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Err(entries),
         };
-        // A reader that arrives in between holds the lock for at most one chunk.
-        if applier.is_read() {
+        // A reader that arrives in between holds the lock for at most one chunk. Freeing a staged
+        // state takes much longer.
+        if applier.is_read() || applier.staging.is_occupied() {
             return Err(entries);
         }
         let began = Instant::now();
@@ -446,13 +483,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
                 halted = apply(&mut applier, entries.into_iter(), began, &channels.replies);
                 applier.metrics.observe_apply(began.elapsed());
             }
-            Job::Restore(meta) => {
-                let mut throttle = Throttle::begin();
-                applier.restore(&meta, || {
-                    throttle.rest();
-                    !channels.done.is_closed()
-                })?;
-            }
+            Job::Restore(meta) => applier.restore(&meta, || !channels.done.is_closed())?,
             Job::SaveSnapshot => {
                 // The snapshotter is gone only when the process is ending.
                 let _ = channels.snapshotter.send(applier.snapshot());

@@ -23,6 +23,23 @@ use super::*;
 
 type Answer = oneshot::Receiver<Result<Applied, RequestError>>;
 
+impl<D: Disk> Applier<D> {
+    pub(crate) fn for_tests(machine: Machine, snapshots: SnapshotStore<D>) -> Self {
+        Self {
+            machine: Arc::new(RwLock::new(machine)),
+            applied: EntryId::default(),
+            config: Configuration::of_voters(NodeId::new(1)),
+            snapshots,
+            metrics: Arc::new(Metrics::new()),
+            revisions: watch::Sender::default(),
+            halted: None,
+            leases: Vec::new(),
+            feed: None,
+            staging: Staging::default(),
+        }
+    }
+}
+
 struct Desk {
     machine: Arc<RwLock<Machine>>,
     applier: Arc<Mutex<Applier<SimDisk>>>,
@@ -42,18 +59,8 @@ impl Desk {
             Options { segment_bytes: 4096, urgent_segment_bytes: 4096, ..Options::default() };
         let replayed = replay(&SimDisk::new(1), options, identity, &first, 0)
             .unwrap_or_else(|error| panic!("an empty disk opens: {error}"));
-        let machine = Arc::new(RwLock::new(replayed.machine));
-        let applier = Arc::new(Mutex::new(Applier {
-            machine: Arc::clone(&machine),
-            applied: replayed.applied,
-            config: replayed.config,
-            snapshots: replayed.snapshots,
-            metrics: Arc::new(Metrics::new()),
-            revisions: watch::Sender::default(),
-            halted: None,
-            leases: Vec::new(),
-            feed: None,
-        }));
+        let applier = Applier::for_tests(replayed.machine, replayed.snapshots);
+        let (machine, applier) = (Arc::clone(&applier.machine), Arc::new(Mutex::new(applier)));
         let (to_thread, jobs) = thread_channel::channel();
         let (to_callers, replies) = mpsc::unbounded_channel();
         let handle = ApplierHandle::new(Arc::clone(&applier), to_thread, to_callers.clone());
@@ -225,17 +232,7 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
     let identity = Identity { cluster_id: 7, node_id };
     let found =
         replay(&disk, Options::default(), identity, &config, 1 << 20).expect("an empty disk");
-    let applier = Applier {
-        machine: Arc::new(RwLock::new(found.machine)),
-        applied: found.applied,
-        config: found.config,
-        snapshots: found.snapshots.clone(),
-        metrics: Arc::new(Metrics::new()),
-        revisions: watch::Sender::default(),
-        halted: None,
-        leases: Vec::new(),
-        feed: None,
-    };
+    let applier = Applier::for_tests(found.machine, found.snapshots.clone());
     let mut log = Persister::new(found.wal, found.snapshots.clone());
     let metas = indexes.map(|index| SnapshotMeta {
         last: EntryId { index: Index(index), term: Term(1) },

@@ -10,8 +10,10 @@
 //!
 //! The content of the chunks is defined by the state machine.
 
+mod header;
+
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -24,27 +26,18 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::disk::{Access, Disk, DiskFile};
 use super::error::{Context, Error};
 use super::identity::Identity;
-use super::wal::record;
 
 /// The length of every chunk but the last.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-const MAGIC: [u8; 4] = *b"RSNP";
-const VERSION: u16 = 1;
-/// Checksum, magic, version, length: the same in every version.
-const PREFIX_BYTES: usize = 16;
-/// The length of the fixed part of the header, before the snapshot's metadata.
-const FIXED_BYTES: usize = 32;
-const HEADER_BYTES_MAX: usize = 1 << 20;
 /// Length and checksum before a chunk's bytes.
 const CHUNK_HEAD_BYTES: usize = 8;
 /// The length of the footer (chunk count and content bytes), which follows the head of the final,
 /// empty chunk.
 const FOOTER_BYTES: usize = 16;
-/// Bytes written between two syncs. A sync of the log waits for everything that is being flushed,
-/// so this must be small: with 8 MiB, one write in a hundred took three times as long during a
-/// snapshot.
-const SYNC_BYTES: u64 = 256 << 10;
+/// Between two syncs, the disk gets the file in parts of this size, so that it works while the next
+/// part is produced.
+const WRITEBACK_BYTES: u64 = 1 << 20;
 /// A snapshot is abandoned when less space is free, since the log needs it.
 const LEFT_BYTES: u64 = 4 << 20;
 
@@ -126,7 +119,7 @@ impl<D: Disk> SnapshotStore<D> {
         let number = self.shared.counter.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}{TEMPORARY}{number}", file_name(meta.last));
         let file = disk.open(&name, Access::Create).context("create", || disk.path(&name))?;
-        let header = encode_header(self.shared.identity, meta);
+        let header = header::encode(self.shared.identity, meta);
         let mut writer = SnapshotWriter {
             store: self.clone(),
             meta: meta.clone(),
@@ -134,6 +127,8 @@ impl<D: Disk> SnapshotStore<D> {
             file,
             bytes: 0,
             synced_bytes: 0,
+            submitted_bytes: 0,
+            sync_interval_bytes: CHUNK_BYTES as u64,
             link: u32::from_le_bytes(header[..4].try_into().expect("four bytes")),
             chunks: 0,
             content_bytes: 0,
@@ -143,7 +138,7 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(writer)
     }
 
-    /// Opens the current snapshot, for loading or sending. It stays readable when a newer one
+    /// Opens the current snapshot, for loading. It stays readable when a newer one
     /// replaces it.
     pub fn read(&self) -> Result<Option<SnapshotReader<D>>, Error> {
         match &*self.current() {
@@ -319,54 +314,6 @@ pub(super) fn parse_file_name(name: &str) -> Option<EntryId> {
     (file_name(last) == name).then_some(last)
 }
 
-fn encode_header(identity: Identity, meta: &SnapshotMeta) -> Vec<u8> {
-    let mut header = vec![0; 4];
-    header.extend_from_slice(&MAGIC);
-    header.extend_from_slice(&VERSION.to_le_bytes());
-    header.extend_from_slice(&[0; 2]);
-    header.extend_from_slice(&[0; 4]);
-    header.extend_from_slice(&identity.cluster_id.to_le_bytes());
-    header.extend_from_slice(&identity.node_id.get().to_le_bytes());
-    record::put_meta(&mut header, meta);
-    let bytes = u32::try_from(header.len()).expect("a configuration is small");
-    header[12..16].copy_from_slice(&bytes.to_le_bytes());
-    let crc = crc32c::crc32c(&header[4..]);
-    header[..4].copy_from_slice(&crc.to_le_bytes());
-    header
-}
-
-fn read_header(
-    file: &impl DiskFile,
-    file_bytes: u64,
-    path: &Path,
-) -> Result<(SnapshotMeta, Identity, Vec<u8>), Error> {
-    let damaged = |what| Error::corrupt(path.to_path_buf(), 0, what);
-    let mut header = vec![0; PREFIX_BYTES];
-    let count = file.read_at(&mut header, 0).context("read", || path.to_path_buf())?;
-    let bytes = u32::from_le_bytes(header[12..16].try_into().expect("four bytes")) as usize;
-    let plausible = (FIXED_BYTES..=HEADER_BYTES_MAX).contains(&bytes) && bytes as u64 <= file_bytes;
-    if count < PREFIX_BYTES || header[4..8] != MAGIC || !plausible {
-        return Err(damaged("this is not a snapshot"));
-    }
-    header.resize(bytes, 0);
-    let count = file.read_at(&mut header, 0).context("read", || path.to_path_buf())?;
-    if count < bytes || header[..4] != crc32c::crc32c(&header[4..]).to_le_bytes() {
-        return Err(damaged("the header's checksum differs"));
-    }
-    let version = u16::from_le_bytes([header[8], header[9]]);
-    if version != VERSION {
-        let (found, supported) = (version.into(), VERSION.into());
-        return Err(Error::Version { path: path.to_path_buf(), found, supported });
-    }
-    let cluster_id = u64::from_le_bytes(header[16..24].try_into().expect("eight bytes"));
-    let node_id = u64::from_le_bytes(header[24..32].try_into().expect("eight bytes"));
-    let node_id = crate::raft::types::NodeId::new(node_id);
-    let node_id = node_id.ok_or_else(|| damaged("the header names no node"))?;
-    let meta = record::decode_meta(&Bytes::copy_from_slice(&header[FIXED_BYTES..]));
-    let meta = meta.ok_or_else(|| Error::unknown_layout(path.to_path_buf(), VERSION))?;
-    Ok((meta, Identity { cluster_id, node_id }, header))
-}
-
 /// The checksum of a chunk, which covers the one before it.
 fn chunk_link(previous: u32, length: u32, bytes: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&previous.to_le_bytes());
@@ -384,6 +331,9 @@ pub struct SnapshotWriter<D: Disk> {
     file: D::File,
     bytes: u64,
     synced_bytes: u64,
+    /// The disk has begun to write this much.
+    submitted_bytes: u64,
+    sync_interval_bytes: u64,
     link: u32,
     chunks: u64,
     content_bytes: u64,
@@ -392,6 +342,12 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
+    /// From now on, syncs after this many bytes instead of after each chunk. A sync of the log may
+    /// have to wait for as much.
+    pub(crate) fn set_sync_interval(&mut self, bytes: u64) {
+        self.sync_interval_bytes = bytes;
+    }
+
     /// Adds content, in pieces of any size.
     pub fn write(&mut self, mut content: &[u8]) -> Result<(), Error> {
         while !content.is_empty() {
@@ -466,9 +422,14 @@ impl<D: Disk> SnapshotWriter<D> {
         let path = || self.store.shared.disk.path(self.name.as_deref().unwrap_or_default());
         self.file.write_at(bytes, self.bytes).context("write", path)?;
         self.bytes += bytes.len() as u64;
-        if self.bytes - self.synced_bytes >= SYNC_BYTES {
+        if self.bytes - self.synced_bytes >= self.sync_interval_bytes {
             self.file.sync_data().context("sync", path)?;
-            self.synced_bytes = self.bytes;
+            (self.synced_bytes, self.submitted_bytes) = (self.bytes, self.bytes);
+        } else if self.bytes - self.submitted_bytes >= WRITEBACK_BYTES {
+            self.file.start_writeback(self.submitted_bytes..self.bytes);
+            self.submitted_bytes = self.bytes;
+        }
+        if bytes.len() >= CHUNK_BYTES {
             let free_bytes = self.store.shared.disk.free_bytes();
             if free_bytes.context("get the free space for", path)? < LEFT_BYTES {
                 let source = std::io::ErrorKind::StorageFull.into();
@@ -516,7 +477,7 @@ impl<D: Disk> SnapshotReader<D> {
             Error::Io { path: path.clone(), op: "open", source }
         })?;
         let bytes = file.len_bytes().context("read", || path.clone())?;
-        let (meta, writer, header) = read_header(&file, bytes, &path)?;
+        let (meta, writer, header) = header::read(&file, bytes, &path)?;
         let reader = Self {
             path,
             file,
