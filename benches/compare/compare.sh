@@ -11,10 +11,14 @@
 #   DURATION_S        seconds per measurement (default 10)
 #   CONNECTIONS       HTTP/2 connections that the clients share (default 3: one to each member,
 #                     the best for etcd)
-#   PARTS             what to measure (default: all of the functions `measure_…` below)
+#   PARTS             what to measure (default: all of the functions `measure_…`, here and in
+#                     large.sh)
 #   KEYS              of the part `keys` (default 10000000)
+#   LARGE_KEYS        of the parts `large` and `churn`, with 2 KiB each (default 1000000)
+#   MEMBERS           of the part `churn` (default 3)
 #   LIST_KEYS         of the part `lists` (default "100000 1000000")
 #   LEASES            of the parts `leases` and `expiry` (default 100000)
+#   QUOTA_BYTES       of both systems (default 8 GiB)
 #   SYSTEMS           which to run (default "etcd raft-node"; "etcd" measures it alone)
 #   RESULTS           where the JSON lines go (default: a temporary file, printed at the end)
 #   PORT_BASE         the ports of the members are counted from here (default 23790)
@@ -23,6 +27,8 @@ set -euo pipefail
 
 # shellcheck source=benches/compare/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=benches/compare/large.sh
+source "$(dirname "${BASH_SOURCE[0]}")/large.sh"
 
 rounds=${1:-5}
 positive ROUNDS "$rounds"
@@ -30,7 +36,7 @@ duration_s=${DURATION_S:-10}
 connections=${CONNECTIONS:-3}
 systems=${SYSTEMS:-etcd raft-node}
 parts=${PARTS:-clientv3 kubernetes lists requests memory watches watchers leases expiry keys
-  members floors failover}
+  large churn members floors failover}
 keys=${KEYS:-10000000}
 leases=${LEASES:-100000}
 results=${RESULTS:-$(mktemp)}

@@ -18,7 +18,7 @@ PEER_PORTS=()
 ENDPOINTS=
 PIDS=()
 # The largest quota that etcd recommends, for both: ten million keys exceed their default.
-QUOTA_BYTES=$((8 << 30))
+QUOTA_BYTES=${QUOTA_BYTES:-$((8 << 30))}
 
 fail() {
   echo "bench: $*" >&2
