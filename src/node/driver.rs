@@ -266,11 +266,12 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.handle(event);
     }
 
-    /// Passes an event to the replica, and records the times of the entries that it reports.
+    /// Passes an event to the replica, and records the times that it reveals.
     fn handle(&mut self, event: Event<ReplyChannels>) {
         match &event {
             Event::Applied { index, .. } => self.entry_times.applied(*index),
             Event::Persisted { seq } => self.entry_times.written(*seq),
+            Event::Message(message) => self.reporter.received(&message.body, Instant::now),
             _ => {}
         }
         self.replica.handle(event);

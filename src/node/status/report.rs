@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 
-use crate::raft::{Configuration, NodeId, Notice, Role, SoftState, Term};
+use crate::raft::{Body, Configuration, NodeId, Notice, Role, SoftState, Term};
 use crate::telemetry::log_limit::LogLimit;
 
 use super::timeline::Timeline;
@@ -216,6 +216,14 @@ impl Reporter {
         self.leader_contact = now.checked_sub(self.tick * ticks);
     }
 
+    /// A message of a leadership transfer shows that the leader has served until now, however long
+    /// ago its last heartbeat was.
+    pub(crate) fn received(&mut self, body: &Body, now: impl FnOnce() -> Instant) {
+        if matches!(body, Body::TimeoutNow | Body::RequestVote { transfer: true, .. }) {
+            self.leader_contact = Some(now());
+        }
+    }
+
     /// Whether the first entry of a new leader is awaited.
     pub fn awaits_commit(&self) -> bool {
         self.gap_since.is_some()
@@ -389,6 +397,23 @@ mod tests {
         assert_eq!(reporter.committed(Term(3), true, after(280)), None, "once");
         let last = timeline.events().pop().expect("an event");
         assert_eq!(last.text, "commits; nothing could be written for 170 ms");
+    }
+
+    #[test]
+    fn write_gap_of_a_transfer_excludes_idle_time() {
+        let last = crate::raft::EntryId::default();
+        let vote = |transfer| Body::RequestVote { last, pre_vote: false, transfer };
+        for (body, gap_ms) in [(Body::TimeoutNow, 11), (vote(true), 11), (vote(false), 917)] {
+            let start = Instant::now();
+            let after = |ms| start + Duration::from_millis(ms);
+            let mut reporter = Reporter::new(Duration::from_millis(5), start, Timeline::default());
+            let (led, none) = (at(Role::Follower, 1, Some(1)), at(Role::Candidate, 2, None));
+            reporter.leader_heard(0, start);
+            reporter.received(&body, || after(906));
+            reporter.transition(led, none, after(907));
+            let gap = reporter.committed(Term(2), true, after(917));
+            assert_eq!(gap, Some(Duration::from_millis(gap_ms)), "{body:?}");
+        }
     }
 
     #[test]
