@@ -41,8 +41,8 @@ impl Sampler {
     fn new(metrics: &Metrics, now_ms: u64) -> Self {
         Self {
             at_ms: now_ms - now_ms % SAMPLE_INTERVAL_MS,
-            reads: metrics.rpcs.durations(is_read),
-            writes: metrics.rpcs.durations(is_write),
+            reads: metrics.rpcs.successes(is_read),
+            writes: metrics.rpcs.successes(is_write),
             syncs: metrics.wal_fsyncs.read(),
             failed_calls: metrics.rpcs.failures(|name| is_read(name) || is_write(name)),
         }
@@ -112,8 +112,8 @@ mod tests {
         let sample = sampler.sample(&metrics, 15_001).expect("an interval has ended");
         assert_eq!(sample.failed_calls, 2);
         let sample = sample.load;
-        assert_eq!((sample.at_ms, sample.reads.calls, sample.writes.calls), (15_000, 1, 3));
-        assert!(sample.reads.p50_us > 0 && sample.reads.p50_us <= sample.reads.p99_us);
+        assert_eq!((sample.at_ms, sample.reads.calls, sample.writes.calls), (15_000, 0, 1));
+        assert!(sample.writes.p50_us > 0 && sample.writes.p50_us <= sample.writes.p99_us);
         assert_eq!(sample.syncs.calls, 1);
         assert!((250..=350).contains(&sample.syncs.p99_us), "{sample:?}");
         let idle = LoadSample { at_ms: 20_000, ..LoadSample::default() };

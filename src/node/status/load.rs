@@ -14,7 +14,7 @@ pub const SAMPLE_INTERVAL_MS: u64 = 5000;
 /// Samples kept: 15 minutes of them.
 const SAMPLES_MAX: usize = 180;
 
-/// The calls of one kind that ended in an interval.
+/// The calls of one kind that succeeded in an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallSample {
     /// The number of calls.
@@ -45,7 +45,7 @@ pub struct LoadSample {
     pub leases: u64,
 }
 
-/// A [`LoadSample`], and how many of its reads and writes failed.
+/// A [`LoadSample`], and how many further reads and writes failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CountedSample {
     pub(crate) load: LoadSample,

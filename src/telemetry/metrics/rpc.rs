@@ -70,6 +70,7 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+const OK: usize = 0;
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
@@ -92,7 +93,8 @@ struct Counts {
     received: AtomicU64,
     sent: AtomicU64,
     handled: [AtomicU64; CODES.len()],
-    took: DurationCounts,
+    succeeded: DurationCounts,
+    failed: DurationCounts,
     took_ns: AtomicU64,
 }
 
@@ -114,7 +116,8 @@ impl Rpcs {
             received: AtomicU64::default(),
             sent: AtomicU64::default(),
             handled: [const { AtomicU64::new(0) }; CODES.len()],
-            took: DurationCounts::default(),
+            succeeded: DurationCounts::default(),
+            failed: DurationCounts::default(),
             took_ns: AtomicU64::default(),
         };
         Self(names.into_iter().map(counts).collect(), ClientVersions::default())
@@ -135,7 +138,16 @@ impl Rpcs {
     pub fn durations(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
         let mut durations = Durations::default();
         for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {
-            durations.add(&counts.took.read());
+            durations.add(&counts.took());
+        }
+        durations
+    }
+
+    /// Like [`Self::durations`], without the calls that failed: a refusal is fast, and no service.
+    pub(crate) fn successes(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
+        let mut durations = Durations::default();
+        for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {
+            durations.add(&counts.succeeded.read());
         }
         durations
     }
@@ -200,7 +212,8 @@ impl RpcCall {
         let handled = counts.handled.get(code).unwrap_or(&counts.handled[UNKNOWN]);
         handled.fetch_add(1, Ordering::Relaxed);
         let took_ns = took.as_nanos() as u64;
-        counts.took.observe(took_ns);
+        let durations = if code == OK { &counts.succeeded } else { &counts.failed };
+        durations.observe(took_ns);
         counts.took_ns.fetch_add(took_ns, Ordering::Relaxed);
         took
     }
@@ -217,6 +230,12 @@ impl Drop for RpcCall {
 type Encoded = Result<(), fmt::Error>;
 
 impl Counts {
+    fn took(&self) -> Durations {
+        let mut all = self.succeeded.read();
+        all.add(&self.failed.read());
+        all
+    }
+
     fn labels(&self) -> [(&'static str, &'static str); 3] {
         let RpcName { service, method, kind } = self.name;
         [("grpc_method", method), ("grpc_service", service), ("grpc_type", kind.as_str())]
@@ -258,7 +277,7 @@ impl Rpcs {
         let (name, help) = ("grpc_server_handling_seconds", "Duration of calls");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for counts in &self.0 {
-            let durations = counts.took.read();
+            let durations = counts.took();
             let (count, buckets) = (durations.count(), durations.in_go_buckets());
             let sum = Duration::from_nanos(counts.took_ns.load(Ordering::Relaxed)).as_secs_f64();
             family
