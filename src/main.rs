@@ -33,6 +33,7 @@ fn main() -> ExitCode {
         [] => configured(run),
         ["health"] => configured(|config| cli::health(config, "ready")),
         ["health", service] => configured(|config| cli::health(config, service)),
+        ["doctor", arguments @ ..] => cli::doctor(arguments),
         ["inspect", arguments @ ..] => cli::inspect(arguments),
         ["archive", arguments @ ..] => configured(|config| cli::archive(config, arguments)),
         ["--version" | "-V" | "version"] => print(&cli::version()),

@@ -13,12 +13,14 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use serde::Serialize;
 
+use crate::kv::Store;
 use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
-use crate::server::{ClusterView, MemberView, Overview};
+use crate::server::{ClusterView, MemberView, Outage, Overview};
 
 use super::Admin;
+use super::advice::{self, Advice};
 use super::health::alarm_name;
 
 /// One event.
@@ -29,7 +31,11 @@ struct Cluster {
     by: String,
     /// The sender's clock. Event times are closer to it than the browser's clock may be.
     now_ms: u64,
+    /// The leader that the sender follows. It may be one whose reports the sender cannot fetch.
+    leader: Option<String>,
+    compact_revision: i64,
     alarms: Vec<&'static str>,
+    advice: Vec<Advice>,
     members: Vec<MemberOfCluster>,
 }
 
@@ -42,6 +48,8 @@ struct MemberOfCluster {
     /// The time since its last report, and the reason.
     silent_ms: Option<u64>,
     silent_why: Option<String>,
+    /// It announced its stop before it fell silent.
+    stopped: bool,
     /// Earlier periods in which it was unreachable.
     outages: Vec<OutageView>,
     report: Option<Report>,
@@ -53,6 +61,7 @@ struct MemberOfCluster {
 struct OutageView {
     from_ms: u64,
     to_ms: u64,
+    stopped: bool,
 }
 
 /// The last report of a member.
@@ -119,9 +128,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
             let view = Arc::clone(&views.borrow_and_update());
             // The last event says that this member stops. The page then continues at another one.
             let stops = admin.server.handle().status().shutting_down;
-            let alarms = admin.server.known_alarms();
-            let alarms = alarms.into_iter().map(|alarm| alarm_name(alarm.kind)).collect();
-            let cluster = cluster(&view, &admin.overview, alarms, &mut seen);
+            let cluster = cluster(&view, &admin, &mut seen);
             let event = Event::default().json_data(cluster).ok()?;
             Some((Ok::<_, Infallible>(event), (!stops).then_some((views, seen))))
         }
@@ -130,23 +137,28 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     ([(header::CACHE_CONTROL, NO_STORE)], events).into_response()
 }
 
-fn cluster(
-    view: &ClusterView,
-    overview: &Overview,
-    alarms: Vec<&'static str>,
-    seen: &mut Seen,
-) -> Cluster {
+fn cluster(view: &ClusterView, admin: &Admin, seen: &mut Seen) -> Cluster {
+    let Admin { server, overview, .. } = admin;
     seen.retain(|id, _| view.members.iter().any(|view| view.member.id == *id));
-    let members = view.members.iter().map(|view| member(view, overview, seen)).collect();
-    Cluster { by: view.by.to_string(), now_ms: clock::unix_ms(), alarms, members }
+    Cluster {
+        by: view.by.to_string(),
+        now_ms: clock::unix_ms(),
+        leader: server.handle().status().leader.map(|id| id.to_string()),
+        compact_revision: server.handle().with_store(Store::compacted_revision),
+        alarms: server.known_alarms().into_iter().map(|alarm| alarm_name(alarm.kind)).collect(),
+        advice: advice::of(admin, view),
+        members: view.members.iter().map(|view| member(view, overview, seen)).collect(),
+    }
 }
 
 fn member(view: &MemberView, overview: &Overview, seen: &mut Seen) -> MemberOfCluster {
-    let MemberView { member, report, load, silent } = view;
+    let MemberView { member, report, load, silent, has_stopped, .. } = view;
     let seen_ms = seen.entry(member.id).or_default();
     let samples = load.counted_after(*seen_ms);
     *seen_ms = samples.last().map_or(*seen_ms, |last| last.load.at_ms);
     let outages = overview.outages(member.id).into_iter();
+    let outage =
+        |Outage { ms, is_stop }| OutageView { from_ms: ms.start, to_ms: ms.end, stopped: is_stop };
     MemberOfCluster {
         id: member.id.to_string(),
         name: member.name.clone(),
@@ -154,7 +166,8 @@ fn member(view: &MemberView, overview: &Overview, seen: &mut Seen) -> MemberOfCl
         learner: member.learner,
         silent_ms: silent.as_ref().map(|(time, _)| time.as_millis() as u64),
         silent_why: silent.as_ref().map(|(_, why)| why.clone()),
-        outages: outages.map(|ms| OutageView { from_ms: ms.start, to_ms: ms.end }).collect(),
+        stopped: *has_stopped,
+        outages: outages.map(outage).collect(),
         report: report.as_deref().map(shown),
         samples: samples.into_iter().map(load_view).collect(),
     }

@@ -2,10 +2,11 @@
 //!
 //! They share the client port with gRPC: [`router`] is merged into the routes of `api`. `/health`,
 //! `/livez`, `/readyz` and `/version` have the paths and texts of etcd, so probes and dashboards
-//! for etcd work unchanged. `/`, `/console/`, `/status` and `/cluster` exist only here.
+//! for etcd work unchanged. `/`, `/console/`, `/status`, `/advice` and `/cluster` exist only here.
 //!
 //! No route changes anything, and none authenticates its caller.
 
+pub(crate) mod advice;
 mod cluster;
 mod console;
 mod health;
@@ -76,6 +77,7 @@ pub(crate) fn counting_router(
         .route("/", readable(console::page))
         .route("/console/{*file}", readable(console::file))
         .route("/status", readable(status::show))
+        .route("/advice", readable(advice::show))
         .route("/cluster", get(cluster::show).head(refuse_stream).fallback(refuse_stream))
         .route("/health", readable(health::show))
         .route("/livez", readable(probes::livez))

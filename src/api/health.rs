@@ -16,6 +16,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::node::{self, Handle, NoStore};
+use crate::raft::NodeId;
 use crate::server::HealthMonitor;
 
 /// Maximum number of watches on the peer port. They run on the consensus thread, and any host may
@@ -25,6 +26,11 @@ const PEER_WATCHES_MAX: usize = 256;
 /// A service name for `Check` that only a preferred leader knows. It is healthy when the member is
 /// ready and expects no transfer to itself.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
+
+/// A service name for `Check` that a member knows only while it forwards a transfer to `target`.
+pub(super) fn transfer_to(target: NodeId) -> String {
+    format!("transfer-to-{target}")
+}
 
 /// The subject of a health check, by its service name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +100,9 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = &request.get_ref().service;
+        let forwarded = self.handle.leadership().forwarded().map(transfer_to);
         let question = match self.handle.leadership().is_awaited() {
+            _ if forwarded.as_ref() == Some(service) => Question::Alive,
             Some(true) if service == PREFERRED_LEADER => {
                 let status = ServingStatus::NotServing.into();
                 return Ok(Response::new(HealthCheckResponse { status }));
@@ -154,7 +162,6 @@ mod tests {
     use tokio_stream::StreamExt;
 
     use super::*;
-    use crate::raft::NodeId;
 
     const SERVING: i32 = ServingStatus::Serving as i32;
     const NOT_SERVING: i32 = ServingStatus::NotServing as i32;

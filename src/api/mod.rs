@@ -4,6 +4,7 @@
 //! an operation of [`server`](crate::server), and converts the outcome. Handlers have no state.
 //! `peer` has the services of the peer port.
 
+pub(crate) mod console;
 pub(crate) mod etcd;
 mod health;
 pub mod health_client;

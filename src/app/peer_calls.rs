@@ -1,4 +1,5 @@
-//! Calls between members outside of Raft: lease requests, and reports for the console.
+//! Calls between members outside of Raft: lease requests, and the reports and transfers of the
+//! console.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -6,17 +7,20 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::api;
+use crate::node::status::conditions::Conditions;
 use crate::node::status::load::CountedSample;
 use crate::node::{
     CallSample, Event, LeaseRequest, LeaseTime, LoadHistory, LoadSample, MemberReport,
     ReplyChannels, RequestError, TimelineEvent,
 };
+use crate::proto::CONDITIONS_KEY;
 use crate::proto::raft as wire;
 use crate::raft::{Index, NodeId, Term};
-use crate::server::{LeaderCalls, PeerContact, PeerReports};
+use crate::server::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
 use crate::transport::{LeaseReply, PeerCalls, PeerCounts};
 
 /// Makes the calls through the transport, once there is one.
@@ -78,11 +82,16 @@ impl PeerReports for CallsByTransport {
         let calls = self.0.get().cloned();
         Box::pin(async move {
             let calls = calls.ok_or("this member is starting")?;
-            let reply = calls.report(member, load.latest_ms()).await;
-            let mut reply = reply.map_err(|status| status.message().to_owned())?;
+            let reply = calls.report_with_metadata(member, load.latest_ms()).await;
+            let (metadata, mut reply, _) =
+                reply.map_err(|status| status.message().to_owned())?.into_parts();
             load.add_counted(std::mem::take(&mut reply.samples).into_iter().map(load_sample));
-            Ok(shown(reply))
+            Ok(shown(reply, conditions(&metadata).unwrap_or_default()))
         })
+    }
+
+    fn has_stopped(&self, member: NodeId) -> bool {
+        self.0.get().is_some_and(|calls| calls.has_stopped(member))
     }
 
     fn contacts(&self) -> Vec<PeerContact> {
@@ -96,7 +105,26 @@ impl PeerReports for CallsByTransport {
     }
 }
 
-fn shown(reply: wire::ReportReply) -> MemberReport {
+impl TransferCalls for CallsByTransport {
+    fn transfer(&self, leader: NodeId, target: NodeId) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;
+            let outcome = calls.request_transfer(leader, Some(target)).await;
+            outcome.map_err(|status| match status.code() {
+                // A leader of an earlier release takes this call only from its own clients.
+                Code::Unimplemented | Code::PermissionDenied => RequestError::NotLeader,
+                _ => failure(&status),
+            })
+        })
+    }
+}
+
+/// Members of earlier releases send none.
+fn conditions(metadata: &MetadataMap) -> Option<Conditions> {
+    serde_json::from_slice(&metadata.get_bin(CONDITIONS_KEY)?.to_bytes().ok()?).ok()
+}
+
+fn shown(reply: wire::ReportReply, conditions: Conditions) -> MemberReport {
     let event =
         |wire::ReportEvent { at_ms, term, text }| TimelineEvent { at_ms, term: Term(term), text };
     let match_index =
@@ -120,6 +148,7 @@ fn shown(reply: wire::ReportReply) -> MemberReport {
         leader_confirmed: reply.leader_confirmed,
         shutting_down: reply.shutting_down,
         events: reply.events.into_iter().map(event).collect(),
+        conditions,
     }
 }
 

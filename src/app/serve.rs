@@ -52,8 +52,8 @@ use super::snapshots::Transfers;
 use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
-    backups, load, memory, metrics_port, preferred_leader, publish, readiness, scrub, stale_files,
-    traces,
+    backups, conditions, load, memory, metrics_port, preferred_leader, publish, readiness, scrub,
+    stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -241,6 +241,7 @@ impl Clients {
             .with_progress_interval(progress_interval);
         let calls = Arc::new(CallsByTransport::new(Arc::clone(&peer_calls)));
         let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
+        let operations = operations.with_transfers(Arc::clone(&calls) as _);
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let (tokens, passwords) = (
@@ -254,6 +255,11 @@ impl Clients {
         }
         start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
+        runtime.spawn(conditions::record(
+            operations.clone(),
+            Arc::clone(metrics),
+            security.clone(),
+        ));
         backups::start(&runtime, config, &operations, metrics);
         scrub::start(config, &handle, metrics)?;
         stale_files::start(&runtime, config, identity, &handle);
@@ -263,12 +269,7 @@ impl Clients {
         let pages = admin::counting_router(operations.clone(), overview, VERSIONS, scrape, checks);
         let tls = security.clients.as_ref();
         metrics_port::start(&runtime, for_metrics, &pages, tls, &metrics.clients)?;
-        let http = |calls: api::Multiplexer| {
-            let message_bytes_max = calls.message_bytes_max();
-            let gateway =
-                config.client_port.has_gateway.then(|| gateway::router(calls, message_bytes_max));
-            pages.merge(gateway.unwrap_or_default())
-        };
+        let http = |calls| pages.merge(json_routes(config, calls));
         let (rpcs, schemes) = (Arc::clone(&metrics.rpcs), schemes(config));
         let slow = config.slow_request_ms;
         let slow = (slow > 0).then(|| api::SlowLog::new(Duration::from_millis(slow)));
@@ -333,6 +334,15 @@ impl Clients {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+/// The calls in JSON: etcd's, and those of the console.
+fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum::Router {
+    if !config.client_port.has_gateway {
+        return axum::Router::new();
+    }
+    let message_bytes_max = calls.message_bytes_max();
+    api::console::router(calls.server().clone()).merge(gateway::router(calls, message_bytes_max))
 }
 
 fn client_port_limits(config: &Config, metrics: &Metrics) -> (Connections, IntakeLimits) {

@@ -2,6 +2,7 @@
 
 mod archive;
 mod check;
+mod doctor;
 mod health;
 mod inspect;
 
@@ -9,6 +10,7 @@ use crate::api;
 
 pub use archive::archive;
 pub(crate) use check::check;
+pub use doctor::doctor;
 pub use health::health;
 pub use inspect::inspect;
 

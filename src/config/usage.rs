@@ -11,6 +11,7 @@ usage: raft-node                     runs a node
        raft-node etcd --check [FLAGS]
                                      says what that would do with etcd's data, and writes nothing
        raft-node health [service]    checks the node that runs with this environment
+       raft-node doctor [HOST:PORT]  says what is wrong with the cluster, and what to do
        raft-node inspect [PATH] [--json]
                                      shows what is in a data directory or a file
        raft-node archive list        shows from when to when the archive restores
@@ -40,7 +41,7 @@ Exit codes:
   74  the disk failed, is damaged, or belongs to another member; `inspect`: there is damage
   75  the disk is full: with room, a start may go well
   70  a bug
-  1   `health`: not serving; `etcd --check`: something needs attention";
+  1   `health`: not serving; `doctor`, `etcd --check`: something needs attention";
 
 #[cfg(test)]
 mod tests {

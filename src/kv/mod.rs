@@ -66,6 +66,7 @@ mod lease;
 mod read;
 mod snapshot;
 mod txn;
+pub(crate) mod usage;
 mod watch;
 
 #[cfg(any(test, feature = "sim"))]

@@ -57,6 +57,12 @@ pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
 }
 
+/// The metadata of a `ReportReply` that has the member's conditions, as JSON.
+pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
+
+/// The metadata of a `TransferRequest` that has the id of the next leader, if an operator chose it.
+pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
+
 /// The services of the peer port, encoded for reflection.
 pub const PEER_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/peer_descriptors.bin"));

@@ -57,11 +57,15 @@ impl Server {
             };
             let request = AlarmRequest { action, alarm, automatic: true };
             match self.alarm(&Caller::member(), request).await {
-                Ok(_) if action == AlarmAction::Raise => warn!(
-                    quota_bytes = self.handle().limits().quota_bytes,
-                    "alarm NOSPACE: the data has reached RAFT_QUOTA_BYTES. Writes are refused \
-                     until keys are deleted and history is compacted"
-                ),
+                Ok(_) if action == AlarmAction::Raise => {
+                    let largest_prefixes = self.largest_prefixes().await;
+                    warn!(
+                        quota_bytes = self.handle().limits().quota_bytes,
+                        largest_prefixes,
+                        "alarm NOSPACE: the data has reached RAFT_QUOTA_BYTES. Writes are refused \
+                         until keys are deleted and history is compacted"
+                    );
+                }
                 Ok(_) => info!(member = alarm.member, kind = ?alarm.kind, "alarm cleared"),
                 // It is repeated after the next interval.
                 Err(error) => {

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
+
 use crate::kv::{HashScan, Store, StoreHash};
 use crate::node::RequestError;
 use crate::raft::{Index, NodeId, Term};
@@ -32,6 +34,11 @@ pub struct MemberStatus {
     pub quota_bytes: u64,
     /// Whether it is a learner.
     pub is_learner: bool,
+}
+
+/// Asks the leader for a transfer.
+pub(crate) trait TransferCalls: Send + Sync {
+    fn transfer(&self, leader: NodeId, target: NodeId) -> BoxFuture<'_, Result<(), RequestError>>;
 }
 
 /// Maximum number of cached hashes, as in etcd.
@@ -104,6 +111,31 @@ impl Server {
         // The checksum of an empty store is 0, which clients take for a missing field.
         hash.hash = hash.hash.max(1);
         Ok(if revision > 0 { self.hashes.answer(hash) } else { hash })
+    }
+
+    /// Lets [`Self::forward_move_leader`] reach the leader.
+    pub(crate) fn with_transfers(self, calls: Arc<dyn TransferCalls>) -> Self {
+        Self { transfers: Some(calls), ..self }
+    }
+
+    /// Transfers leadership to `target` from whichever member leads.
+    pub(crate) async fn forward_move_leader(&self, target: Option<NodeId>) -> Result<(), Error> {
+        let status = self.handle.status();
+        let leader = status.leader.ok_or(RequestError::NoLeader)?;
+        let Some(calls) = self.transfers.as_ref().filter(|_| leader != status.node_id) else {
+            return self.move_leader(target).await;
+        };
+        let target = target.filter(|id| self.handle.membership().voters.contains(id));
+        let target = target.ok_or(RequestError::BadTransferee)?;
+        let _pending = self.handle.leadership().forward(target);
+        let transfer = async {
+            calls.transfer(leader, target).await?;
+            let mut changes = self.handle.watch_status();
+            let known = changes.wait_for(|status| status.leader == Some(target)).await;
+            known.map(drop).map_err(|_| RequestError::Stopped)
+        };
+        let outcome = tokio::time::timeout(self.handle.limits().request_timeout, transfer).await;
+        Ok(outcome.unwrap_or(Err(RequestError::Timeout))?)
     }
 
     /// Transfers leadership from this member to `target`.

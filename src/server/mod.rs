@@ -5,8 +5,8 @@
 //! `etcdserver/v3_server.go`). `api` converts requests and maps errors; the probes of `admin` use
 //! the same reads.
 //!
-//! [`Server`] has no state of its own apart from limits and the renewals of tokens. Pending
-//! requests are in `node`, and the semantics of commands are in `kv`.
+//! [`Server`] has no state of its own apart from limits, times of revisions and renewals of tokens.
+//! Pending requests are in `node`, and the semantics of commands are in `kv`.
 
 mod alarm;
 mod auth;
@@ -26,6 +26,8 @@ mod per_connection;
 mod range_stream;
 mod read;
 mod response_memory;
+mod revision_times;
+mod usage;
 mod watch;
 
 use std::sync::Arc;
@@ -44,7 +46,9 @@ pub use error::Error;
 pub use health::HealthMonitor;
 pub use lease::{LeaderCalls, LeaseAnswer, LeaseBatcher, LeaseDetails};
 pub use maintenance::MemberStatus;
+pub(crate) use maintenance::TransferCalls;
 pub use members::{KnownDirectory, LostDirectory, Membership, NotRegistered, Registered};
+pub(crate) use overview::Outage;
 pub use overview::{ClusterView, MemberView, Overview, PeerContact, PeerReports};
 pub use range_stream::{RangeChunk, RangeStream};
 pub use read::STEP_KEYS;
@@ -80,6 +84,8 @@ pub struct Server {
     tokens: Arc<Tokens>,
     passwords: Passwords,
     hashes: maintenance::KeptHashes,
+    transfers: Option<Arc<dyn TransferCalls>>,
+    revision_times: revision_times::RevisionTimes,
     txn_ops_max: usize,
     /// Set once the user `root` exists, if this member was configured to create it.
     root_created: Option<Arc<tokio::sync::SetOnce<()>>>,
@@ -128,6 +134,8 @@ impl Server {
             passwords: Passwords::unattended(),
             hashes: maintenance::KeptHashes::default(),
             txn_ops_max: crate::kv::TXN_OPS_MAX,
+            transfers: None,
+            revision_times: revision_times::RevisionTimes::default(),
             root_created: None,
         }
     }
@@ -174,6 +182,10 @@ impl Server {
             self.require_leader()?;
         }
         WatchStream::open(self.watches.clone(), requires_leader, self.watch_progress_interval)
+    }
+
+    pub(crate) fn revision_times(&self) -> &revision_times::RevisionTimes {
+        &self.revision_times
     }
 
     /// The node.

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::sync::MutexExt;
 
 /// The time between two views.
@@ -34,6 +34,9 @@ const PAST_MAX: usize = 64;
 /// The time in which a member has to report. It is shorter than two intervals, so that the second
 /// view after the call shows that a member does not answer: within a second of its death.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// A member lags if it has not applied an entry this long after that was committed.
+const LAG_MIN: Duration = Duration::from_secs(5);
 
 /// When this member last heard another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,11 @@ pub trait PeerReports: Send + Sync {
 
     /// The contact with each other member that this one connects to.
     fn contacts(&self) -> Vec<PeerContact>;
+
+    /// Whether `member` announced its stop when it was last connected.
+    fn has_stopped(&self, _member: NodeId) -> bool {
+        false
+    }
 }
 
 /// A member in a [`ClusterView`].
@@ -71,6 +79,10 @@ pub struct MemberView {
     pub load: LoadHistory,
     /// The time since which it does not report, and the reason. None if it does.
     pub silent: Option<(Duration, String)>,
+    /// Whether it has announced its stop, and has not returned.
+    pub has_stopped: bool,
+    /// Whether it takes seconds to apply what is committed.
+    pub lags: bool,
 }
 
 /// The status of the cluster at one time.
@@ -82,13 +94,43 @@ pub struct ClusterView {
     pub members: Vec<MemberView>,
 }
 
+/// A time in which a member was not reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Outage {
+    /// In milliseconds since 1970.
+    pub(crate) ms: Range<u64>,
+    /// The member had announced its stop.
+    pub(crate) is_stop: bool,
+}
+
+/// Measures lag in time: under load, a healthy member is thousands of entries behind.
+#[derive(Debug, Default)]
+struct Lag {
+    /// An entry that the member has yet to apply, and a time at which it was committed.
+    awaited: Option<(Index, Instant)>,
+    is_long: bool,
+}
+
+impl Lag {
+    fn observe(&mut self, applied: Index, committed: Index, now: Instant) {
+        let is_old = self.awaited.is_some_and(|(_, since)| now - since >= LAG_MIN);
+        if self.awaited.is_some_and(|(index, _)| applied < index) {
+            self.is_long |= is_old;
+        } else {
+            self.awaited = (applied < committed).then_some((committed, now));
+            self.is_long &= is_old && self.awaited.is_some();
+        }
+    }
+}
+
 /// The last reports of another member.
 #[derive(Debug, Default)]
 struct Heard {
     report: Option<Arc<MemberReport>>,
     load: LoadHistory,
     failed: Option<Failure>,
-    outages: VecDeque<Range<u64>>,
+    outages: VecDeque<Outage>,
+    lag: Lag,
     /// Whether a call is in progress.
     called: bool,
 }
@@ -100,6 +142,7 @@ struct Failure {
     why: String,
     /// The member was not heard at all. A report that is only late is no outage.
     is_outage: bool,
+    is_stop: bool,
 }
 
 impl Heard {
@@ -110,23 +153,24 @@ impl Heard {
         report.events.splice(..0, known.take_while(|event| event.at_ms < first_ms).cloned());
         report.events.drain(..report.events.len().saturating_sub(PAST_MAX));
         self.report = Some(Arc::new(report));
-        if let Some(Failure { since, is_outage: true, .. }) = self.failed.take() {
+        if let Some(Failure { since, is_outage: true, is_stop, .. }) = self.failed.take() {
             if self.outages.len() == PAST_MAX {
                 self.outages.pop_front();
             }
             let from_ms = now_ms.saturating_sub(since.elapsed().as_millis() as u64);
-            self.outages.push_back(from_ms..now_ms);
+            self.outages.push_back(Outage { ms: from_ms..now_ms, is_stop });
         }
     }
 
     /// `unheard`: the time since the last contact, if the member is not reached.
-    fn fail(&mut self, why: String, unheard: Option<Duration>) {
+    fn fail(&mut self, why: String, unheard: Option<Duration>, has_stopped: bool) {
         let now = Instant::now();
         let earlier = self.failed.take();
         let heard_at = unheard.and_then(|unheard| now.checked_sub(unheard));
         self.failed = Some(Failure {
             since: heard_at.or(earlier.as_ref().map(|earlier| earlier.since)).unwrap_or(now),
             why,
+            is_stop: has_stopped || earlier.as_ref().is_some_and(|earlier| earlier.is_stop),
             is_outage: unheard.is_some() || earlier.is_some_and(|earlier| earlier.is_outage),
         });
     }
@@ -164,9 +208,8 @@ impl Overview {
         views
     }
 
-    /// The times in which `member` was not reached and that have ended, oldest first, in
-    /// milliseconds since 1970.
-    pub(crate) fn outages(&self, member: NodeId) -> Vec<Range<u64>> {
+    /// The times in which `member` was not reached and that have ended, oldest first.
+    pub(crate) fn outages(&self, member: NodeId) -> Vec<Outage> {
         self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
     }
 
@@ -190,6 +233,7 @@ impl Overview {
             let next_round = Instant::now() + INTERVAL;
             calls.extend(self.to_call().into_iter().map(|member| self.call(member.id)));
             let _ = timeout_at(next_round, async { while calls.next().await.is_some() {} }).await;
+            self.observe_lags();
             if self.0.views.receiver_count() > 0 {
                 self.0.views.send_replace(Arc::new(self.view()));
                 sleep_until(next_round).await;
@@ -199,6 +243,19 @@ impl Overview {
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
         self.0.heard.locked()
+    }
+
+    fn observe_lags(&self) {
+        let (own, now, mut heard) = (self.0.handle.status(), Instant::now(), self.heard());
+        let answering = heard.values().filter(|known| known.failed.is_none());
+        let reports = answering.filter_map(|known| known.report.as_ref());
+        let committed = reports.map(|report| report.commit_index).fold(own.commit, Index::max);
+        heard.entry(own.node_id).or_default().lag.observe(own.applied, committed, now);
+        for Heard { report, lag, .. } in heard.values_mut().filter(|known| !known.called) {
+            if let Some(report) = report {
+                lag.observe(report.applied_index, committed, now);
+            }
+        }
     }
 
     /// The other members without a call in progress.
@@ -229,7 +286,7 @@ impl Overview {
             known.called = false;
             match result {
                 Ok(report) => known.reported(report, clock::unix_ms()),
-                Err(why) => known.fail(why, unheard),
+                Err(why) => known.fail(why, unheard, self.0.peers.has_stopped(id)),
             }
         }
     }
@@ -238,18 +295,21 @@ impl Overview {
         let by = self.0.handle.status().node_id;
         let heard = self.heard();
         let view = |member: Member| {
+            let known = heard.get(&member.id);
+            let lags = known.is_some_and(|known| known.lag.is_long);
             if member.id == by {
                 let report = Some(Arc::new(self.0.handle.report()));
                 let load = self.0.handle.load().clone();
-                return MemberView { member, report, load, silent: None };
+                return MemberView { member, report, load, silent: None, has_stopped: false, lags };
             }
-            let known = heard.get(&member.id);
             let failed = known.and_then(|known| known.failed.as_ref());
             MemberView {
                 member,
                 report: known.and_then(|known| known.report.clone()),
                 load: known.map(|known| known.load.clone()).unwrap_or_default(),
                 silent: failed.map(|failed| (failed.since.elapsed(), failed.why.clone())),
+                has_stopped: failed.is_some_and(|failed| failed.is_stop),
+                lags,
             }
         };
         ClusterView { by, members: self.0.handle.members().into_iter().map(view).collect() }
@@ -365,15 +425,31 @@ mod tests {
         };
         let mut heard = Heard::default();
         heard.reported(report(&[1]), 5000);
-        heard.fail("no answer".to_owned(), None);
+        heard.fail("no answer".to_owned(), None, false);
         heard.reported(report(&[1, 2]), 6000);
         assert!(heard.outages.is_empty(), "a late report is no outage");
-        heard.fail("refused".to_owned(), Some(Duration::from_millis(300)));
+        heard.fail("refused".to_owned(), Some(Duration::from_millis(300)), true);
         tokio::time::advance(Duration::from_millis(700)).await;
         heard.reported(report(&[8000]), 9000);
         heard.reported(report(&[8000, 8001]), 9250);
         assert_eq!(heard.report.expect("a report").events, report(&[1, 2, 8000, 8001]).events);
-        assert_eq!((heard.outages.len(), heard.outages.front()), (1, Some(&(8000..9000))));
+        assert_eq!(heard.outages, [Outage { ms: 8000..9000, is_stop: true }]);
+    }
+
+    #[test]
+    fn lag_is_measured_in_time_and_not_in_entries() {
+        let (mut lag, start) = (Lag::default(), Instant::now());
+        for (second, applied, committed, is_long) in [
+            (0, 0, 90_000, false),
+            (6, 90_000, 180_000, false),
+            (7, 179_999, 180_000, false),
+            (11, 179_999, 180_000, true),
+            (12, 180_000, 190_000, true),
+            (13, 190_000, 200_000, false),
+        ] {
+            lag.observe(Index(applied), Index(committed), start + Duration::from_secs(second));
+            assert_eq!(lag.is_long, is_long, "after {second} s");
+        }
     }
 
     #[tokio::test(start_paused = true)]

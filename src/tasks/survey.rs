@@ -275,7 +275,9 @@ impl Task {
 
     async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
         let local = self.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
-        if let Some(finding) = self.survey.on_report(&local, from, theirs) {
+        let finding = self.survey.on_report(&local, from, theirs);
+        self.record_fence(finding, theirs);
+        if let Some(finding) = finding {
             self.on_finding(finding, theirs);
         }
         if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
@@ -285,6 +287,26 @@ impl Task {
             warn!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
         }
         Some(local)
+    }
+
+    /// A fenced member exits, so only its witnesses can tell the console why it is gone.
+    fn record_fence(&self, finding: Option<Finding>, theirs: &Report) {
+        let handle = &self.member.handle;
+        let mut members = handle.members().into_iter();
+        if !members.any(|member| member.id == theirs.id && member.peer_addr == theirs.address) {
+            return;
+        }
+        let is_apart = theirs.superseded_by.is_some()
+            || matches!(
+                finding,
+                Some(Finding::OtherHistory | Finding::Contradicts | Finding::Stranger)
+            );
+        let fenced = &mut handle.conditions().fenced_peers;
+        if is_apart && !theirs.is_unused {
+            fenced.insert(theirs.id.get(), theirs.process);
+        } else if fenced.get(&theirs.id.get()) != Some(&theirs.process) {
+            fenced.remove(&theirs.id.get());
+        }
     }
 
     fn on_finding(&mut self, finding: Finding, theirs: &Report) {

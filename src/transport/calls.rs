@@ -15,8 +15,8 @@ use std::time::Duration;
 use prost::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use super::detour::Received;
 use super::encode::Frame;
@@ -24,6 +24,7 @@ use super::peers::{Peer, Peers};
 use super::queue::Dropped;
 use super::route::Kind;
 use super::{Delivery, Inbox, PeerCounts, dial, metadata};
+use crate::proto::TRANSFEREE_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
 use crate::proto::raft::leadership_client::LeadershipClient;
@@ -126,11 +127,19 @@ impl PeerCalls {
         member: NodeId,
         samples_after_ms: u64,
     ) -> Result<wire::ReportReply, Status> {
+        self.report_with_metadata(member, samples_after_ms).await.map(Response::into_inner)
+    }
+
+    pub(crate) async fn report_with_metadata(
+        &self,
+        member: NodeId,
+        samples_after_ms: u64,
+    ) -> Result<Response<wire::ReportReply>, Status> {
         let peer = self.peer(member)?;
         let mut client = DiagnosticsClient::new(self.channel(&peer)?);
         let request = wire::ReportRequest { route: Some(self.0.route(member)), samples_after_ms };
         let request = metadata::signed(request, &self.0.config);
-        Ok(client.report(request).await?.into_inner())
+        client.report(request).await
     }
 
     /// Asks `member` when it wrote and applied the entries at these indexes of the log.
@@ -152,10 +161,28 @@ impl PeerCalls {
 
     /// Asks `leader` to transfer its leadership to this member, and waits until it has.
     pub async fn request_leadership(&self, leader: NodeId) -> Result<(), Status> {
+        self.request_transfer(leader, None).await
+    }
+
+    /// Like [`Self::request_leadership`], for the `target` that an operator chose, if there is one.
+    pub(crate) async fn request_transfer(
+        &self,
+        leader: NodeId,
+        target: Option<NodeId>,
+    ) -> Result<(), Status> {
         let peer = self.peer(leader)?;
         let mut client = LeadershipClient::new(self.channel(&peer)?);
         let request = wire::TransferRequest { route: Some(self.0.route(leader)) };
-        client.transfer(metadata::signed(request, &self.0.config)).await.map(drop)
+        let mut request = metadata::signed(request, &self.0.config);
+        if let Some(target) = target {
+            request.metadata_mut().insert(TRANSFEREE_KEY, target.get().into());
+        }
+        client.transfer(request).await.map(drop)
+    }
+
+    /// Whether the last connection to `member` ended because that member announced its stop.
+    pub(crate) fn has_stopped(&self, member: NodeId) -> bool {
+        self.0.peer(member).is_some_and(|peer| peer.contact.has_stopped())
     }
 
     /// Closes the reply streams gracefully, and waits for that to be sent. So peers can distinguish

@@ -3,7 +3,7 @@
 //! Any frame of the peer counts. A leader and its followers exchange heartbeats, but followers have
 //! no messages for each other. So a member pings a peer that sends no messages: see `session`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A peer that is silent for longer counts as unreachable. Members exchange frames twice a second,
@@ -20,6 +20,7 @@ pub struct Contact {
     frame_us: AtomicU64,
     /// A frame that is neither a ping nor the answer to one.
     message_us: AtomicU64,
+    has_stopped: AtomicBool,
 }
 
 impl Contact {
@@ -32,6 +33,15 @@ impl Contact {
     pub fn message_came(&self, now_us: u64) {
         self.ping_came(now_us);
         self.message_us.store(now_us.max(1), Ordering::Relaxed);
+    }
+
+    /// Notes whether the peer has announced its stop since it was last connected.
+    pub(super) fn set_stopped(&self, has_stopped: bool) {
+        self.has_stopped.store(has_stopped, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Ordering::Relaxed)
     }
 
     /// The time since the last frame. None if none came.

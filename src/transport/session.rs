@@ -148,6 +148,7 @@ impl<I: Inbox> Outbound<I> {
         let end = match opened {
             Ok(control) => {
                 let began = Instant::now();
+                self.peer.contact.set_stopped(false);
                 self.peer.set_connected(true);
                 let (id, log) = (self.peer.id, &self.peers.log);
                 if log.admits(id, Line::Connected) {
@@ -164,6 +165,7 @@ impl<I: Inbox> Outbound<I> {
                     never = self.measure() => match never {},
                     never = self.make_calls(&control.client, calls, waiting) => match never {},
                 };
+                self.peer.contact.set_stopped(why == CLOSED);
                 self.peer.set_connected(false);
                 match log.admits(id, Line::Broke) {
                     true if why == CLOSED => info!(peer = id.get(), "peer disconnected"),

@@ -102,6 +102,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             RAFT_TYPES,
             &["storage", "backup", "archive", "api", "net", "config", "process"],
             DRY_RUN,
+            &["admin::advice"],
         ],
     ),
     ("compat", &[&["config", "net::address"]]),

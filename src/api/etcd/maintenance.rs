@@ -132,7 +132,13 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
         self.context.authorize(&request, Access::Administration).await?;
         let target = NodeId::new(request.get_ref().target_id);
-        self.context.server.move_leader(target).await.map_err(to_status)?;
+        // As in etcd, a follower refuses, unless the client asks it to forward the call.
+        let moved = if request.metadata().get("forward").is_some_and(|value| value == "true") {
+            self.context.server.forward_move_leader(target).await
+        } else {
+            self.context.server.move_leader(target).await
+        };
+        moved.map_err(to_status)?;
         // etcd sends no header here.
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }

@@ -1,10 +1,12 @@
 //! `raft.v1.Diagnostics` on the peer port: returns the state of this member for the consoles of
 //! others, and the times of log entries for their traces.
 
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, Handle, MemberReport, NoStore, TimelineEvent};
+use crate::proto::CONDITIONS_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::telemetry::times::{EntryTime, Interval};
@@ -34,7 +36,11 @@ impl Diagnostics for DiagnosticsService {
         let (_, extensions, request) = request.into_parts();
         leader::check(&self.handle, &extensions, request.route)?;
         let samples = self.handle.load().counted_after(request.samples_after_ms);
-        Ok(Response::new(reply(self.handle.report(), samples)))
+        let report = self.handle.report();
+        let conditions = serde_json::to_vec(&report.conditions).expect("texts and numbers");
+        let mut response = Response::new(reply(report, samples));
+        response.metadata_mut().insert_bin(CONDITIONS_KEY, MetadataValue::from_bytes(&conditions));
+        Ok(response)
     }
 
     async fn entry_times(

@@ -1,17 +1,20 @@
-//! `raft.v1.Leadership` on the peer port: a preferred leader asks the leader for a transfer.
+//! `raft.v1.Leadership` on the peer port: a member asks the leader for a transfer, as a preferred
+//! leader or on behalf of an operator.
 //!
 //! Without TLS any host can name a member as the caller. So the leader first asks that member, at
-//! its address, whether it is a preferred leader.
+//! its address, whether it wants this transfer.
 
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
-use crate::api::health::PREFERRED_LEADER;
+use crate::api::health::{PREFERRED_LEADER, transfer_to};
 use crate::api::health_client;
 use crate::net::dial::Dialer;
 use crate::node::{Handle, NoStore};
+use crate::proto::TRANSFEREE_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::leadership_server::{Leadership, LeadershipServer};
+use crate::raft::NodeId;
 
 use super::{leader, membership};
 
@@ -33,18 +36,24 @@ impl Leadership for LeadershipService {
         &self,
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<wire::TransferReply>, Status> {
-        let (_, extensions, wire::TransferRequest { route }) = request.into_parts();
+        let (metadata, extensions, wire::TransferRequest { route }) = request.into_parts();
         leader::check(&self.handle, &extensions, route)?;
         let from = route.unwrap_or_default().from;
         let caller = self.handle.members().into_iter().find(|member| member.id.get() == from);
         let caller = caller.ok_or_else(|| Status::permission_denied("the caller is no member"))?;
         let address = membership::parse_address(&caller.peer_addr)?;
+        let chosen = metadata.get(TRANSFEREE_KEY);
+        let chosen = chosen.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?));
+        let (target, service, role) = match chosen {
+            Some(target) => (target, transfer_to(target), "the sender"),
+            None => (caller.id, PREFERRED_LEADER.to_owned(), "preferred"),
+        };
         let confirmed =
-            health_client::health(&self.dialer.to_member(from), &address, PREFERRED_LEADER).await;
+            health_client::health(&self.dialer.to_member(from), &address, &service).await;
         confirmed.map_err(|why| {
-            Status::permission_denied(format!("node {from} is not confirmed as preferred: {why}"))
+            Status::permission_denied(format!("node {from} is not confirmed as {role}: {why}"))
         })?;
-        self.handle.transfer_leadership(Some(caller.id)).await.map_err(to_status)?;
+        self.handle.transfer_leadership(Some(target)).await.map_err(to_status)?;
         Ok(Response::new(wire::TransferReply {}))
     }
 }

@@ -22,7 +22,7 @@ use crate::api::etcd::error::to_status;
 use crate::net::listener::ClientConnection;
 use crate::node::RequestError;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
-use crate::server::Error;
+use crate::server::{Error, Server};
 use crate::telemetry::metrics::Rpcs;
 
 use super::methods::{LEARNER, METHODS, Method, WATCH, WRITE};
@@ -79,6 +79,10 @@ impl Multiplexer {
         let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
         let pages = Routes::from(http(gateway).fallback(not_found)).prepare();
         Self { shared: Arc::new(Shared { pages, behind_gateway: false, ..calls }) }
+    }
+
+    pub(crate) fn server(&self) -> &Server {
+        &self.shared.context.server
     }
 
     /// The largest message that a request may have.

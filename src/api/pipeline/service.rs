@@ -78,6 +78,9 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     (kind(is_stream), kind(is_long))
 }
 
+/// What `raft-node health` and `raft-node doctor` may call from this machine without a certificate.
+const PROBE_PATHS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/advice"];
+
 /// The calls in JSON whose response has a line for each message.
 const JSON_STREAMS: [&str; 4] =
     ["watch", "lease/keepalive", "election/observe", "maintenance/snapshot"];
@@ -194,8 +197,7 @@ pub(super) fn route<B>(
     connection: Option<&ClientConnection>,
 ) -> Result<Route, Box<Response<Body>>> {
     let (path, headers) = (request.uri().path(), request.headers());
-    if connection.is_some_and(ClientConnection::is_probe) && path != "/grpc.health.v1.Health/Check"
-    {
+    if connection.is_some_and(ClientConnection::is_probe) && !PROBE_PATHS.contains(&path) {
         let why = "this connection serves health checks only";
         return Err(Box::new(Status::permission_denied(why).into_http()));
     }

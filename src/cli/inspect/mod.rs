@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use serde::Serialize;
 
-use crate::backup::{Content, OnDisk};
+use crate::backup::{self, Content, OnDisk};
 use crate::config::{self, Config};
 use crate::process::{exit, log};
 use crate::storage::{self, RealDisk, inspect};
@@ -19,6 +19,7 @@ use crate::storage::{self, RealDisk, inspect};
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
 
 const JSON: &str = "--json";
+const PREFIXES_SHOWN: usize = 10;
 
 /// The content at a path.
 #[derive(Serialize)]
@@ -125,6 +126,8 @@ fn read(path: &Path) -> Result<Found, String> {
     if let Some(report) = inspect::snapshot(&disk, name) {
         return Ok(Found::Snapshot(SnapshotView::of(&report)));
     }
-    let content = Content::check(&OnDisk::open(path).map_err(unreadable)?);
+    let file = OnDisk::open(path).map_err(unreadable)?;
+    let content = Content::check(&file)
+        .and_then(|content| Ok((content, backup::largest_prefixes(&file, PREFIXES_SHOWN)?)));
     Ok(Found::Backup(BackupView::of(path, metadata.len(), content)))
 }

@@ -119,6 +119,12 @@ fn backup(out: &mut String, view: &BackupView) -> Written {
         writeln!(out, "  leases         {}", view.leases)?;
         writeln!(out, "  users, roles   {}, {}", view.users, view.roles)?;
     }
+    if !view.largest_prefixes.is_empty() {
+        writeln!(out, "\nlargest prefixes, as the quota counts them")?;
+    }
+    for one in &view.largest_prefixes {
+        writeln!(out, "  {:<14} {}", bytesize::ByteSize(one.bytes).to_string(), one.prefix)?;
+    }
     Ok(())
 }
 

@@ -243,14 +243,21 @@ pub(super) struct BackupView {
     pub(super) leases: u64,
     pub(super) users: u64,
     pub(super) roles: u64,
+    pub(super) largest_prefixes: Vec<PrefixView>,
     pub(super) damages: Vec<DamageView>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct PrefixView {
+    pub(super) prefix: String,
+    pub(super) bytes: u64,
 }
 
 impl BackupView {
     pub(super) fn of(
         path: &Path,
         file_bytes: u64,
-        content: Result<Content, backup::Error>,
+        content: Result<(Content, Vec<(String, u64)>), backup::Error>,
     ) -> Self {
         let path = path.display().to_string();
         let damage = content.as_ref().err().map(|error| DamageView {
@@ -258,7 +265,8 @@ impl BackupView {
             offset_bytes: None,
             unknown_format: false,
         });
-        let content = content.unwrap_or_default();
+        let (content, prefixes) = content.unwrap_or_default();
+        let prefixes = prefixes.into_iter().map(|(prefix, bytes)| PrefixView { prefix, bytes });
         Self {
             path,
             file_bytes,
@@ -267,6 +275,7 @@ impl BackupView {
             leases: content.leases,
             users: content.users,
             roles: content.roles,
+            largest_prefixes: prefixes.collect(),
             damages: damage.into_iter().collect(),
         }
     }

@@ -141,6 +141,13 @@ impl Auth {
         })
     }
 
+    /// The permissions of all roles of user `name`. None if the user has the role `root`.
+    pub(crate) fn permissions_of(&self, name: &str) -> Option<Vec<Permission>> {
+        let Some(user) = self.users.get(name) else { return Some(Vec::new()) };
+        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
+        (!user.roles.contains(ROOT)).then(|| roles.flat_map(permissions).collect())
+    }
+
     /// The estimated size in memory, which is equal on all members.
     pub(super) fn size_bytes(&self) -> u64 {
         self.bytes

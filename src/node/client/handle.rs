@@ -1,7 +1,7 @@
 //! The interface of the node for the rest of the process, independent of protocols. It is cheap to
 //! clone.
 
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -11,6 +11,7 @@ use crate::node::clock::Watchdog;
 use crate::node::error::RequestError;
 use crate::node::event::{Event, LeaseRequest};
 use crate::node::replica::lessor::LeaseTime;
+use crate::node::status::conditions::Conditions;
 use crate::node::status::entry_times::EntryTimes;
 use crate::node::status::load::LoadHistory;
 use crate::node::status::members::{Member, Members};
@@ -18,7 +19,7 @@ use crate::node::status::timeline::Timeline;
 use crate::node::status::{MemberReport, Status};
 use crate::node::workers::disk_space::DiskSpace;
 use crate::raft::{Change, Configuration, Index, NodeId};
-use crate::sync::RwLockExt;
+use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::stages::{self, Stage};
 
 use super::admission::Admission;
@@ -66,6 +67,7 @@ pub struct Handle<S = SharedStore> {
     figures: kv::StoreFigures,
     timeline: Timeline,
     load: LoadHistory,
+    conditions: Arc<Mutex<Conditions>>,
     entry_times: EntryTimes,
     leadership: Arc<Leadership>,
     created: Instant,
@@ -107,6 +109,7 @@ impl Handle {
             figures,
             timeline: Timeline::default(),
             load: LoadHistory::default(),
+            conditions: Arc::default(),
             entry_times: EntryTimes::default(),
             leadership: Arc::default(),
             created: Instant::now(),
@@ -264,6 +267,7 @@ impl<S> Handle<S> {
             figures: self.figures.clone(),
             timeline: self.timeline.clone(),
             load: self.load.clone(),
+            conditions: Arc::clone(&self.conditions),
             entry_times: self.entry_times.clone(),
             leadership: Arc::clone(&self.leadership),
             created: self.created,
@@ -357,7 +361,21 @@ impl<S> Handle<S> {
             leader_confirmed: status.leader_confirmed,
             shutting_down: status.shutting_down,
             events: self.timeline.events(),
+            conditions: Conditions {
+                // Zero stands for a disk that was not measured.
+                disk_free_bytes: Some(self.disk_space.free_bytes()).filter(|free| *free > 0),
+                disk_full: self.disk_space.is_short(),
+                disk_stalled: status.disk_stalled,
+                lacks_data: status.lacks_data,
+                halted_before: status.halted_before.map(|index| index.0),
+                ..self.conditions().clone()
+            },
         }
+    }
+
+    /// The conditions that background tasks record for [`report`](Self::report).
+    pub(crate) fn conditions(&self) -> MutexGuard<'_, Conditions> {
+        self.conditions.locked()
     }
 
     /// The history of leader changes.

@@ -1,5 +1,6 @@
 //! The status of this member, from which health, the console and headers are made.
 
+pub(crate) mod conditions;
 pub mod entry_times;
 pub mod load;
 pub mod members;
@@ -117,6 +118,8 @@ pub struct MemberReport {
     pub shutting_down: bool,
     /// The latest changes of leaders.
     pub events: Vec<TimelineEvent>,
+    /// Its disk, certificates and backups; the default if not reported.
+    pub conditions: conditions::Conditions,
 }
 
 impl Status {

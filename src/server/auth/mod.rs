@@ -135,6 +135,20 @@ impl Server {
         }
     }
 
+    /// The permissions of `caller` as far as this member has applied the log, so without a quorum.
+    /// None if everything is permitted.
+    pub(crate) async fn known_permissions(
+        &self,
+        caller: &Caller,
+    ) -> Result<Option<Vec<kv::Permission>>, Error> {
+        self.wait_for(super::Consistency::Serializable).await?;
+        if self.handle.auth().revision().is_none() {
+            return Ok(None);
+        }
+        let user = self.verified_user(caller).ok_or(Error::InvalidToken)?;
+        Ok(self.handle.with_store(|store| store.auth().permissions_of(&user)))
+    }
+
     /// Checks that `caller` has the permission for `access`.
     ///
     /// # Errors

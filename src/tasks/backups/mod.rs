@@ -26,6 +26,7 @@ use crate::api::Snapshots;
 use crate::config::{self, Config};
 use crate::kv::Store;
 use crate::node::Status;
+use crate::node::status::conditions::Conditions;
 use crate::node::workers::throttle::{STEP_BYTES, Throttle};
 use crate::platform::threads::off_loop;
 use crate::server::Server;
@@ -137,6 +138,7 @@ impl Backups {
     /// Reports a failure, and waits for the next attempt.
     async fn failed(&self, error: &Error) {
         self.metrics.backups.failures.inc();
+        self.server.handle().conditions().backup_error = Some(Conditions::excerpt(error));
         let dir = self.settings.dir.display();
         warn!(%dir, why = %error, "no backup was written; it is tried again");
         sleep(self.interval().min(LOOK_INTERVAL_MAX)).await;
@@ -223,6 +225,7 @@ impl Backups {
         let written = file::apart(move || file.finish(&names, keep)).await?;
         self.metrics.backups.last_success_timestamp_seconds.set(unix_s);
         self.metrics.backups.last_size_bytes.set(written.bytes);
+        self.server.handle().conditions().backup_error = None;
         info!(
             file = %written.path.display(),
             bytes = written.bytes,

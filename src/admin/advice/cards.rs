@@ -1,0 +1,227 @@
+//! The words of each piece of advice.
+
+use super::Severity;
+
+pub(super) struct Card {
+    pub(super) kind: &'static str,
+    pub(super) severity: Severity,
+    pub(super) title: &'static str,
+    pub(super) effect: &'static str,
+    pub(super) remedy: &'static str,
+    /// `$REVISION` stands for the store's revision, and `$MEMBER` for the first member's id.
+    pub(super) command: &'static str,
+    pub(super) manual: &'static str,
+}
+
+pub(super) const NO_QUORUM: Card = Card {
+    kind: "no-quorum",
+    severity: Severity::Critical,
+    title: "This member reaches no quorum",
+    effect: "Writes and linearizable reads fail at this member. If the others run and reach each \
+             other, they still serve their own clients.",
+    remedy: "Start the members that are down, with their own data directories. If they run, \
+             repair the network to this member. Only if their disks are gone for good, force a \
+             new cluster.",
+    command: "curl OTHER_MEMBER:2379/readyz",
+    manual: "docs/recovery.md#loss-of-a-majority",
+};
+
+pub(super) const NO_LEADER: Card = Card {
+    kind: "no-leader",
+    severity: Severity::Critical,
+    title: "This member knows no leader",
+    effect: "Writes and linearizable reads wait or fail at this member.",
+    remedy: "An election takes less than a second at the default timeouts. If this lasts, read \
+             the members' logs: usual causes are slow disks, a one-way network, and empty data \
+             directories.",
+    command: "etcdctl endpoint status --cluster -w table",
+    manual: "docs/runbooks.md#raftmemberwithoutleader",
+};
+
+pub(super) const NOSPACE: Card = Card {
+    kind: "nospace",
+    severity: Severity::Critical,
+    title: "The store is full (NOSPACE)",
+    effect: "Writes that add data fail with \"database space exceeded\". Reads, deletions and \
+             compactions work.",
+    remedy: "Find what fills the store, delete what is not needed, and compact; or raise \
+             RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free.",
+    command: "etcdctl compact $REVISION",
+    manual: "docs/operations.md#full-quota",
+};
+
+pub(super) const NOSPACE_RAISED: Card = Card {
+    kind: "nospace-raised",
+    severity: Severity::Critical,
+    title: "A client has raised the alarm NOSPACE",
+    effect: "Writes that add data fail with \"database space exceeded\".",
+    remedy: "Disarm the alarm once its reason is gone. An alarm that a client raised never clears \
+             itself.",
+    command: "etcdctl alarm disarm",
+    manual: "docs/operations.md#full-quota",
+};
+
+pub(super) const CORRUPT: Card = Card {
+    kind: "corrupt",
+    severity: Severity::Critical,
+    title: "The members' data may differ (CORRUPT)",
+    effect: "No key can be changed, and members may return different values.",
+    remedy: "Save a backup of each member, and compare their hashes. Replace the members that are \
+             wrong, and then disarm the alarm.",
+    command: "etcdctl endpoint hashkv --cluster --rev $REVISION",
+    manual: "docs/operations.md#members-whose-data-differs",
+};
+
+pub(super) const DIVERGED: Card = Card {
+    kind: "diverged",
+    severity: Severity::Critical,
+    title: "A member's data differs from the majority's (CORRUPT)",
+    effect: "That member serves nothing. The others serve correct data, but their /health fails.",
+    remedy: "Keep its data directory for analysis. Remove the member, which clears the alarm, and \
+             let a new member join.",
+    command: "etcdctl member remove $MEMBER",
+    manual: "docs/operations.md#members-whose-data-differs",
+};
+
+pub(super) const FENCED: Card = Card {
+    kind: "fenced",
+    severity: Severity::Critical,
+    title: "A member is fenced",
+    effect: "That member does not serve this cluster, and does not count for its quorum.",
+    remedy: "Do not empty its data directory, which may hold the only copy of some writes. Its \
+             last log line gives the steps, and so does this command on its machine.",
+    command: "raft-node doctor",
+    manual: "docs/recovery.md#two-histories",
+};
+
+pub(super) const HALTED: Card = Card {
+    kind: "halted",
+    severity: Severity::Critical,
+    title: "A member is too old for the log",
+    effect: "That member refuses its clients. It still votes.",
+    remedy: "Upgrade that member.",
+    command: "raft-node --version",
+    manual: "docs/operations.md#upgrades",
+};
+
+pub(super) const DISK_FULL: Card = Card {
+    kind: "disk-full",
+    severity: Severity::Critical,
+    title: "A disk is full",
+    effect: "At that member, writes that add data fail with \"database space exceeded\".",
+    remedy: "Free space or enlarge the disk, and the member recovers. Never remove files from the \
+             data directory.",
+    command: "raft-node inspect",
+    manual: "docs/operations.md#full-disk",
+};
+
+pub(super) const DISK_DAMAGED: Card = Card {
+    kind: "disk-damaged",
+    severity: Severity::Critical,
+    title: "A data directory is damaged",
+    effect: "Nothing yet: the member serves from memory, but cannot restart from these files.",
+    remedy: "Save a backup, and check the disk. Restart the member only while the others are \
+             healthy: they rebuild it.",
+    command: "etcdctl snapshot save backup.db",
+    manual: "docs/runbooks.md#raftdiskdamaged",
+};
+
+pub(super) const MEMBER_DOWN: Card = Card {
+    kind: "member-down",
+    severity: Severity::Warning,
+    title: "A member is away",
+    effect: "Clients of a member that is down have to use another one. The cluster serves.",
+    remedy: "Start that member, or repair the network to it. If its machine is lost, replace the \
+             member.",
+    command: "etcdctl endpoint health --cluster",
+    manual: "docs/runbooks.md#raftmemberdown",
+};
+
+pub(super) const REBUILDING: Card = Card {
+    kind: "rebuilding",
+    severity: Severity::Warning,
+    title: "A member is being rebuilt",
+    effect: "That member refuses clients until it has the cluster's data.",
+    remedy: "Wait, and restart no other member meanwhile. A snapshot counts as progress only once \
+             it has arrived whole.",
+    command: "etcdctl endpoint status --cluster -w table",
+    manual: "docs/recovery.md#a-lost-or-damaged-disk",
+};
+
+pub(super) const LAGGING: Card = Card {
+    kind: "lagging",
+    severity: Severity::Warning,
+    title: "A member lags",
+    effect: "At that member, linearizable reads and writes wait, and watches and serializable \
+             reads are late.",
+    remedy: "After a restart, wait. Otherwise check the disk, CPU and network of that member.",
+    command: "etcdctl endpoint status --cluster -w table",
+    manual: "docs/runbooks.md#raftmemberlags",
+};
+
+pub(super) const DISK_SLOW: Card = Card {
+    kind: "disk-slow",
+    severity: Severity::Warning,
+    title: "A disk is slow",
+    effect: "Writes wait whenever a quorum needs that disk.",
+    remedy: "Move other writers, such as backups, off the disk. If that member leads, make \
+             another one the leader.",
+    command: "iostat -x 1",
+    manual: "docs/runbooks.md#raftslowdisk",
+};
+
+pub(super) const DISK_FILLS: Card = Card {
+    kind: "disk-fills",
+    severity: Severity::Warning,
+    title: "A disk is nearly full",
+    effect: "Nothing yet. Without room for the next snapshot, the log grows until the disk is \
+             full.",
+    remedy: "Free space or enlarge the disk. Never remove files from the data directory.",
+    command: "raft-node inspect",
+    manual: "docs/runbooks.md#raftdiskfills",
+};
+
+pub(super) const NEAR_QUOTA: Card = Card {
+    kind: "near-quota",
+    severity: Severity::Warning,
+    title: "The data is near the quota",
+    effect: "Nothing yet. At the quota, writes that add data fail.",
+    remedy: "Compact the history, delete keys, or raise RAFT_QUOTA_BYTES. \
+             RAFT_AUTO_COMPACTION_RETENTION compacts regularly.",
+    command: "etcdctl compact $REVISION",
+    manual: "docs/runbooks.md#raftdatanearquota",
+};
+
+pub(super) const CERTIFICATE: Card = Card {
+    kind: "certificate",
+    severity: Severity::Warning,
+    title: "A certificate needs renewal",
+    effect: "Once the certificate has expired, new connections to its port fail, and the member \
+             does not start again.",
+    remedy: "Replace the files of the certificate and its key. The member reloads them without a \
+             restart.",
+    command: "openssl x509 -noout -enddate -in CERTIFICATE_FILE",
+    manual: "docs/runbooks.md#raftcertificateexpires",
+};
+
+pub(super) const BACKUP: Card = Card {
+    kind: "backup",
+    severity: Severity::Warning,
+    title: "A scheduled backup has failed",
+    effect: "Nothing, but that member's newest backup gets older.",
+    remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full. The member tries again \
+             within a minute. Save a backup by hand meanwhile.",
+    command: "etcdctl snapshot save backup.db",
+    manual: "docs/runbooks.md#raftbackupsfail",
+};
+
+pub(super) const VERSIONS: Card = Card {
+    kind: "versions",
+    severity: Severity::Warning,
+    title: "The members run different versions",
+    effect: "Nothing. A member of an older version reports less, so advice about it may be \
+             missing.",
+    remedy: "Finish the upgrade, one member at a time.",
+    command: "raft-node --version",
+    manual: "docs/operations.md#upgrades",
+};

@@ -1,0 +1,254 @@
+//! Decides which advice applies, without I/O. Where an alert watches the same condition, the
+//! threshold is the alert's.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+use crate::kv::{Alarm, AlarmKind};
+use crate::node::MemberReport;
+use crate::raft::NodeId;
+use crate::server::{ClusterView, MemberView};
+
+use super::cards::{self, Card};
+use super::{Advice, Finding};
+
+const QUOTA_PERCENT: u64 = 80;
+const CERTIFICATE_DAYS: i64 = 14;
+const DAY_S: i64 = 86_400;
+/// What a disk needs for the log, beside the room for a snapshot.
+const SPARE_BYTES: u64 = 256 << 20;
+const SLOW_SYNC_US: u64 = 100_000;
+/// A disk is judged by the samples of this time.
+const SYNC_WINDOW_MS: u64 = 60_000;
+/// Clients can raise a thousand alarms.
+const FINDINGS_MAX: usize = 16;
+
+/// What one member knows.
+pub(super) struct Facts<'a> {
+    pub(super) view: &'a ClusterView,
+    /// The members that it hears. Their reports may still be late.
+    pub(super) reached: Vec<NodeId>,
+    pub(super) has_leader: bool,
+    /// Each with whether a member raised it.
+    pub(super) alarms: Vec<(Alarm, bool)>,
+    pub(super) revision: i64,
+    pub(super) now_ms: u64,
+}
+
+impl Facts<'_> {
+    fn is_away(&self, view: &MemberView) -> bool {
+        view.silent.is_some() && !self.reached.contains(&view.member.id)
+    }
+
+    /// The last report of a member that is away says nothing about the present.
+    fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
+        let present = self.view.members.iter().filter(|view| !self.is_away(view));
+        present.filter_map(|view| Some((view, view.report.as_deref()?)))
+    }
+
+    fn name(&self, id: u64) -> String {
+        let mut members = self.view.members.iter().map(|view| &view.member);
+        let named = members.find(|member| member.id.get() == id && !member.name.is_empty());
+        named.map_or_else(|| format!("member {id:x}"), |member| member.name.clone())
+    }
+}
+
+pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
+    let mut advisor = Advisor { facts, advice: Vec::new() };
+    advisor.quorum();
+    advisor.alarms();
+    for (view, report) in facts.reports() {
+        advisor.progress(view, report);
+        advisor.disk(view, report);
+        advisor.upkeep(view.member.id.get(), report);
+    }
+    advisor.advice.sort_by_key(|advice| advice.severity);
+    advisor.advice
+}
+
+struct Advisor<'a> {
+    facts: &'a Facts<'a>,
+    advice: Vec<Advice>,
+}
+
+impl Advisor<'_> {
+    /// Adds the sentence that has `member` as its subject.
+    fn find(&mut self, card: &Card, member: u64, predicate: &str) {
+        let text = format!("{} {predicate}.", self.facts.name(member));
+        self.add(card, member, Finding { text, percent: None });
+    }
+
+    fn add(&mut self, card: &Card, member: u64, finding: Finding) {
+        if let Some(known) = self.advice.iter_mut().find(|advice| advice.kind == card.kind) {
+            known.findings.push(finding);
+            return known.findings.truncate(FINDINGS_MAX);
+        }
+        let command = card.command.replace("$REVISION", &self.facts.revision.to_string());
+        self.advice.push(Advice {
+            kind: card.kind.to_owned(),
+            severity: card.severity,
+            title: card.title.to_owned(),
+            findings: vec![finding],
+            effect: card.effect.to_owned(),
+            remedy: card.remedy.to_owned(),
+            command: command.replace("$MEMBER", &format!("{member:x}")),
+            manual: card.manual.to_owned(),
+        });
+    }
+
+    fn quorum(&mut self) {
+        let facts = self.facts;
+        let (own, members) = (facts.view.by.get(), &facts.view.members);
+        let voters = || members.iter().filter(|view| !view.member.learner);
+        let (all, present) =
+            (voters().count(), voters().filter(|view| !facts.is_away(view)).count());
+        let needed = all / 2 + 1;
+        // A follower needs to reach only its leader.
+        let is_led = facts
+            .reports()
+            .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
+        let card = match (facts.has_leader, present >= needed || is_led) {
+            (true, true) => &cards::MEMBER_DOWN,
+            (false, true) => &cards::NO_LEADER,
+            (_, false) => &cards::NO_QUORUM,
+        };
+        let mut needs_count = !facts.has_leader;
+        for view in members.iter().filter(|view| facts.is_away(view)) {
+            let id = view.member.id.get();
+            let mut serving = facts.reports().filter(|(_, report)| report.ready);
+            if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
+                self.find(&cards::FENCED, id, "came up with the data of another history");
+            } else if !facts
+                .alarms
+                .contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
+            {
+                let seconds = view.silent.as_ref().map_or(0, |(time, _)| time.as_secs());
+                let time = humantime::format_duration(Duration::from_secs(seconds));
+                let predicate = if view.has_stopped {
+                    format!("stopped cleanly {time} ago")
+                } else {
+                    format!("has not answered for {time}")
+                };
+                self.find(card, id, &predicate);
+                needs_count = true;
+            }
+        }
+        if needs_count {
+            self.find(
+                card,
+                own,
+                &format!("reaches {present} of {all} voters, and a quorum is {needed}"),
+            );
+        }
+    }
+
+    fn alarms(&mut self) {
+        let facts = self.facts;
+        let mut quota_card = None;
+        for &(Alarm { member, kind }, is_automatic) in &facts.alarms {
+            match (kind, is_automatic) {
+                (AlarmKind::NoSpace, true) => quota_card = Some(&cards::NOSPACE),
+                (AlarmKind::NoSpace, false) => {
+                    self.find(&cards::NOSPACE_RAISED, member, "is named in the alarm")
+                }
+                (AlarmKind::Corrupt, false) => {
+                    self.find(&cards::CORRUPT, member, "is named in an alarm that a client raised")
+                }
+                (AlarmKind::Corrupt, true) if member == 0 => {
+                    let text = "No majority of the members has the same hash.".to_owned();
+                    self.add(&cards::CORRUPT, member, Finding { text, percent: None });
+                }
+                (AlarmKind::Corrupt, true) => {
+                    self.find(&cards::DIVERGED, member, "has another hash than the majority")
+                }
+            }
+        }
+        // Quotas may differ, and the fullest member raises the alarm.
+        let used = |report: &MemberReport| percent(report.data_bytes, report.quota_bytes);
+        let fullest = facts
+            .reports()
+            .max_by_key(|(view, report)| (used(report), view.member.id == facts.view.by));
+        if let Some((view, report)) = fullest
+            && let Some(card) =
+                quota_card.or((used(report) >= QUOTA_PERCENT).then_some(&cards::NEAR_QUOTA))
+        {
+            let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
+            let predicate = format!("holds {data} of keys and history, and its quota is {quota}");
+            self.find(card, view.member.id.get(), &predicate);
+        }
+    }
+
+    fn progress(&mut self, view: &MemberView, report: &MemberReport) {
+        let id = view.member.id.get();
+        if let Some(index) = report.conditions.halted_before {
+            return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
+        }
+        let card = match (report.conditions.lacks_data, view.lags) {
+            (true, _) => &cards::REBUILDING,
+            (false, true) => &cards::LAGGING,
+            (false, false) => return,
+        };
+        let committed = self.facts.reports().map(|(_, report)| report.commit_index.0).max();
+        let (applied, committed) = (report.applied_index.0, committed.unwrap_or_default());
+        if applied < committed {
+            let text =
+                format!("{} has applied {applied} of {committed} entries.", self.facts.name(id));
+            self.add(card, id, Finding { text, percent: Some(percent(applied, committed)) });
+        }
+    }
+
+    fn disk(&mut self, view: &MemberView, report: &MemberReport) {
+        let (id, conditions) = (view.member.id.get(), &report.conditions);
+        if conditions.disk_damaged {
+            self.find(&cards::DISK_DAMAGED, id, "has found damage in files that a start needs");
+        }
+        if conditions.disk_full {
+            return self.find(&cards::DISK_FULL, id, "has no room for its log");
+        }
+        let needed = ByteSize(report.data_bytes.saturating_add(SPARE_BYTES));
+        if let Some(free) = conditions.disk_free_bytes.map(ByteSize).filter(|free| *free < needed) {
+            self.find(&cards::DISK_FILLS, id, &format!("has {free} free, and needs {needed}"));
+        }
+        let samples = view.load.after(view.load.latest_ms().saturating_sub(SYNC_WINDOW_MS));
+        let syncs = samples.iter().map(|sample| sample.syncs).filter(|syncs| syncs.calls > 0);
+        let mut p99s: Vec<u64> = syncs.map(|syncs| syncs.p99_us).collect();
+        p99s.sort_unstable();
+        // The lower median of at least two samples: one slow sync is no slow disk.
+        let usual_us = if p99s.len() < 2 { 0 } else { p99s[(p99s.len() - 1) / 2] };
+        if usual_us > SLOW_SYNC_US {
+            let predicate = format!("takes {} ms to sync its log (p99)", usual_us / 1000);
+            self.find(&cards::DISK_SLOW, id, &predicate);
+        } else if conditions.disk_stalled {
+            self.find(&cards::DISK_SLOW, id, "waits for a write that has stalled");
+        }
+    }
+
+    fn upkeep(&mut self, id: u64, report: &MemberReport) {
+        let now_s = (self.facts.now_ms / 1000).cast_signed();
+        for (port, expires_s) in &report.conditions.certificates {
+            let state = match expires_s.saturating_sub(now_s).div_euclid(DAY_S) {
+                ..0 => "has expired".to_owned(),
+                0 => "expires within a day".to_owned(),
+                days @ 1..CERTIFICATE_DAYS => format!("expires within {} days", days + 1),
+                _ => continue,
+            };
+            self.find(
+                &cards::CERTIFICATE,
+                id,
+                &format!("has a certificate for its {port} port that {state}"),
+            );
+        }
+        if let Some(error) = &report.conditions.backup_error {
+            self.find(&cards::BACKUP, id, &format!("reports: {error}"));
+        }
+        if self.facts.reports().any(|(_, other)| other.version != report.version) {
+            self.find(&cards::VERSIONS, id, &format!("runs {}", report.version));
+        }
+    }
+}
+
+/// 0 if `whole` is.
+fn percent(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100).checked_div(whole).unwrap_or(0)
+}

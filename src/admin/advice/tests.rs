@@ -1,0 +1,95 @@
+//! Each rule at its threshold. The browser tests cause the conditions for real.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
+use crate::raft::{Index, NodeId};
+use crate::server::{ClusterView, MemberView};
+
+use super::rules::{Facts, advise};
+
+fn id(number: u64) -> NodeId {
+    NodeId::new(number).unwrap()
+}
+
+/// The kinds of advice at member 1, the leader of three, after `change`.
+fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
+    let report = Handle::for_tests(Arc::default(), vec![]).0.report();
+    let member = |number| MemberView {
+        member: Member {
+            id: id(number),
+            name: String::new(),
+            peer_addr: String::new(),
+            client_addrs: Vec::new(),
+            learner: false,
+        },
+        report: Some(Arc::new(MemberReport {
+            leader_confirmed: number == 1,
+            data_bytes: 0,
+            quota_bytes: 100,
+            commit_index: Index(9),
+            ..report.clone()
+        })),
+        load: LoadHistory::default(),
+        silent: None,
+        has_stopped: false,
+        lags: false,
+    };
+    let mut view = ClusterView { by: id(1), members: [1, 2, 3].map(member).to_vec() };
+    change(&mut view.members);
+    let reached = reached.iter().copied().map(id).collect();
+    let facts = Facts {
+        view: &view,
+        reached,
+        has_leader: true,
+        alarms: Vec::new(),
+        revision: 1,
+        now_ms: 0,
+    };
+    advise(&facts).into_iter().map(|advice| advice.kind).collect::<Vec<_>>().join(" ")
+}
+
+fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
+    kinds(&[2, 3], |members| change(Arc::make_mut(members[1].report.as_mut().unwrap())))
+}
+
+#[test]
+fn conditions_begin_at_their_thresholds() {
+    let data = |bytes| with_report(|report| report.data_bytes = bytes);
+    assert_eq!([79, 80].map(data), ["", "near-quota"]);
+    let free = |mib: u64| with_report(|report| report.conditions.disk_free_bytes = Some(mib << 20));
+    assert_eq!([256, 255].map(free), ["", "disk-fills"]);
+    let expiry = |days: i64| {
+        with_report(|report| {
+            report.conditions.certificates = [("peer".to_owned(), days * 86_400)].into()
+        })
+    };
+    assert_eq!([14, 13, -1].map(expiry), ["", "certificate", "certificate"]);
+    assert_eq!(with_report(|report| report.conditions.halted_before = Some(3)), "halted");
+    assert_eq!(with_report(|report| report.version = "0.0.1".to_owned()), "versions");
+}
+
+#[test]
+fn one_slow_sync_is_no_slow_disk() {
+    let synced = |p99s_ms: &[u64]| {
+        let samples = p99s_ms.iter().zip(1..).map(|(ms, at_ms)| {
+            let syncs = CallSample { calls: 1, p50_us: 0, p99_us: ms * 1000 };
+            LoadSample { at_ms, syncs, ..LoadSample::default() }
+        });
+        kinds(&[2, 3], |members| members[2].load.add(samples))
+    };
+    assert_eq!([&[900][..], &[1, 900], &[1, 900, 101]].map(synced), ["", "", "disk-slow"]);
+}
+
+#[test]
+fn member_with_a_late_report_is_not_away() {
+    let with_silent_peers = |reached| {
+        kinds(reached, |members| {
+            for member in &mut members[1..] {
+                member.silent = Some((Duration::ZERO, String::new()));
+            }
+        })
+    };
+    assert_eq!([&[2, 3][..], &[2], &[]].map(with_silent_peers), ["", "member-down", "no-quorum"]);
+}

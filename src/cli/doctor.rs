@@ -1,0 +1,99 @@
+//! The command `raft-node doctor`: prints the advice that the console shows.
+
+use std::io;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use crate::admin::advice::{Advice, Diagnosis, Severity};
+use crate::config::{self, Config};
+use crate::net::address::HostPort;
+use crate::net::dial::{self, Dialer};
+use crate::net::tls::Dialling;
+use crate::process::{exit, log};
+use crate::start::fence;
+use crate::storage::{self, Fence, RealDisk};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the command. Without an address it asks the member that the environment configures.
+pub fn doctor(arguments: &[&str]) -> ExitCode {
+    let answer = match arguments {
+        [] => match Config::from_env() {
+            Ok(config) => ask_own(&config),
+            Err(faults) => return complain(exit::CONFIGURATION, &faults.to_string()),
+        },
+        [address] => match address.trim_start_matches("http://").trim_end_matches('/').parse() {
+            Ok(address) => ask(&Dialer::plain(), &address),
+            Err(_) => return complain(exit::CONFIGURATION, ADDRESS_HINT),
+        },
+        _ => return complain(exit::CONFIGURATION, config::USAGE),
+    };
+    match answer {
+        Ok(diagnosis) => {
+            log::print(&mut io::stdout(), &render(&diagnosis));
+            ExitCode::from(if diagnosis.advice.is_empty() { exit::CLEAN } else { exit::UNHEALTHY })
+        }
+        Err(why) => complain(exit::UNHEALTHY, &why),
+    }
+}
+
+const ADDRESS_HINT: &str = "`raft-node doctor HOST:PORT` asks a client port without TLS. With TLS, \
+                            run `raft-node doctor` on a member's machine, with its variables";
+
+fn complain(code: u8, why: &str) -> ExitCode {
+    log::print(&mut io::stderr(), why);
+    ExitCode::from(code)
+}
+
+fn ask_own(config: &Config) -> Result<Diagnosis, String> {
+    let tls = config.client_tls.as_ref().map(Dialling::itself);
+    let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
+    ask(&dialer, &config.client_loopback()).map_err(|why| explain_fence(config).unwrap_or(why))
+}
+
+/// A fenced member has exited, so only its directory has the reason.
+fn explain_fence(config: &Config) -> Option<String> {
+    // Opening a data directory that does not exist would create it.
+    let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
+    let found = Fence::read(&disk).ok()??;
+    let why = fence::explain(config, storage::identity(&disk).ok()??.node_id, &found);
+    Some(format!("CRITICAL  This member is fenced: {why}"))
+}
+
+fn ask(dialer: &Dialer, address: &HostPort) -> Result<Diagnosis, String> {
+    let fetch =
+        async { tokio::time::timeout(TIMEOUT, dialer.get(address, "/advice", TIMEOUT)).await? };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let body = runtime.and_then(|runtime| runtime.block_on(fetch)).map_err(|error| {
+        format!(
+            "{address} does not answer: {}. If the member has exited, the end of its log says \
+             why. `raft-node doctor HOST:PORT` asks another member",
+            dial::describe(&error)
+        )
+    })?;
+    serde_json::from_slice(&body).map_err(|_| {
+        let start = body[..body.len().min(100)].escape_ascii();
+        format!("{address} gives no advice, but \"{start}\". {ADDRESS_HINT}")
+    })
+}
+
+fn render(Diagnosis { by, advice }: &Diagnosis) -> String {
+    let mut lines = vec![match advice.len() {
+        0 => format!("{by} sees nothing that needs attention."),
+        1 => format!("{by} sees 1 condition that needs attention."),
+        count => format!("{by} sees {count} conditions that need attention."),
+    }];
+    for Advice { severity, title, findings, effect, remedy, command, manual, .. } in advice {
+        let severity = if *severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
+        lines.extend([String::new(), format!("{severity}  {title}")]);
+        lines.extend(findings.iter().map(|finding| format!("  {}", finding.text)));
+        lines.extend([
+            format!("  Clients notice: {effect}"),
+            format!("  What to do: {remedy}"),
+            format!("    $ {command}"),
+            format!("  See {manual}"),
+        ]);
+    }
+    // Names and errors come from other machines, and must not control the terminal.
+    lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,32 @@
+//! The facts about one member that advice needs, beyond its part in Raft.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
+/// and its default means that nothing is wrong.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Conditions {
+    pub(crate) disk_free_bytes: Option<u64>,
+    pub(crate) disk_full: bool,
+    pub(crate) disk_stalled: bool,
+    pub(crate) disk_damaged: bool,
+    pub(crate) lacks_data: bool,
+    pub(crate) halted_before: Option<u64>,
+    /// When the certificate of each port expires, in seconds since 1970.
+    pub(crate) certificates: BTreeMap<String, i64>,
+    /// Why the last scheduled backup failed, until one succeeds.
+    pub(crate) backup_error: Option<String>,
+    /// The members that were last met with the data of another history, each with that process.
+    pub(crate) fenced_peers: BTreeMap<u64, u64>,
+}
+
+impl Conditions {
+    /// The start of an error's text. HTTP/2 limits the size of metadata.
+    pub(crate) fn excerpt(error: &impl ToString) -> String {
+        const CHARS_MAX: usize = 400;
+        error.to_string().chars().take(CHARS_MAX).collect()
+    }
+}
