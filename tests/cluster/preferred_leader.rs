@@ -48,6 +48,10 @@ async fn leads_after_its_start_and_respects_move_leader() {
     let mut leader = LeadershipClient::new(cluster.client(2).peer_channel());
     let refused = leader.transfer(TransferRequest { route }).await.expect_err("3 is not preferred");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    let mut unasked = tonic::Request::new(TransferRequest { route });
+    unasked.metadata_mut().insert("raft-transferee", 1.into());
+    let refused = leader.transfer(unasked).await.expect_err("no operator has asked 3");
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     tokio::time::sleep(LONG_ENOUGH).await;
     assert_eq!(preference_settled(&mut cluster).await, moved);
 

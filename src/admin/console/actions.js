@@ -2,22 +2,19 @@
 // call that etcdctl makes, and needs the same permission.
 
 import { toArray } from "./lib/bytes.js";
-import { act, h, redraw, typed } from "./lib/dom.js";
+import { act, h, typed } from "./lib/dom.js";
+import { saveFile } from "./lib/export.js";
 import {
-  isReachable, leaderOf, majority, nameOf, parse, revision, urlOf,
+  compacted, hasLeader, isReachable, leaderOf, majority, nameOf, ownName, revision, stateOf,
 } from "./lib/feed.js";
 import { counted, grouped, reason, size } from "./lib/format.js";
 import { call, stream } from "./lib/gateway.js";
-import { Query } from "./lib/query.js";
 import { href } from "./lib/router.js";
 import { confirmChange, facts, problem } from "./lib/widgets.js";
 
 /** @import { Cluster, Member } from "./lib/feed.js" */
-/** @import { Params } from "./lib/router.js" */
 /** @import { Access } from "./lib/session.js" */
 
-/** @type {Query<{compact_revision: string}>} */
-const status = new Query();
 let keptText = "0";
 const backup = { isRunning: false, done: 0, total: 0, note: "", error: "" };
 
@@ -38,13 +35,26 @@ const handOver = (leader, heir) => confirmChange({
 
 /**
  * @param {Cluster} cluster
+ * @param {Member[]} voters those after a change
+ * @returns {string} empty if enough of them answer
+ */
+function quorumLoss(cluster, voters) {
+  const [answering, needed] = [voters.filter(isReachable).length, majority(voters.length)];
+  return answering >= needed ? "" : `This would lose the quorum: ${ownName(cluster)} reaches `
+    + `${answering} of the ${counted(voters.length, "voter")} after the change, and writes need `
+    + `${needed}. First start or remove the members that are down.`;
+}
+
+/**
+ * @param {Cluster} cluster
  * @param {Member} learner
  */
-function promote({ members }, learner) {
-  const voters = members.filter((member) => !member.learner).length + 1;
+function promote(cluster, learner) {
+  const voters = cluster.members.filter((member) => !member.learner || member === learner);
   confirmChange({
     title: `Promote ${nameOf(learner)}?`,
-    effects: [`${voters} members vote, and writes need ${majority(voters)} of them.`],
+    effects: [`${voters.length} members vote, and writes need ${majority(voters.length)} of them.`],
+    refusal: quorumLoss(cluster, voters),
     verb: "Promote",
     run: () => call("cluster/member/promote", { ID: learner.id }),
   });
@@ -56,9 +66,11 @@ function promote({ members }, learner) {
  */
 function remove(cluster, member) {
   const voters = cluster.members.filter((one) => !one.learner && one !== member);
+  const refusal = quorumLoss(cluster, voters);
   confirmChange({
     title: `Remove ${nameOf(member)}?`,
-    effects: [
+    refusal,
+    effects: refusal ? [] : [
       `${nameOf(member)} leaves for good. Its data directory cannot be used again.`,
       !member.learner && `${counted(voters.length, "member votes", "members vote")}, and writes `
         + `need ${majority(voters.length)} of them. `
@@ -77,19 +89,14 @@ function remove(cluster, member) {
  */
 function memberRow(cluster, member) {
   const leader = leaderOf(cluster);
-  const [state, tone] = !isReachable(member) ? ["unreachable", "bad"]
-    : member === leader ? ["leader", "good"] : [member.learner ? "learner" : "follower", "calm"];
+  const [state, tone] = stateOf(member, member === leader);
   /** @type {(verb: string, onclick: () => void, disabled?: boolean) => ReturnType<typeof h>} */
   const button = (verb, onclick, disabled) => h("button", {
     class: verb === "Remove" && "risky", "aria-label": `${verb}: ${nameOf(member)}`,
-    disabled, onclick,
+    disabled: disabled || !hasLeader(), onclick,
   }, verb);
-  // Only the leader takes this call, and only from its own console.
-  const lead = () => {
-    if (leader?.id === cluster.by) handOver(leader, member);
-    else if (leader) location.assign(urlOf(leader) + href("actions", { heir: member.id }));
-  };
-  const mayLead = leader && (leader.id === cluster.by || urlOf(leader)) && state === "follower";
+  const lead = () => leader && handOver(leader, member);
+  const mayLead = leader && state === "follower";
   return h("li", { key: member.id },
     h("b", {}, nameOf(member)),
     h("span.state", { class: tone }, state),
@@ -101,20 +108,16 @@ function memberRow(cluster, member) {
 
 function compaction() {
   const now = BigInt(revision());
-  const known = status.read("", now, async () => parse(await (await fetch("status")).text()));
-  const compacted = BigInt(known?.compact_revision ?? -1);
+  const oldest = compacted();
   const target = /^\d+$/.test(keptText) ? now - BigInt(keptText) : 0n;
-  const isPossible = target > 0n && target > compacted;
+  const isPossible = target > 0n && target > oldest && hasLeader();
   const onsubmit = act(() => confirmChange({
     title: `Compact to revision ${grouped(target)}?`,
-    effects: ["Versions that were replaced or deleted by then are gone for good.",
+    effects: ["Versions that were replaced or deleted by then are dropped: no undo reaches them.",
       "Watches that are further behind end, and their clients have to read again."],
     verb: "Compact",
     destroys: true,
-    run: async () => {
-      await call("kv/compaction", { revision: target });
-      status.expire();
-    },
+    run: () => call("kv/compaction", { revision: target }),
   }));
   return h("form.card.stack.close", { onsubmit },
     h("h2", {}, "Compaction"),
@@ -122,7 +125,7 @@ function compaction() {
       + "current value."),
     facts([
       ["Revision", grouped(now)],
-      ["Compacted to", compacted > 0n ? `revision ${grouped(compacted)}` : "never"],
+      ["Compacted to", oldest > 0n ? `revision ${grouped(oldest)}` : "never"],
     ]),
     h("div.buttons.last", {},
       h("button", { disabled: !isPossible }, "Compact"),
@@ -143,12 +146,7 @@ async function download() {
       backup.done += bytes.length;
       backup.total = backup.done + Number(left);
     }
-    const link = document.createElement("a");
-    link.download = `raft-node-${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.db`;
-    link.href = URL.createObjectURL(new Blob(parts));
-    link.click();
-    setTimeout(() => URL.revokeObjectURL(link.href), 60000);
-    backup.note = `${link.download}, ${size(backup.done)}`;
+    backup.note = `${saveFile("db", parts)}, ${size(backup.done)}`;
   } catch (error) {
     backup.error = `The backup failed: ${reason(error)}`;
   }
@@ -157,7 +155,7 @@ async function download() {
 
 const backups = () => h("section.card.stack.close", {},
   h("h2", {}, "Backup"),
-  h("p.faint", {}, "All keys, leases and users at one revision: the file that ",
+  h("p.faint", {}, "All keys, leases and users as this member has them: the file that ",
     h("code", {}, "etcdctl snapshot save"), " writes. A new cluster starts from it with ",
     h("code", {}, "RAFT_RESTORE"), "."),
   problem(backup.error),
@@ -168,26 +166,39 @@ const backups = () => h("section.card.stack.close", {},
       && h("progress", { max: backup.total || 1, value: backup.done, "aria-label": "Backup" }),
     h("span.faint.small", { role: "status" }, backup.note)));
 
+/** @param {string} alarm */
+const disarm = (alarm) => confirmChange({
+  title: `Disarm ${alarm}?`,
+  effects: [alarm === "CORRUPT"
+    ? "Members whose data differs serve it again, until the next comparison finds them."
+    : "If the store is still full, the next write raises the alarm again."],
+  verb: "Disarm",
+  destroys: alarm === "CORRUPT",
+  run: async () => {
+    for (const one of (await call("maintenance/alarm")).alarms ?? []) {
+      if (one.alarm === alarm) await call("maintenance/alarm", { ...one, action: "DEACTIVATE" });
+    }
+  },
+});
+
+/** @param {Cluster} cluster */
+const alarmList = ({ alarms }) => alarms.length > 0 && h("section.card.stack.close", {},
+  h("h2", {}, "Alarms"),
+  h("div.buttons", {}, [...new Set(alarms)].map((alarm) =>
+    h("button", { disabled: !hasLeader(), onclick: () => disarm(alarm) }, `Disarm ${alarm}`))));
+
 /**
  * @param {Access} may
  * @param {Cluster} cluster
- * @param {Params} params `heir` is the member that another console was asked to make the leader
  */
-export function actionsView(may, cluster, params) {
-  const leader = leaderOf(cluster);
-  const heir = cluster.members.find(({ id }) => id === params.heir);
-  if (heir && leader) {
-    history.replaceState(null, "", href("actions"));
-    if (may.isAdmin && leader !== heir) handOver(leader, heir);
-    redraw();
-  }
+export function actionsView(may, cluster) {
   return h("div.stack", {},
     h("h1.unseen", {}, "Actions"),
     !may.isAdmin && h("p.notice.warn", {}, "These actions need a user with the role root."),
     h("fieldset.stack", { disabled: !may.isAdmin },
+      alarmList(cluster),
       h("section.card", {},
-        h("header", {}, h("h2", {}, "Members"), leader && leader.id !== cluster.by
-          && h("span.faint.small", {}, `"Make leader" opens the console of ${nameOf(leader)}.`)),
+        h("h2", {}, "Members"),
         h("ul.members", {}, cluster.members.map((member) => memberRow(cluster, member)))),
       h("div.cards", {}, compaction(), backups())));
 }

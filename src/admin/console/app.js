@@ -1,18 +1,20 @@
 // The frame of the console: navigation, the state of the cluster in one line, and the current view.
 
 import { actionsView } from "./actions.js";
+import { adviceCards } from "./advice.js";
 import { clusterView } from "./cluster/view.js";
 import { hasUnsavedDraft } from "./keys/editor.js";
 import { keysView } from "./keys/view.js";
 import { leasesView } from "./leases.js";
 import { h, mount, patch, redraw } from "./lib/dom.js";
 import {
-  feed, follow, isReachable, leaderOf, majority, nameOf, ownOf, urlOf,
+  feed, follow, hasLeader, isReachable, leaderOf, majority, nameOf, ownName, urlOf,
 } from "./lib/feed.js";
 import { grouped } from "./lib/format.js";
 import { href, route } from "./lib/router.js";
 import { userMenu, withAccess } from "./lib/session.js";
 import { pending } from "./lib/widgets.js";
+import { usersView } from "./users.js";
 
 /** @import { Cluster } from "./lib/feed.js" */
 /** @import { Params } from "./lib/router.js" */
@@ -32,18 +34,13 @@ const VIEWS = [
     title: "Leases",
     draw: (_, params) => withAccess((may) => leasesView(may, params)),
   },
+  { name: "users", title: "Users", draw: () => withAccess(usersView) },
   {
     name: "actions",
     title: "Actions",
-    draw: (cluster, params) => withAccess((may) => actionsView(may, cluster, params)),
+    draw: (cluster) => withAccess((may) => actionsView(may, cluster)),
   },
 ];
-
-/** @param {Cluster} cluster */
-function ownName(cluster) {
-  const own = ownOf(cluster);
-  return own ? nameOf(own) : "this member";
-}
 
 /**
  * @param {Cluster | null} cluster
@@ -57,14 +54,21 @@ function verdict(cluster) {
   if (!leader?.report) {
     const voters = members.filter((member) => !member.learner);
     const reachable = voters.filter(isReachable).length;
-    if (reachable >= majority(voters.length)) return ["no leader", "bad"];
-    return [`no quorum: ${reachable} of ${voters.length} voters reachable`, "bad"];
+    const own = ownName(cluster);
+    if (reachable >= majority(voters.length)) {
+      return hasLeader() ? [`${own} gets no report of a leader`, "warn"]
+        : [`${own} knows no leader`, "bad"];
+    }
+    return [`${own} has no quorum: ${reachable} of ${voters.length} voters reachable`, "bad"];
   }
   const leads = `${nameOf(leader)} leads in term ${grouped(leader.report.term)}`;
-  const silent = members.filter((member) => !isReachable(member)).length;
-  if (alarms.length > 0) return [`${leads}; alarm ${alarms.join(", ")}`, "bad"];
-  if (silent > 0) return [`${leads}; ${silent} of ${members.length} unreachable`, "warn"];
-  return [leads, "good"];
+  const silent = members.filter((member) => !isReachable(member));
+  const state = silent.every(({ stopped }) => stopped) ? "stopped" : "unreachable";
+  if (alarms.length > 0) return [`${leads}; alarm ${[...new Set(alarms)].join(", ")}`, "bad"];
+  if (silent.length > 0) {
+    return [`${leads}; ${silent.length} of ${members.length} ${state}`, "warn"];
+  }
+  return [leads, cluster.advice.length > 0 ? "warn" : "good"];
 }
 
 /**
@@ -79,8 +83,8 @@ function warning(cluster, view) {
       fallback && ["Copy what you have not saved, and ",
         h("a", { href: urlOf(fallback) + location.hash }, `continue at ${nameOf(fallback)}`), "."]);
   }
-  return view.name !== "cluster" && !leaderOf(cluster) && h("p.notice.bad", {},
-    `Nothing can be written without a leader. The data of ${own} may be out of date.`);
+  return view.name !== "cluster" && !hasLeader() && h("p.notice.bad", {},
+    `Without a leader, nothing can be written at ${own}, and its data may be out of date.`);
 }
 
 const root = /** @type {HTMLElement} */ (document.getElementById("app"));
@@ -102,6 +106,7 @@ mount(() => {
       h("span.state", { id: "verdict", class: tone, role: "status" }, words),
       userMenu()),
     h("main", {},
+      cluster && !feed.isLost && adviceCards(cluster.advice, view.name === "cluster"),
       cluster && warning(cluster, view),
       h("div", { key: view.name }, cluster ? view.draw(cluster, params) : pending(""))),
   ]);

@@ -3,14 +3,14 @@
 // A lock or an election is a queue of keys `<name>/<lease in hex>`, each attached to that lease.
 // The key that was created first belongs to the holder.
 
-import { label, prefixed, within } from "./lib/bytes.js";
+import { covers, label, only, prefixed } from "./lib/bytes.js";
 import { h } from "./lib/dom.js";
-import { revision } from "./lib/feed.js";
+import { hasLeader, revision } from "./lib/feed.js";
 import { counted, duration, grouped } from "./lib/format.js";
 import { call, leaseName, login, range } from "./lib/gateway.js";
 import { Query } from "./lib/query.js";
 import { href } from "./lib/router.js";
-import { pending, problem } from "./lib/widgets.js";
+import { confirmChange, pending, problem } from "./lib/widgets.js";
 
 /** @import { Bytes } from "./lib/bytes.js" */
 /** @import { KeyValue } from "./lib/gateway.js" */
@@ -24,6 +24,7 @@ import { pending, problem } from "./lib/widgets.js";
  * @property {number} readAt
  * @property {string} revision the store's, when `keys` were read
  * @property {Bytes[]} keys
+ * @property {boolean} hasHiddenKeys the user may not read all of its keys, so `keys` is empty
  */
 /** @typedef {{name: Bytes, places: KeyValue[], count: number}} Queue */
 /**
@@ -71,11 +72,12 @@ async function loadIds(may) {
 async function loadLease(id, may, at) {
   const read = (/** @type {boolean} */ keys) => call("lease/timetolive", { ID: id, keys });
   // Listing its keys needs the permission for all of them.
-  const { TTL = 0, grantedTTL = 0, keys = [] } = await read(true)
-    .catch((error) => (may.isAdmin ? Promise.reject(error) : read(false)));
+  const { TTL = 0, grantedTTL = 0, keys = [], hasHiddenKeys = false } = await read(true)
+    .catch(async (error) => (may.isAdmin ? Promise.reject(error)
+      : { ...await read(false), hasHiddenKeys: true }));
   const readAt = performance.now();
   return {
-    id, readAt, revision: at, keys: keys.map(atob).sort(),
+    id, readAt, revision: at, keys: keys.map(atob).sort(), hasHiddenKeys,
     grantedMs: Number(grantedTTL) * 1000,
     // The member rounds down.
     endsAt: readAt + Number(TTL) * 1000 + 999,
@@ -94,13 +96,11 @@ function queueOf(key, lease) {
 
 /**
  * @param {Bytes} name
- * @param {Access} may
  * @returns {Promise<Queue>}
  */
-async function loadQueue(name, may) {
+async function loadQueue(name) {
   const options = { sort_target: "CREATE", sort_order: "ASCEND", limit: PLACES_SHOWN };
-  const [span] = within(may.reads, prefixed(name));
-  const { kvs, count } = await range(span, options);
+  const { kvs, count } = await range(prefixed(name), options);
   return { name, places: kvs, count };
 }
 
@@ -137,9 +137,11 @@ async function load(may, params, old) {
     leases.set(lease.id, lease);
   }
   const names = new Set([...leases.values()]
-    .flatMap(({ id, keys }) => keys.flatMap((key) => queueOf(key, id))));
+    .flatMap(({ id, keys }) => keys.flatMap((key) => queueOf(key, id)))
+    // The first key of a part of a queue need not be the holder's.
+    .filter((name) => covers(may.reads, prefixed(name))));
   const queues = isIdle ? old.queues
-    : await Promise.all([...names].sort().map((name) => loadQueue(name, may)));
+    : await Promise.all([...names].sort().map(loadQueue));
   return { ids, leases, queues, revision: at };
 }
 
@@ -174,11 +176,27 @@ function queueCard({ name, places, count }, leases) {
     count > places.length && h("p.faint.small", {}, `and ${grouped(count - places.length)} more`));
 }
 
+/** @param {Lease} lease */
+const revoke = ({ id, keys }) => confirmChange({
+  title: `Revoke lease ${leaseName(id)}?`,
+  effects: [`This deletes all keys of the lease, now ${grouped(keys.length)}, with no undo.`,
+    "A client that holds a lock by this lease loses the lock, and may notice that only later."],
+  verb: "Revoke",
+  destroys: true,
+  run: async () => {
+    await call("lease/revoke", { ID: id });
+    state.expire();
+  },
+});
+
 /**
  * @param {Lease} lease
  * @param {number} keysMax
+ * @param {Access} may
  */
-function leaseRow(lease, keysMax) {
+function leaseRow(lease, keysMax, may) {
+  const mayRevoke = may.isAdmin
+    || (!lease.hasHiddenKeys && lease.keys.every((key) => covers(may.writes, only(key))));
   const [name, left, { keys, grantedMs }] = [leaseName(lease.id), remaining(lease), lease];
   const link = href("leases", { id: name });
   return h("tr", { key: name },
@@ -187,8 +205,10 @@ function leaseRow(lease, keysMax) {
       h("progress", { max: grantedMs || 1, value: Math.round(left), "aria-hidden": "true" }),
       duration(left), h("span.faint", {}, ` of ${duration(grantedMs)}`)),
     h("td.attached", {}, keys.slice(0, keysMax).map(keyLink),
-      keys.length === 0 && h("span.faint", {}, "–"),
-      keys.length > keysMax && h("a", { href: link }, `${grouped(keys.length - keysMax)} more`)));
+      keys.length === 0 && h("span.faint", {}, lease.hasHiddenKeys ? "not shown to you" : "–"),
+      keys.length > keysMax && h("a", { href: link }, `${grouped(keys.length - keysMax)} more`)),
+    h("td.end", {}, mayRevoke && h("button.quiet.risky",
+      { "aria-label": `Revoke: ${name}`, onclick: () => revoke(lease) }, "Revoke")));
 }
 
 /**
@@ -210,25 +230,39 @@ function pager(count, { id, page }) {
  * @param {Params} params
  */
 export function leasesView(may, params) {
+  if (!hasLeader()) {
+    return h("p.empty.hint", {}, "Only a leader knows how long leases last. The keys of leases "
+      + "and locks are still in the ", h("a", { href: href("keys") }, "Keys view"), ".");
+  }
   const subject = JSON.stringify([login.name, params]);
   const known = state.read(subject, Math.floor(performance.now() / POLL_MS),
     () => load(may, params, state.value));
   if (!known) return pending(state.error);
   const shown = pageOf(known.ids, params).flatMap((id) => known.leases.get(id) ?? []);
-  const scope = params.id ? "this lease" : known.ids.length > PAGE_LEASES && "these leases";
+  const scope = params.id ? "this lease" : shown.length < known.ids.length
+    && `these ${grouped(shown.length)} of ${counted(known.ids.length, "lease")}`;
+  const noLocks = !may.isAdmin ? "No lock was found among the leases and keys that you may read."
+    : scope ? `No lock uses ${scope}. Other leases may hold locks.`
+      : ["No client holds a lock of etcd's kind. Try ", h("code", {}, "etcdctl lock demo")];
+  const noLeases = !may.isAdmin ? "No lease was found on the keys that you may read."
+    : params.id ? "This lease does not exist."
+      : scope ? "This page is empty." : "There are no leases.";
   return h("div.stack", {},
     h("h1.unseen", {}, "Leases and locks"),
     problem(state.error),
     h("section.stack.close", { id: "locks" },
       h("h2", {}, "Locks and elections", scope && ` of ${scope}`),
       known.queues.length === 0
-        ? h("p.empty.hint", {}, "No client holds a lock. Try ", h("code", {}, "etcdctl lock demo"))
+        ? h("p.empty.hint", {}, noLocks)
         : h("div.cards.fill", {}, known.queues.map((queue) => queueCard(queue, known.leases)))),
     h("section.card", { id: "leases" },
       h("header", {}, h("h2", {}, "Leases"), pager(known.ids.length, params)),
+      !may.isAdmin && h("p.faint.small", {}, `These are the leases of the first `
+        + `${grouped(SCANNED_KEYS)} keys in each range that you may read.`),
       shown.length === 0
-        ? h("p.empty", {}, params.id ? "This lease has ended." : "There are no leases.")
+        ? h("p.empty", {}, noLeases)
         : h("table", {},
           h("thead", {}, h("tr", {}, ["Id", "Remaining", "Keys"].map((name) => h("th", {}, name)))),
-          h("tbody", {}, shown.map((lease) => leaseRow(lease, params.id ? 1000 : KEYS_SHOWN))))));
+          h("tbody", {}, shown.map((lease) =>
+            leaseRow(lease, params.id ? 1000 : KEYS_SHOWN, may))))));
 }

@@ -1,8 +1,8 @@
 //! The console: `/`, and its files below `/console/`. They are served as they stand in this folder,
 //! without a build step or an external resource.
 //!
-//! The console has no calls of its own. It reads the cluster from `/cluster`, and everything else
-//! through the JSON gateway, so it has exactly the permissions of its user.
+//! The console reads the cluster from `/cluster`, and everything else through the JSON gateway and
+//! `api::console`, so it has exactly the permissions of its user.
 
 use std::fmt::Write as _;
 
@@ -22,6 +22,7 @@ const PAGE: &str = include_str!("index.html");
 
 const FILES: &[(&str, &str)] = &files![
     "actions.js",
+    "advice.js",
     "app.js",
     "cluster/axis.js",
     "cluster/history.js",
@@ -33,12 +34,19 @@ const FILES: &[(&str, &str)] = &files![
     "keys/detail.js",
     "keys/diff.js",
     "keys/editor.js",
+    "keys/kubernetes.js",
     "keys/listing.js",
+    "keys/live.js",
+    "keys/revert.js",
+    "keys/scan.js",
+    "keys/undo.js",
+    "keys/usage.js",
     "keys/value.js",
     "keys/view.js",
     "leases.js",
     "lib/bytes.js",
     "lib/dom.js",
+    "lib/export.js",
     "lib/feed.js",
     "lib/format.js",
     "lib/gateway.js",
@@ -46,6 +54,7 @@ const FILES: &[(&str, &str)] = &files![
     "lib/router.js",
     "lib/session.js",
     "lib/widgets.js",
+    "users.js",
 ];
 
 pub(super) async fn page(State(admin): State<Admin>) -> Response {

@@ -1,10 +1,8 @@
 //! Leadership, members, compaction and backups, with and without authentication.
 
-use std::fs;
-
 use sha2::{Digest, Sha256};
 
-use crate::common::{Cluster, Options, eventually};
+use crate::common::{Cluster, Options};
 
 use super::browser::Browser;
 use super::enable_users;
@@ -27,13 +25,7 @@ async fn default_cluster_offers_every_action() {
     browser.shows("dd", "revision 3").await;
 
     browser.press("Download a backup").await;
-    let backup = eventually("the download", async || {
-        let files = fs::read_dir(browser.downloads()).expect("a directory").flatten();
-        let mut paths = files.map(|file| file.path());
-        let path = paths.find(|path| path.extension().is_some_and(|end| end == "db"));
-        fs::read(path.ok_or("no file")?).map_err(|error| error.to_string())
-    })
-    .await;
+    let backup = browser.downloaded("db").await;
     let (file, hash) = backup.split_at(backup.len() - 32);
     assert_eq!(Sha256::digest(file)[..], *hash);
 
@@ -42,6 +34,25 @@ async fn default_cluster_offers_every_action() {
     browser.shows("dialog", &format!("node{heir} leads instead of node{}.", first.id)).await;
     browser.press("Make leader").await;
     browser.shows(".election", &format!("node{} handed leadership to node{heir}", first.id)).await;
+    assert_eq!(browser.run("return location.host").await, cluster.member(heir).client_addr);
+    browser.shows(".election .pause", "no writes for").await;
+    let is_calm_if_short = "const pause = document.querySelector('.pause'); \
+        return pause.matches('.calm') === /for [\\d.]+\\sms/.test(pause.innerText)";
+    browser.until(is_calm_if_short, &[]).await;
+
+    cluster.stop(first.id).await;
+    browser.shows("#verdict", "1 of 3 stopped").await;
+    browser.shows("#advice-member-down", &format!("node{} stopped cleanly", first.id)).await;
+    browser.shows(".lanes > svg", "then stopped").await;
+    browser.counts(".member.bad", 0).await;
+    browser.press("Actions").await;
+    browser.press(&format!("Remove: node{heir}")).await;
+    browser.shows("dialog", "This would lose the quorum").await;
+    browser.counts("dialog .danger:disabled", 1).await;
+    browser.press("Cancel").await;
+    browser.press(&format!("Remove: node{}", first.id)).await;
+    browser.press("Remove").await;
+    browser.counts(".members li", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,6 +66,10 @@ async fn root_logs_in_again_and_removes_a_member() {
     enable_users(&addr).await;
     browser.open(&addr, "actions").await;
     browser.log_in("root", "secret").await;
+    browser.counts(".members li", 3).await;
+    browser.press("Users").await;
+    browser.counts("#users tbody tr", 2).await;
+    browser.press("Actions").await;
     browser.press(&remove).await;
     browser.shows("dialog", "2 members vote, and writes need 2 of them.").await;
 

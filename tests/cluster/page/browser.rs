@@ -1,7 +1,7 @@
 //! A headless browser with one page, driven over `WebDriver`.
 
+use std::fs;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -56,8 +56,19 @@ impl Browser {
         self.try_post(command, body).await.unwrap_or_else(|error| panic!("{command}: {error}"))
     }
 
-    pub(super) fn downloads(&self) -> &Path {
-        self.downloads.path()
+    /// The content of the downloaded file with this extension.
+    pub(super) async fn downloaded(&self, extension: &str) -> Vec<u8> {
+        eventually("the download", async || {
+            let files = fs::read_dir(&self.downloads).expect("a directory").flatten();
+            let mut paths = files.map(|file| file.path());
+            let path = paths.find(|path| path.extension().is_some_and(|end| end == extension));
+            fs::read(path.ok_or("no file")?).map_err(|error| error.to_string())
+        })
+        .await
+    }
+
+    pub(super) async fn reload(&self) {
+        self.post("/refresh", &json!({})).await;
     }
 
     /// Opens `place`, such as `keys?prefix=a`, in the console of the member at `addr`.

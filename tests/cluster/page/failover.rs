@@ -1,10 +1,13 @@
 //! The view of the cluster while members fail.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use serde_json::json;
 
 use crate::common::{Cluster, Options, despite_stalls, eventually};
 
 use super::browser::Browser;
+use super::{call, enable_users, start};
 
 /// Maximum delay until the page shows a change.
 const DELAY_MAX_MS: u64 = 1000;
@@ -75,7 +78,7 @@ async fn key_list_fails_over_to_another_member() {
     browser.shows(".entries", "after").await;
     assert_ne!(browser.run("return location.host").await, addr);
     cluster.client(second.id).delete("/app/before").await.expect("a deletion");
-    browser.counts(".entries li", 1).await;
+    browser.counts(".entries li:not(.deleted)", 1).await;
 
     browser.press("Cluster").await;
     let verdict = format!("{}; 1 of 3 unreachable", leads(second.id, second.term));
@@ -103,10 +106,13 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
     browser.shows("#verdict", "no quorum: 1 of 3 voters reachable").await;
     browser.counts(".member.bad", 2).await;
     browser.shows(LANES, "follower, then no leader").await;
-    let errors = "return parseFloat(document.querySelector('.plot .errors b').textContent) > 0";
-    eventually("failed reads in the plot", async || {
+    let only_errors = "const [reads, writes, errors, ...latencies] = \
+        [...document.querySelectorAll('.plot .legend b')].map((b) => parseFloat(b.textContent)); \
+        return reads === 0 && writes === 0 && errors > 0 && latencies.every(Number.isNaN)";
+    eventually("errors, and no service, in the plots", async || {
         cluster.client(viewed).get("kept").await.expect_err("no quorum");
-        if browser.run(errors).await == true { Ok(()) } else { Err("no errors".to_owned()) }
+        cluster.client(viewed).put("refused", "").await.expect_err("no quorum");
+        if browser.run(only_errors).await == true { Ok(()) } else { Err(String::new()) }
     })
     .await;
     assert_eq!(browser.run(all_at_revision_2).await, true, "dead members keep their last values");
@@ -154,4 +160,55 @@ async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
     browser.press("Cancel").await;
     browser.until("return location.host !== arguments[0]", &[&addr]).await;
     browser.shows("pre.value", "value").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn cut_off_member_speaks_for_itself_and_keeps_the_login() {
+    let options = Options::default().linked().env("RAFT_BCRYPT_COST", "4");
+    let (browser, mut cluster, addr) =
+        start(Options { timing_ms: (100, 1000, 2000), ..options }).await;
+    cluster.client(1).surely_put("/app/colour", "blue").await;
+    enable_users(&addr).await;
+    browser.open(&addr, "keys?prefix=/app/").await;
+    browser.log_in("ann", "secret").await;
+    browser.shows(".entries", "colour").await;
+    cluster.net().cut(1);
+    browser.shows(".notice", "nothing can be written at node1").await;
+    browser.reload().await;
+    browser.shows(".entries", "colour").await;
+    browser.press("Log out").await;
+    browser.reload().await;
+    browser.shows(".login", "A new login needs a leader").await;
+
+    browser.press("Cluster").await;
+    browser.shows("#verdict", "node1 has no quorum").await;
+    browser.shows("#advice-no-quorum", "they still serve their own clients").await;
+    browser.counts(".member.bad h3 a", 2).await;
+    browser.open(&cluster.member(2).client_addr, "cluster").await;
+    browser.shows("#advice-member-down", "node1 has not answered").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn hand_over_gap_excludes_idle_time() {
+    let (browser, mut cluster, addr) =
+        start(Options { timing_ms: (1000, 3000, 4000), ..Options::default() }).await;
+    browser.open(&addr, "cluster").await;
+    let old = cluster.settled().await.id;
+    let heir = cluster.others(old)[0];
+    // The idle time that must not count.
+    tokio::time::sleep(Duration::from_millis(700)).await;
+    let began = Instant::now();
+    call(
+        &cluster.member(old).client_addr,
+        "maintenance/transfer-leadership",
+        json!({"targetID": heir}),
+    )
+    .await;
+    cluster.client(heir).surely_put("key", "value").await;
+    let took_ms = began.elapsed().as_millis().to_string();
+    let is_within =
+        r"return document.querySelector('.pause').innerText.replace(/\D/g, '') <= +arguments[0]";
+    browser.until(is_within, &[&took_ms]).await;
 }

@@ -2,17 +2,7 @@
 
 use serde_json::json;
 
-use crate::common::{Cluster, Options};
-
-use super::browser::Browser;
-use super::{base64, call, enable_users};
-
-async fn single() -> (Browser, Cluster, String) {
-    let mut cluster = Cluster::start(Options::single()).await;
-    cluster.settled().await;
-    let addr = cluster.member(1).client_addr.clone();
-    (Browser::start().await, cluster, addr)
-}
+use super::{base64, call, enable_users, single};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
@@ -32,6 +22,8 @@ async fn edit_does_not_overwrite_a_concurrent_change() {
     // The page knows the new revision before the user saves.
     browser.shows("#detail", "Version 2").await;
     browser.press("Save").await;
+    browser.shows("dialog", "Replace valid JSON with broken JSON?").await;
+    browser.press("Save anyway").await;
     browser.shows(".conflict", "Another client has changed this key meanwhile").await;
     browser.shows(".conflict ins", "theirs").await;
     assert_eq!(client.sure_value("/app/limit").await.expect("a value"), b"theirs");
@@ -73,7 +65,7 @@ async fn html_binary_and_large_data_stay_text() {
     browser.press(HTML).await;
     browser.shows("#detail h2", HTML).await;
     browser.shows("pre.value", HTML).await;
-    browser.counts("main img, main b", 0).await;
+    browser.counts("main img, .entries b, #detail b", 0).await;
 
     browser.press(r"bin\xff\xc3(\\x41\x0d\x0a\x00").await;
     browser.shows("pre.value", "62 69 6e ff c3 28 5c 78 34 31 0d 0a 00").await;
@@ -106,7 +98,8 @@ async fn tree_pages_through_large_folders() {
     }
     browser.open(&addr, "keys").await;
     browser.fill("#search", "/t/").await;
-    let rows = "return [...document.querySelectorAll('.entries a')].map((a) => a.textContent)";
+    let rows = "return [...document.querySelectorAll('.entries a')] \
+        .map((a) => a.children[0].textContent + a.children[1].textContent)";
     for page in [0..50, 50..70] {
         browser.counts(".entries li", page.len()).await;
         let row = |folder| format!("{folder:03}/{} keys", if folder % 11 == 9 { 60 } else { 2 });
@@ -141,9 +134,50 @@ async fn reader_of_one_prefix_sees_no_other_keys() {
 
     browser.open(&addr, "keys?key=/private/code").await;
     browser.shows("#detail", "Permission denied").await;
+    browser.shows("#total", "1 key that you may read").await;
+    browser.open(&addr, "keys?prefix=/private/").await;
+    browser.shows("#keys", "Your roles do not permit you to read keys with this prefix").await;
+    for name in ["usage", "changes"] {
+        let request = json!({"key": base64("/private/code"), "limit": 1}).to_string();
+        let script = format!(
+            "return import('./console/lib/gateway.js') \
+             .then((gateway) => gateway.consoleCall('{name}', {request})).catch(String)"
+        );
+        assert_eq!(browser.run(&script).await, "Error: permission denied");
+        let anonymous = format!(
+            "return fetch('console/api/{name}', {{method: 'POST', body: '{request}', \
+             headers: {{'Content-Type': 'application/json'}}}}).then((response) => response.json())"
+        );
+        assert_eq!(browser.run(&anonymous).await["message"], "etcdserver: user name is empty");
+    }
+    browser.press("Users").await;
+    browser.shows("#roles", "read the prefix /app/").await;
+    browser.counts("#users tbody tr", 1).await;
     browser.press("Leases").await;
-    browser.shows("#leases", "There are no leases").await;
+    browser.shows("#leases", "No lease was found on the keys that you may read").await;
     browser.press("Actions").await;
     browser.shows(".notice", "need a user with the role root").await;
     browser.counts("main button:enabled", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn prefix_is_followed_live_and_exported() {
+    let (browser, cluster, addr) = single().await;
+    browser.open(&addr, "keys?prefix=/app/").await;
+    browser.press("Live changes").await;
+    browser.shows("#live", "0 changes since revision 1").await;
+    for key in ["/other", "/app/gone", "/app/kept"] {
+        cluster.client(1).surely_put(key, "value").await;
+    }
+    cluster.client(1).delete("/app/gone").await.expect("a deletion");
+    browser.shows(".feed li:first-child", "delete\n/app/gone").await;
+    browser.counts(".feed li", 3).await;
+
+    browser.press("Export").await;
+    let file = browser.downloaded("json").await;
+    let file: serde_json::Value = serde_json::from_slice(&file).expect("JSON");
+    assert_eq!(file["count"], 1);
+    assert_eq!(file["kvs"][0]["key"], base64("/app/kept"));
+    assert_eq!(file["kvs"][0]["value"], base64("value"));
 }

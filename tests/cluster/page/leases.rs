@@ -27,10 +27,19 @@ async fn lock_shows_its_holder_and_its_waiter() {
     tokio::join!(lock(WAITER), async {
         browser.shows(".queue li:first-child", &format!("holds\n{HOLDER:x}")).await;
         browser.shows(".queue li:last-child", &format!("waits\n{WAITER:x}")).await;
-        call(&addr, "lease/revoke", json!({"ID": HOLDER})).await;
+        browser.press(&format!("Revoke: {HOLDER:x}")).await;
+        browser.press("Revoke").await;
     });
     browser.shows(".queue li", &format!("holds\n{WAITER:x}")).await;
     browser.counts("#leases tbody tr", 1).await;
     browser.press(&format!("deploy/{WAITER:x}")).await;
     browser.shows("#detail dd", &format!("{WAITER:x}")).await;
+
+    for lease in 1..=100 {
+        call(&addr, "lease/grant", json!({"ID": lease, "TTL": 600})).await;
+    }
+    browser.press("Leases").await;
+    browser.shows("#locks", "No lock uses these 100 of 101 leases").await;
+    browser.press("Next").await;
+    browser.shows(".queue", "deploy").await;
 }

@@ -1,17 +1,33 @@
 //! The console in a real browser, which chromedriver controls.
 
 mod actions;
+mod advice;
 mod browser;
 mod failover;
 mod keys;
+mod kubernetes;
 mod lab;
 mod leases;
+mod undo;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::common::http;
+use crate::common::{Cluster, Options, http};
+
+use browser::Browser;
+
+/// A browser, a cluster, and the address of its member 1.
+async fn start(options: Options) -> (Browser, Cluster, String) {
+    let mut cluster = Cluster::start(options).await;
+    let addr = cluster.member(1).client_addr.clone();
+    (Browser::start().await, cluster, addr)
+}
+
+async fn single() -> (Browser, Cluster, String) {
+    start(Options::single()).await
+}
 
 fn base64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)

@@ -282,12 +282,10 @@ async fn clone_is_refused_and_both_sides_log_it() {
     cluster.client(2).surely_put("k", "v").await;
 }
 
+/// A library for `LD_PRELOAD`, and the file whose existence makes it delay each sync by 900 ms.
 /// The C compiler that builds the allocator builds this too.
-#[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_is_elected_although_syncs_take_longer_than_elections() {
-    let root = tempfile::tempdir().expect("a directory");
-    let [source, library, flag] = ["slow.c", "slow.so", "slow"].map(|name| root.path().join(name));
+pub fn slow_syncs(root: &Path) -> (String, PathBuf) {
+    let [source, library, flag] = ["slow.c", "slow.so", "slow"].map(|name| root.join(name));
     let text = format!(
         "#include <sys/syscall.h>\n#include <unistd.h>\nint fdatasync(int fd) {{\n\
          if (access(\"{}\", F_OK) == 0) usleep(900000);\nreturn syscall(SYS_fdatasync, fd);\n}}\n",
@@ -297,7 +295,15 @@ async fn a_leader_is_elected_although_syncs_take_longer_than_elections() {
     let mut compiler = std::process::Command::new("cc");
     let built = compiler.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).status();
     assert!(built.expect("run cc").success());
-    let options = Options::default().env("LD_PRELOAD", library.display().to_string());
+    (library.display().to_string(), flag)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_although_syncs_take_longer_than_elections() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (library, flag) = slow_syncs(root.path());
+    let options = Options::default().env("LD_PRELOAD", library);
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     fs::write(&flag, "").expect("write the flag");

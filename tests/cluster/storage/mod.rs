@@ -4,7 +4,7 @@ mod archive;
 mod backups;
 mod corruption;
 pub mod disks;
-mod histories;
+pub mod histories;
 pub mod inspections;
 pub mod lost_disks;
 mod lost_majority;

@@ -29,7 +29,7 @@ import { listed, millis } from "../lib/format.js";
  * @property {"handover" | "quorum" | "connection" | "timeout" | "unknown"} cause
  * @property {Step[]} steps
  */
-/** @typedef {"leader" | "follower" | "leaderless" | "unreachable"} Role */
+/** @typedef {"leader" | "follower" | "leaderless" | "unreachable" | "stopped"} Role */
 /** @typedef {{role: Role, from: number, to: number}} Period */
 
 const SENTENCES = Object.entries({
@@ -80,7 +80,10 @@ function electionOf(steps, first) {
   const losses = witnesses.flatMap(({ before }) => (before?.kind === "lost" ? [before] : []));
   const commit = ofTerm.find((step) => step.kind === "commits");
   // Without the leader's own measure, the shortest wait of a witness is the closest to it.
-  const measure = commit ?? witnesses.filter((step) => step.before?.kind === "lost")
+  // A member that was cut off has waited longer than the cluster, so one witness is too few.
+  const isWitnessed = won.kind === "leads" || witnesses.length > 1;
+  const measure = commit ?? (isWitnessed ? witnesses : [])
+    .filter((step) => step.before?.kind === "lost")
     .sort((one, other) => (one.ms ?? 0) - (other.ms ?? 0))[0];
   const gap = measure && { from: measure.at - (measure.ms ?? 0), to: measure.at };
   const [cause] = CAUSES.find(([, words]) => losses.some(({ why }) => why?.startsWith(words)))
@@ -104,13 +107,17 @@ function electionOf(steps, first) {
  * @param {Step[]} own its steps
  * @param {number} now
  */
-function outagesOf({ outages, silent_ms: silentMs }, own, now) {
-  const ended = outages.map(({ from_ms: from, to_ms: to }) => {
+function outagesOf({ outages, silent_ms: silentMs, stopped }, own, now) {
+  /** @type {(isStop: boolean) => Role} */
+  const roleOf = (isStop) => (isStop ? "stopped" : "unreachable");
+  const ended = outages.map(({ from_ms: from, to_ms: to, stopped: isStop }) => {
     const during = own.filter(({ at, kind }) => at > from && at < to && kind !== "lost");
-    return { from, to: (during.find(({ kind }) => kind === "starts") ?? during[0])?.at ?? to };
+    const back = during.find(({ kind }) => kind === "starts") ?? during[0];
+    return { from, to: back?.at ?? to, role: roleOf(isStop) };
   });
   if (silentMs === null) return ended;
-  return [...ended, { from: Math.max(now - silentMs, own.at(-1)?.at ?? 0), to: now }];
+  const since = Math.max(now - silentMs, own.at(-1)?.at ?? 0);
+  return [...ended, { from: since, to: now, role: roleOf(stopped) }];
 }
 
 /**
@@ -140,10 +147,10 @@ function periodsOf(member, own, elections, now) {
   changes.sort((one, other) => one.at - other.at);
   let periods = changes.map(({ at, role }, index) =>
     ({ role, from: at, to: changes[index + 1]?.at ?? now }));
-  for (const { from, to } of outagesOf(member, own, now)) {
+  for (const { from, to, role } of outagesOf(member, own, now)) {
     periods = [
       ...periods.map((period) => ({ ...period, to: Math.min(period.to, from) })),
-      { role: /** @type {Role} */ ("unreachable"), from, to },
+      { role, from, to },
       ...periods.map((period) => ({ ...period, from: Math.max(period.from, to) })),
     ].filter((period) => period.from < period.to);
   }

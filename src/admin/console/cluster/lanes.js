@@ -6,10 +6,11 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @import { Interval } from "./axis.js" */
 /** @import { History, Period } from "./history.js" */
-/** @typedef {Interval & {label: string}} Mark */
+/** @typedef {Interval & {label: string, isHarmless?: boolean}} Mark */
 
 const ROLES = {
   leader: "leader", follower: "follower", leaderless: "no leader", unreachable: "unreachable",
+  stopped: "stopped",
 };
 
 /** Sizes in pixels. The style sheet has the same for the names beside the lanes. */
@@ -47,7 +48,7 @@ function flags(marks, span, bottom, width) {
     const hasRoom = centre + half < free;
     if (hasRoom) free = centre - half - 2;
     const ends = [mark.from, mark.to].map((at) => percent(place(span, at)));
-    return h("g.mark", {},
+    return h("g.mark", { class: mark.isHarmless && "harmless" },
       h("rect.gap", { ...extent(span, mark), y: 20, height: bottom - 20 }),
       ends.map((x) => h("line", { x1: x, x2: x, y1: 20, y2: bottom })),
       hasRoom && h("svg", { x: percent(100 * centre / width) },
@@ -80,5 +81,5 @@ export function lanes(members, marks, span, boxWidth, origin) {
 }
 
 export const legend = () => h("ul.legend", {},
-  Object.entries({ ...ROLES, gap: "gap in writes" })
+  Object.entries({ ...ROLES, gap: "gap in writes", harmless: "hand-over" })
     .map(([role, name]) => h("li", { class: role }, name)));

@@ -7,6 +7,7 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @import { Calls, Cluster, Sample } from "../lib/feed.js" */
 /** @import { Interval } from "./axis.js" */
+/** @import { Mark } from "./lanes.js" */
 /** @typedef {{at: number, samples: Sample[]}} Point */
 /** @typedef {{name: string, tone: string, of: (samples: Sample[]) => number | null}} Series */
 /**
@@ -118,7 +119,7 @@ function logarithmic(values) {
 /**
  * @param {Plot} plot
  * @param {Point[]} points
- * @param {Interval[]} gaps
+ * @param {Mark[]} gaps
  * @param {Interval} span
  * @param {number} width
  */
@@ -162,7 +163,8 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
       h("text.tick.value", { x: -6, y: y(value) + 4 }, show(value)))),
     h("g", {}, gaps.filter((gap) => overlaps(span, gap)).map((gap) => {
       const end = percent(place(span, gap.to));
-      return h("g.mark", {}, h("rect.gap", { ...extent(span, gap), height: HEIGHT }),
+      return h("g.mark", { class: gap.isHarmless && "harmless" },
+        h("rect.gap", { ...extent(span, gap), height: HEIGHT }),
         h("line", { x1: end, x2: end, y2: HEIGHT }));
     })),
     h("svg", { height: HEIGHT, viewBox: `0 0 100 ${HEIGHT}`, preserveAspectRatio: "none" },
@@ -175,7 +177,7 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
 
 /**
  * @param {Cluster} cluster
- * @param {Interval[]} gaps the times without writes
+ * @param {Mark[]} gaps the times without writes
  * @param {Interval} span
  */
 export function plots(cluster, gaps, span) {

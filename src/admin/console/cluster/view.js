@@ -2,9 +2,9 @@
 
 import { h, redraw } from "../lib/dom.js";
 import {
-  SAMPLES_MAX, SAMPLE_MS, isReachable, leaderOf, nameOf, urlOf,
+  SAMPLES_MAX, SAMPLE_MS, hasLeader, isReachable, leaderOf, nameOf, ownName, stateOf, urlOf,
 } from "../lib/feed.js";
-import { clock, counted, duration, grouped, millis, size } from "../lib/format.js";
+import { clock, counted, duration, grouped, listed, millis, size } from "../lib/format.js";
 import { choice, facts } from "../lib/widgets.js";
 import { historyOf, summary, wording } from "./history.js";
 import { lanes, legend } from "./lanes.js";
@@ -17,6 +17,8 @@ import { plots } from "./plots.js";
 const SPANS = { "1 min": 60000, "15 min": SAMPLES_MAX * SAMPLE_MS, All: Infinity };
 const SPAN_MIN_MS = 10000;
 const ELECTIONS_SHOWN = 5;
+/** A hand-over that takes longer is shown as an outage. */
+const HARMLESS_MS = 1000;
 
 /** @type {keyof SPANS} */
 let spanName = "15 min";
@@ -26,18 +28,15 @@ let showsAll = false;
 const unfolded = new Set();
 
 /**
- * @param {Member} member
- * @param {boolean} leads
- * @returns {[words: string, tone: string]}
+ * After a failure, the gap counts from the last heartbeat, which the leader may have outlived.
+ * @param {Election} election
  */
-function stateOf({ report, silent_ms: silentMs, learner }, leads) {
-  if (silentMs !== null) return [`unreachable for ${duration(silentMs)}`, "bad"];
-  if (!report) return ["connecting", "warn"];
-  if (!report.alive) return ["stalled", "bad"];
-  if (report.shutting_down) return ["stopping", "warn"];
-  if (!report.ready) return [learner ? "learner, not ready" : "not ready", "warn"];
-  return [learner ? "learner" : report.role, leads ? "good" : "calm"];
-}
+const pauseOf = ({ gap, cause }) => (gap
+  ? `no writes for ${cause === "handover" ? "" : "up to "}${millis(gap.to - gap.from)}` : "");
+
+/** @param {Election} election */
+const isHarmless = ({ gap, cause }) =>
+  cause === "handover" && gap !== undefined && gap.to - gap.from < HARMLESS_MS;
 
 /**
  * @param {Cluster} cluster
@@ -47,12 +46,12 @@ function card(cluster, member) {
   const { id, report, samples } = member;
   const leader = leaderOf(cluster);
   const [state, tone] = stateOf(member, leader === member);
-  const url = id !== cluster.by && isReachable(member) && urlOf(member);
+  const url = id !== cluster.by && !member.stopped && urlOf(member);
   const matched = leader?.report?.match_indexes[id];
   const lag = matched === undefined ? null : (leader?.report?.commit_index ?? 0) - matched;
   const load = samples.at(-1);
   const sync = samples.findLast(({ syncs }) => syncs.calls > 0)?.syncs;
-  return h("article.card.member", { key: id, class: tone },
+  return h("article.card.member", { key: id, class: isReachable(member) ? tone : `${tone} away` },
     h("header", {},
       h("h3", {}, url ? h("a", { href: url }, nameOf(member)) : nameOf(member)),
       id === cluster.by && h("span.faint.small", {}, "this member"),
@@ -66,8 +65,8 @@ function card(cluster, member) {
     ]),
     h("details", {},
       h("summary", {}, isReachable(member) ? "More"
-        : load ? `Values as of ${clock(load.at_ms)}, and the error` : "The error"),
-      member.silent_why && h("p.mono.small", {}, member.silent_why),
+        : `Values as of the last contact${member.stopped ? "" : ", and the error"}`),
+      !member.stopped && member.silent_why && h("p.mono.small", {}, member.silent_why),
       facts([
         ["Address", member.client_addrs.join(", ") || "–"],
         ["Id", BigInt(id).toString(16)],
@@ -92,17 +91,19 @@ function card(cluster, member) {
  * @param {History} history
  * @param {number} width
  */
-function closeUp({ gap, steps, at, former }, history, width) {
+function closeUp(election, history, width) {
+  const { gap, steps, at, former, cause } = election;
   const from = gap?.from ?? steps[0]?.at ?? at;
   const to = Math.max(gap?.to ?? at, steps.at(-1)?.at ?? at);
   const margin = Math.max((to - from) / 4, 4);
-  const marks = gap ? [{ ...gap, label: `no writes for ${millis(gap.to - gap.from)}` }] : [];
+  const marks = gap ? [{ ...gap, label: pauseOf(election), isHarmless: isHarmless(election) }] : [];
   const line = (/** @type {number} */ time, /** @type {string} */ text) =>
     h("li", {}, h("span.faint", {}, `${grouped(time - from)} ms`), h("span", {}, text));
   return h("div.close-up", {},
     lanes(history.lanes, marks, { from: from - margin, to: to + margin }, width, from),
     h("ol.steps", {},
-      gap && line(from, `last contact with ${history.name(former)} as the leader`),
+      gap && line(from, cause === "handover" ? `${history.name(former)} hands over`
+        : `last contact with ${history.name(former)} as the leader`),
       steps.map((step) => line(step.at, wording(step, history.name)))));
 }
 
@@ -122,7 +123,7 @@ function electionRow(election, history, width) {
     h("summary", {},
       h("time.faint", { datetime: new Date(at).toISOString() }, clock(at)),
       h("span.what", {}, summary(election, history.name)),
-      gap && h("span.pause", {}, `no writes for ${millis(gap.to - gap.from)}`),
+      gap && h("span.pause", { class: isHarmless(election) && "calm" }, pauseOf(election)),
       h("span.faint.term", {}, `term ${grouped(term)}`)),
     unfolded.has(term) && closeUp(election, history, width));
 }
@@ -133,18 +134,24 @@ export function clusterView(cluster) {
   const now = cluster.now_ms;
   const spanOf = (/** @type {number} */ longest) =>
     ({ from: now - Math.max(Math.min(now - history.start, longest), SPAN_MIN_MS), to: now });
-  const gaps = history.elections.flatMap(({ gap }) =>
-    (gap ? [{ ...gap, label: millis(gap.to - gap.from) }] : []));
-  if (!leaderOf(cluster)) {
-    const label = `no leader for ${duration(now - history.ledUntil)}`;
-    gaps.push({ from: history.ledUntil, to: now, label });
+  const gaps = history.elections.flatMap((election) => {
+    const { gap } = election;
+    return gap ? { ...gap, label: millis(gap.to - gap.from), isHarmless: isHarmless(election) }
+      : [];
+  });
+  if (!leaderOf(cluster) && !hasLeader()) {
+    const label = `${ownName(cluster)}: no leader for ${duration(now - history.ledUntil)}`;
+    gaps.push({ from: history.ledUntil, to: now, label, isHarmless: false });
   }
   const width = document.querySelector("#timeline .lanes")?.clientWidth || innerWidth - 80;
   const elections = [...history.elections].reverse();
   const hidden = showsAll ? 0 : Math.max(elections.length - ELECTIONS_SHOWN, 0);
+  const away = cluster.members.filter((member) => !isReachable(member) && !member.stopped);
   const names = /** @type {(keyof SPANS)[]} */ (Object.keys(SPANS));
   return h("div.stack", {},
     h("h1.unseen", {}, "Cluster"),
+    h("section.cards", { "aria-label": "Members" },
+      cluster.members.map((member) => card(cluster, member))),
     h("section.card", { id: "timeline" },
       h("header", {}, h("h2", {}, "Leadership"), legend(),
         choice("Time span", names, spanName, (name) => { spanName = name; redraw(); })),
@@ -153,8 +160,8 @@ export function clusterView(cluster) {
         .map((election) => electionRow(election, history, width))),
       hidden > 0 && h("button.quiet", { onclick: () => { showsAll = true; redraw(); } },
         `Show ${counted(hidden, "earlier election")}`)),
-    h("section.cards", { "aria-label": "Members" },
-      cluster.members.map((member) => card(cluster, member))),
-    h("section", { "aria-label": "Requests to all members" },
+    h("section.stack.close", { "aria-label": "Requests" },
+      away.length > 0 && h("p.faint.small", {},
+        `The plots lack any requests to ${listed(away.map(nameOf))} since the last contact.`),
       plots(cluster, gaps, spanOf(Math.min(SPANS[spanName], SPANS["15 min"])))));
 }

@@ -1,28 +1,31 @@
 // One key: its value, its revisions and lease, and its earlier versions.
 
-import { covers, label, only } from "../lib/bytes.js";
+import { covers, escaped, label, only, toArray, toText } from "../lib/bytes.js";
 import { act, h, redraw } from "../lib/dom.js";
-import { revision } from "../lib/feed.js";
-import { grouped, size } from "../lib/format.js";
-import { CallError, Code, leaseName, login, range } from "../lib/gateway.js";
+import { copyButton, saveFile } from "../lib/export.js";
+import { compacted, revision } from "../lib/feed.js";
+import { clock, grouped, size } from "../lib/format.js";
+import { consoleCall, leaseName, login, range } from "../lib/gateway.js";
 import { Query } from "../lib/query.js";
 import { href } from "../lib/router.js";
 import { choice, facts, pending, problem } from "../lib/widgets.js";
 import { diff } from "./diff.js";
 import { deleteKey, edit, editor } from "./editor.js";
-import { formatsOf, formatted, valueBox } from "./value.js";
+import { decode, encryptionNotice, objectBox } from "./kubernetes.js";
+import { compactionNotice } from "./undo.js";
+import { SHOWN_MAX, formatsOf, formatted, preview, valueBox } from "./value.js";
 
 /** @import { Bytes } from "../lib/bytes.js" */
 /** @import { Tree } from "../lib/dom.js" */
 /** @import { KeyValue } from "../lib/gateway.js" */
+/** @import { Params } from "../lib/router.js" */
 /** @import { Access } from "../lib/session.js" */
 /** @import { Format } from "./value.js" */
+/** @typedef {{modified: bigint, kv?: KeyValue, atMs: number | null}} Version or a deletion */
 
 const VERSIONS_STEP = 5;
-/** More of a value is laid out only on request. */
-const SHOWN_MAX = 65536;
 
-/** @type {Query<KeyValue[]>} The newest first. Empty if the key does not exist. */
+/** @type {Query<Version[]>} The newest first. */
 const versions = new Query();
 
 /** @param {Bytes} key */
@@ -52,24 +55,21 @@ function once(kv, name, make) {
 }
 
 /**
- * Each version is found at the revision before its successor's.
  * @param {Bytes} key
  * @param {number} depth
- * @param {KeyValue[]} known versions that need not be read again
+ * @param {Version[]} known versions that need not be read again
  */
 async function loadVersions(key, depth, known) {
-  const [head] = (await range(only(key), { keys_only: true })).kvs;
-  /** @type {KeyValue[]} */
+  /** @type {Version[]} */
   const found = [];
-  for (let at = head?.modified, version = head?.version; version && found.length <= depth;) {
-    const wanted = version;
-    const kv = known.find((one) => one.created === head.created && one.version === wanted)
-      ?? await range(only(key), { revision: found.length > 0 ? at : 0 }).then(({ kvs }) => kvs[0],
-        (error) => (error instanceof CallError && error.code === Code.OUT_OF_RANGE
-          ? undefined : Promise.reject(error)));
-    if (!kv) break;
-    found.push(kv);
-    [at, version] = [kv.modified - 1n, kv.version - 1n];
+  for (const change of await consoleCall("changes", { key: btoa(key), limit: depth + 1 })) {
+    const modified = BigInt(change.revision);
+    // A version may be older than the compaction that has kept it.
+    const at = found.length > 0 ? found[found.length - 1].modified - 1n : 0n;
+    const kv = change.version === "0" ? undefined
+      : known.find((one) => one.modified === modified)?.kv
+        ?? (await range(only(key), { revision: modified > compacted() ? modified : at })).kvs[0];
+    found.push({ modified, kv, atMs: change.at_ms });
   }
   return found;
 }
@@ -81,75 +81,88 @@ const valueOf = (kv) => once(kv, `${chosen.format} ${chosen.isWhole}`, () => {
   const format = formats.find((one) => one === chosen.format) ?? formats[0];
   const isPart = format === "Hex" && !chosen.isWhole;
   const text = formatted(isPart ? kv.value.slice(0, SHOWN_MAX) : kv.value, format);
-  const isCut = !chosen.isWhole && text.length > SHOWN_MAX;
+  const object = format === "Kubernetes" && decode(kv.value);
+  const isCut = !object && !chosen.isWhole && text.length > SHOWN_MAX;
   return h("div.stack.close", {},
+    encryptionNotice(kv.value),
     h("div.buttons", {},
       choice("Format", formats, format, (one) => { chosen.format = one; redraw(); }),
       isCut && h("button.quiet", { onclick: act(() => { chosen.isWhole = true; }) },
         `Only the beginning is shown. Show all ${size(kv.value.length)}`)),
-    valueBox(isCut ? text.slice(0, SHOWN_MAX) : text, format));
+    object ? objectBox(object) : valueBox(isCut ? text.slice(0, SHOWN_MAX) : text, format));
 });
 
 /**
- * @param {KeyValue[]} all
+ * @param {Version[]} all
  * @param {number} at
- * @param {boolean} mayWrite
+ * @param {((to: bigint) => string) | false} undoLink
  */
-function versionRow(all, at, mayWrite) {
-  const [kv, earlier] = [all[at], all.at(at + 1)];
+function versionRow(all, at, undoLink) {
+  const [{ modified, kv, atMs }, earlier] = [all[at], all.at(at + 1)?.kv];
   const { unfolded } = chosen;
   const ontoggle = act((/** @type {ToggleEvent} */ { newState }) =>
-    (newState === "open" ? unfolded.add(kv.modified) : unfolded.delete(kv.modified)));
-  const isOpen = unfolded.has(kv.modified);
-  return h("details.version", { key: String(kv.modified), open: isOpen, ontoggle },
+    (newState === "open" ? unfolded.add(modified) : unfolded.delete(modified)));
+  const isOpen = unfolded.has(modified);
+  const notes = [atMs && `≈ ${clock(atMs)}`, `revision ${grouped(modified)}`,
+    kv && size(kv.value.length)];
+  return h("details.version", { key: String(modified), open: isOpen, ontoggle },
     h("summary", {},
-      h("span.what", {}, `Version ${grouped(kv.version)}`, at === 0 && " (current)"),
-      h("span.faint", {}, `revision ${grouped(kv.modified)} · ${size(kv.value.length)}`)),
+      h("span.what", {}, kv ? `Version ${grouped(kv.version)}` : "Deleted",
+        kv && at === 0 && " (current)"),
+      h("span.faint", {}, notes.filter(Boolean).join(" · "))),
     isOpen && h("div.stack.close", {},
-      once(kv, `after ${earlier?.modified}`, () => {
-        if (earlier) return diff(earlier.value, kv.value);
-        const [format] = formatsOf(kv.value);
-        return valueBox(formatted(kv.value, format).slice(0, SHOWN_MAX), format);
-      }),
-      at > 0 && mayWrite && h("div", {}, h("button", {
-        onclick: act(() => edit(kv.key, { base: all[0], value: kv.value })),
-      }, "Restore this version…"))));
+      kv ? once(kv, `after ${earlier?.modified}`,
+        () => (earlier ? diff(earlier.value, kv.value) : preview(kv.value)))
+        : h("p.faint", {}, "A client deleted the key, or its lease ended."),
+      kv && at > 0 && undoLink && h("div.buttons", {},
+        h("a.button", { href: undoLink(all[at - 1].modified - 1n) }, "Restore this version…"))));
 }
 
 /**
- * @param {KeyValue[]} all one more than is shown, if there is one
- * @param {boolean} mayWrite
+ * @param {Version[]} all one more than is shown, if there is one
+ * @param {((to: bigint) => string) | false} undoLink
  */
-function history(all, mayWrite) {
+function history(all, undoLink) {
   const shown = all.slice(0, chosen.depth);
   const deepen = act(() => { chosen.depth += VERSIONS_STEP; });
   return h("section", {},
     h("h3", {}, "Versions"),
-    h("div", {}, shown.map((_, at) => versionRow(all, at, mayWrite))),
+    h("div", {}, shown.map((_, at) => versionRow(all, at, undoLink))),
     all.length > shown.length ? h("button.quiet", { onclick: deepen }, "Show earlier versions")
-      : all[all.length - 1].version > 1n && h("p.faint.small", {}, "Earlier ones are compacted."));
+      : compacted() > 0n && compactionNotice());
 }
+
+/** @param {KeyValue} kv */
+const exportButtons = ({ key, value }) => h("div.buttons.links", {},
+  copyButton("Copy key", () => toText(key) ?? escaped(key)),
+  copyButton("Copy value", () => toText(value) ?? escaped(value)),
+  h("button.quiet", { onclick: () => saveFile("bin", [toArray(value)]) }, "Download value"));
 
 /**
  * @param {Access} may
  * @param {Bytes} key
- * @param {string} back the URL of the list without this key
+ * @param {Params} params
  */
-export function detail(may, key, back) {
+export function detail(may, key, params) {
   if (chosen.key !== key) chosen = choicesFor(key);
-  const all = versions.read(`${login.name} ${key}`, `${revision()} ${chosen.depth}`,
+  const all = versions.read(`${login.name} ${key}`,
+    `${revision()} ${compacted()} ${chosen.depth}`,
     () => loadVersions(key, chosen.depth, versions.value ?? []));
-  const kv = all?.at(0);
+  const kv = all?.at(0)?.kv;
+  const undoLink = (/** @type {bigint} */ to) =>
+    href("keys", { ...params, panel: "undo", to: String(to) });
   const mayWrite = covers(may.writes, only(key));
   const form = editor(key, () => versions.expire());
   const lease = kv?.lease ? leaseName(kv.lease) : null;
   return h("section.card.detail.stack", { key: "detail", id: "detail", "aria-label": "Key" },
-    h("a.back", { href: back }, "‹ Back to the list"),
+    h("a.back", { href: href("keys", { ...params, key: "" }) }, "‹ Back to the list"),
     h("header", {},
       h("h2.mono", {}, label(key, 400)),
       all && !form && mayWrite && h("div.buttons", {},
         h("button", { id: "edit", onclick: act(() => edit(key, { base: kv })) },
           kv ? "Edit" : "Create"),
+        all.length > 1 && h("a.button", { href: undoLink(all[0].modified - 1n) },
+          kv ? "Undo…" : "Undo the deletion…"),
         kv && h("button.risky", { onclick: () => deleteKey(kv) }, "Delete")),
       !mayWrite && h("span.faint.small", {}, "read only")),
     all ? problem(versions.error) : pending(versions.error),
@@ -160,5 +173,7 @@ export function detail(may, key, back) {
       ["Lease", lease ? h("a.mono", { href: href("leases", { id: lease }) }, lease) : "none"],
     ]),
     form ?? (kv ? valueOf(kv) : all && h("p.empty", {}, "This key does not exist.")),
-    all && kv && (all.length > 1 || kv.version > 1n) && history(all, mayWrite && !form));
+    kv && !form && exportButtons(kv),
+    all && (all.length > 1 ? history(all, mayWrite && !form && undoLink)
+      : kv?.version !== 1n && compacted() > 0n && compactionNotice()));
 }

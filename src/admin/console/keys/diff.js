@@ -56,10 +56,10 @@ function compare(old, fresh) {
 export function diff(old, fresh) {
   if (old === fresh) return h("p.faint", {}, "The value is the same.");
   const [before, after] = [formatsOf(old), formatsOf(fresh)];
-  // JSON that differs only in its spacing is compared as text.
-  const isJson = before[0] === "JSON" && after[0] === "JSON"
-    && formatted(old, "JSON") !== formatted(fresh, "JSON");
-  const format = isJson ? "JSON" : [before[0], after[0]].includes("Hex") ? "Hex" : "Text";
+  // Values that differ only in what their format hides, such as spacing, are compared in the next.
+  const isBinary = [before[0], after[0]].includes("Hex");
+  const format = before.find((one) => !isBinary && after.includes(one)
+    && formatted(old, one) !== formatted(fresh, one)) ?? "Hex";
   const lines = compare(formatted(old, format).split("\n"), formatted(fresh, format).split("\n"));
   const isNear = lines.map((_, at) => lines
     .slice(Math.max(at - CONTEXT_LINES, 0), at + CONTEXT_LINES + 1).some(([sign]) => sign !== " "));

@@ -2,11 +2,12 @@
 // still as the user saw them.
 
 import { escaped, fromText, label, only, prefixed, toText, unescaped } from "../lib/bytes.js";
-import { act, focus, h, typed } from "../lib/dom.js";
+import { act, focus, h, redraw, typed } from "../lib/dom.js";
 import { counted, grouped, reason } from "../lib/format.js";
-import { call, keysOf, range } from "../lib/gateway.js";
+import { call, isAt, keysOf, range } from "../lib/gateway.js";
 import { confirmChange, problem } from "../lib/widgets.js";
 import { diff } from "./diff.js";
+import { formatsOf } from "./value.js";
 
 /** @import { Bytes } from "../lib/bytes.js" */
 /** @import { Tree } from "../lib/dom.js" */
@@ -79,22 +80,30 @@ function close({ place }) {
 }
 
 /**
- * @param {Bytes} key
- * @param {bigint} modified 0 if it must not exist
+ * @param {Draft} draft
+ * @returns {string} the error, if the draft would replace valid JSON with something else
  */
-const isAt = (key, modified) =>
-  ({ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: modified });
+function jsonError(draft) {
+  if (!draft.base || formatsOf(draft.base.value)[0] !== "JSON") return "";
+  try {
+    JSON.parse(toText(valueOf(draft)) ?? "");
+    return "";
+  } catch (error) {
+    return reason(error);
+  }
+}
 
 /**
  * @param {KeyValue | undefined} base
  * @param {KeyValue | undefined} now
  */
 function conflictOf(base, now) {
-  const what = !now ? "Another client has deleted this key meanwhile."
+  const what = !now ? "This key was deleted meanwhile."
     : !base ? "This key exists already."
       : `Another client has changed this key meanwhile, at revision ${grouped(now.modified)}.`;
   return h("div.conflict", { role: "alert" },
-    h("p.notice.warn", {}, `${what} Nothing was saved.`),
+    h("p.notice.warn", {}, `${what} Nothing was saved.`,
+      !now && Boolean(base?.lease) && " Created again, the key has no lease, and never expires."),
     now && base && h("p.faint.small", {}, "Its change:"),
     now && diff(base?.value ?? "", now.value));
 }
@@ -124,6 +133,21 @@ async function save(draft, done) {
 }
 
 /**
+ * @param {Draft} draft
+ * @param {(key: Bytes) => void} done
+ */
+function submit(draft, done) {
+  const error = jsonError(draft);
+  return error === "" ? save(draft, done) : confirmChange({
+    title: "Replace valid JSON with broken JSON?",
+    effects: ["Clients that parse this value may fail.", h("code", {}, error)],
+    verb: "Save anyway",
+    destroys: true,
+    run: () => save(draft, done).then(redraw),
+  });
+}
+
+/**
  * The form for the draft at `place`, if there is one.
  * @param {Bytes} place
  * @param {(key: Bytes) => void} done
@@ -132,7 +156,7 @@ export function editor(place, done) {
   const draft = drafts.get(place);
   const change = (/** @type {Partial<Draft>} */ fields) =>
     draft && Object.assign(draft, fields, { isChanged: true });
-  return draft && h("form.editor", { key: "editor", onsubmit: act(() => save(draft, done)) },
+  return draft && h("form.editor", { key: "editor", onsubmit: act(() => submit(draft, done)) },
     place === "" && h("label", {}, "Key", h("input.mono", {
       id: "name", value: draft.name, required: true, spellcheck: "false", autocomplete: "off",
       oninput: typed((name) => change({ name, base: undefined, conflict: null })),
@@ -152,7 +176,7 @@ export function editor(place, done) {
         checked: draft.hasEscapes,
         disabled: draft.hasEscapes && draft.text.includes("\\x") && plain(valueOf(draft)) === null,
         onchange: act(() => fill(draft, valueOf(draft), !draft.hasEscapes)),
-      }), "Read \\xff as a byte")));
+      }), "Allow escapes such as \\xff")));
 }
 
 /**

@@ -1,15 +1,18 @@
-// Shows a value as formatted JSON, as text, or as a hex dump.
+// Shows a value as an object of Kubernetes, as formatted JSON, as text, or as a hex dump.
 
 import { escaped, hex, toText } from "../lib/bytes.js";
 import { h } from "../lib/dom.js";
+import { decode, paths } from "./kubernetes.js";
 
 /** @import { Bytes } from "../lib/bytes.js" */
-/** @typedef {"JSON" | "Text" | "Hex"} Format */
+/** @typedef {"Kubernetes" | "JSON" | "Text" | "Hex"} Format */
 
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
 const INDENT_MAX = 32;
 const COLOURED_MAX = 100000;
 const ROW_BYTES = 16;
+/** More of a value is laid out only on request. */
+export const SHOWN_MAX = 65536;
 
 /**
  * The formats that suit a value, the best first.
@@ -17,6 +20,7 @@ const ROW_BYTES = 16;
  * @returns {Format[]}
  */
 export function formatsOf(value) {
+  if (decode(value)) return ["Kubernetes", "Hex"];
   const text = toText(value);
   if (text === null || /[^\P{Cc}\t\n\r]/u.test(text)) return ["Hex", "Text"];
   try {
@@ -61,6 +65,7 @@ function dump(value) {
  */
 export function formatted(value, format) {
   if (format === "Hex") return dump(value);
+  if (format === "Kubernetes") return paths(decode(value)?.fields ?? []).join("\n");
   if (format === "JSON") return indented(toText(value) ?? "");
   return formatsOf(value)[0] === "Hex" ? escaped(value, "\n\t") : toText(value) ?? "";
 }
@@ -85,3 +90,12 @@ function coloured(json) {
 export const valueBox = (text, format) => h("pre.value",
   { class: format === "Hex" && "rows", tabindex: 0, role: "region", "aria-label": "Value" },
   format === "JSON" && text.length <= COLOURED_MAX ? coloured(text) : text);
+
+/**
+ * The beginning of a value, in the format that suits it.
+ * @param {Bytes} value
+ */
+export function preview(value) {
+  const [format] = formatsOf(value);
+  return valueBox(formatted(value, format).slice(0, SHOWN_MAX), format);
+}

@@ -74,7 +74,8 @@ export const unescaped = (text) => fromText(text).replace(/\\(?:\\|x([0-9a-fA-F]
  * @param {Bytes} bytes
  */
 export const label = (bytes, bytesMax = 160) =>
-  (bytes.length > bytesMax ? `${escaped(bytes.slice(0, bytesMax))}…` : escaped(bytes));
+  (bytes.length > bytesMax ? `${escaped(bytes.slice(0, bytesMax))}…` : escaped(bytes))
+    .replace(/^ | $/g, "\\x20");
 
 /**
  * @param {Bytes} prefix

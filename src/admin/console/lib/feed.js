@@ -2,6 +2,7 @@
 // the member stops answering, the console moves to another one.
 
 import { redraw } from "./dom.js";
+import { duration } from "./format.js";
 
 /** @typedef {{calls: number, p50_us: number, p99_us: number}} Calls */
 /**
@@ -42,11 +43,21 @@ import { redraw } from "./dom.js";
  * @property {boolean} learner
  * @property {number | null} silent_ms
  * @property {string | null} silent_why
- * @property {{from_ms: number, to_ms: number}[]} outages those that have ended
+ * @property {boolean} stopped it announced its stop
+ * @property {{from_ms: number, to_ms: number, stopped: boolean}[]} outages those that have ended
  * @property {Report | null} report
  * @property {Sample[]} samples
  */
-/** @typedef {{by: string, now_ms: number, alarms: string[], members: Member[]}} Cluster */
+/**
+ * @typedef {object} Cluster
+ * @property {string} by
+ * @property {number} now_ms
+ * @property {string | null} leader the one that this member follows
+ * @property {string} compact_revision
+ * @property {string[]} alarms
+ * @property {import("../advice.js").Advice[]} advice
+ * @property {Member[]} members
+ */
 
 export const SAMPLE_MS = 5000;
 export const SAMPLES_MAX = 180;
@@ -66,7 +77,7 @@ export const feed = {
  * Parses JSON of the member. Revisions stay strings: they can exceed what a Number holds.
  * @param {string} json
  */
-export const parse = (json) =>
+const parse = (json) =>
   JSON.parse(json.replace(/"((?:compact_)?revision)":(-?\d+)/g, '"$1":"$2"'));
 
 /** @param {Member} member */
@@ -88,6 +99,34 @@ export const revision = () => (feed.cluster && ownOf(feed.cluster)?.report?.revi
 export const leaderOf = (cluster) => cluster.members
   .filter((member) => isReachable(member) && member.report?.leader_confirmed)
   .sort((one, other) => (other.report?.term ?? 0) - (one.report?.term ?? 0))[0];
+
+/** Whether this member follows a leader, or leads. Other members may differ. */
+export const hasLeader = () => Boolean(feed.cluster?.leader);
+
+/** The oldest revision that can be read, or -1 if none was compacted. */
+export const compacted = () => BigInt(feed.cluster?.compact_revision ?? -1);
+
+/** @param {Cluster} cluster */
+export function ownName(cluster) {
+  const own = ownOf(cluster);
+  return own ? nameOf(own) : "this member";
+}
+
+/**
+ * @param {Member} member
+ * @param {boolean} leads
+ * @returns {[words: string, tone: string]}
+ */
+export function stateOf({ report, silent_ms: silentMs, stopped, learner }, leads) {
+  if (stopped) return [`stopped ${duration(silentMs ?? 0)} ago`, "warn"];
+  if (silentMs !== null) return [`unreachable for ${duration(silentMs)}`, "bad"];
+  if (!report) return ["connecting", "warn"];
+  if (!report.alive) return ["stalled", "bad"];
+  if (report.shutting_down) return ["stopping", "warn"];
+  if (learner) return ["learner", "calm"];
+  if (!report.ready) return ["not ready", "warn"];
+  return [report.role, leads ? "good" : "calm"];
+}
 
 /** @param {number} voters */
 export const majority = (voters) => Math.floor(voters / 2) + 1;

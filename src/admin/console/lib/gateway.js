@@ -1,7 +1,7 @@
-// Calls of the JSON gateway, with the token of the user. The console has no other way to the data.
-// The gateway writes 64-bit integers as strings; they become BigInts here, never Numbers.
+// Calls of the JSON gateway and of `/console/api/`, with the token of the user. Both write 64-bit
+// integers as strings; they become BigInts here, never Numbers.
 
-import { LAST } from "./bytes.js";
+import { LAST, only } from "./bytes.js";
 import { redraw } from "./dom.js";
 
 /** @import { Bytes, Span } from "./bytes.js" */
@@ -16,7 +16,7 @@ import { redraw } from "./dom.js";
  */
 
 /** gRPC's status codes. */
-export const Code = { OUT_OF_RANGE: 11, PERMISSION_DENIED: 7, UNAUTHENTICATED: 16 };
+export const Code = { PERMISSION_DENIED: 7, RESOURCE_EXHAUSTED: 8, UNAUTHENTICATED: 16 };
 
 const TIMEOUT_MS = 30000;
 
@@ -51,19 +51,22 @@ export function setLogin(name, token) {
 }
 
 /**
- * @param {string} path below `/v3/`
+ * @param {string} path
  * @param {object} request
  * @param {AbortSignal | null} signal
  */
 async function post(path, request, signal) {
-  const token = path === "auth/authenticate" ? "" : login.token;
+  const token = path === "v3/auth/authenticate" ? "" : login.token;
   const headers = new Headers(token ? { Authorization: token } : {});
+  headers.set("Content-Type", "application/json");
+  if (path.endsWith("/transfer-leadership")) headers.set("Grpc-Metadata-Forward", "true");
   const body = JSON.stringify(request, (_, value) =>
     (typeof value === "bigint" ? String(value) : value));
-  const response = await fetch(`v3/${path}`, { method: "POST", headers, body, signal })
+  const response = await fetch(path, { method: "POST", headers, body, signal })
     .catch(() => Promise.reject(new Error("the member did not answer")));
   if (response.ok) return response;
   const text = await response.text();
+  if (text.startsWith("404 page")) throw new Error("this view needs RAFT_GATEWAY=true");
   // The guards of the port, and proxies, answer in plain text.
   const error = new CallError(text.startsWith("{") ? JSON.parse(text) : { message: text.trim() });
   const needsLogin = error.code === Code.UNAUTHENTICATED
@@ -83,15 +86,26 @@ async function post(path, request, signal) {
  * @returns {Promise<any>}
  */
 export const call = async (path, request = {}) =>
-  (await post(path, request, AbortSignal.timeout(TIMEOUT_MS))).json();
+  (await post(`v3/${path}`, request, AbortSignal.timeout(TIMEOUT_MS))).json();
+
+/**
+ * A read for which etcd has no call (see `api/console.rs`).
+ * @param {"access" | "usage" | "changes" | "revision"} name
+ * @param {object} request
+ * @returns {Promise<any>}
+ */
+export const consoleCall = async (name, request = {}) =>
+  (await post(`console/api/${name}`, request, AbortSignal.timeout(TIMEOUT_MS))).json();
 
 /**
  * The messages of a call that answers with a stream.
  * @param {string} path below `/v3/`
+ * @param {object} request
+ * @param {AbortSignal | null} signal
  * @returns {AsyncGenerator<any>}
  */
-export async function* stream(path) {
-  const { body } = await post(path, {}, null);
+export async function* stream(path, request = {}, signal = null) {
+  const { body } = await post(`v3/${path}`, request, signal);
   const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (let part = await reader?.read(); part?.value; part = await reader?.read()) {
@@ -114,6 +128,25 @@ export function keysOf({ start, end }) {
   if (start !== "" && end === `${start}\0`) return { key: btoa(start) };
   return { key: btoa(start || "\0"), range_end: btoa(end === LAST ? "\0" : end) };
 }
+
+/**
+ * The reverse of `keysOf`.
+ * @param {{key?: string, range_end?: string}} keys
+ * @returns {Span}
+ */
+export function spanOf({ key = "", range_end: rangeEnd = "" }) {
+  const [start, end] = [atob(key), atob(rangeEnd)];
+  if (end === "") return only(start);
+  return { start: start === "\0" ? "" : start, end: end === "\0" ? LAST : end };
+}
+
+/**
+ * The comparison that guards a write.
+ * @param {Bytes} key
+ * @param {bigint} modified 0 if it must not exist
+ */
+export const isAt = (key, modified) =>
+  ({ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: modified });
 
 /**
  * Reads from this member's own copy, which needs no quorum. Writes are guarded by revisions, so a

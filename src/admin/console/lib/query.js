@@ -19,6 +19,11 @@ export class Query {
   #notBefore = 0;
   /** Counts the reads, so that one that was superseded has no effect. */
   #run = 0;
+  #pauseFactor;
+
+  constructor(pauseFactor = PAUSE_FACTOR) {
+    this.#pauseFactor = pauseFactor;
+  }
 
   /**
    * To be called whenever the view is drawn.
@@ -55,7 +60,7 @@ export class Query {
     if (!isWanted()) return;
     [this.value, this.error] = [value, error];
     const now = performance.now();
-    this.#notBefore = now + (error ? RETRY_MS : PAUSE_FACTOR * (now - began));
+    this.#notBefore = now + (error ? RETRY_MS : this.#pauseFactor * (now - began));
     redraw();
   }
 }

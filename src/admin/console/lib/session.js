@@ -1,17 +1,17 @@
 // The user's login and permissions. The member enforces the permissions; the console reads them
 // to list what the user may see, and to offer only what will work.
 
-import { LAST, merged, only } from "./bytes.js";
+import { LAST, merged } from "./bytes.js";
 import { act, h } from "./dom.js";
+import { hasLeader } from "./feed.js";
 import { reason } from "./format.js";
-import { call, login, range, setLogin } from "./gateway.js";
+import { call, consoleCall, login, setLogin, spanOf } from "./gateway.js";
 import { Query } from "./query.js";
 import { pending, problem } from "./widgets.js";
 
 /** @import { Span } from "./bytes.js" */
 /** @import { Tree } from "./dom.js" */
 /** @typedef {{isAdmin: boolean, reads: Span[], writes: Span[]}} Access */
-/** @typedef {{permType?: string, key?: string, range_end?: string}} Permission */
 
 const ALL = [{ start: "", end: LAST }];
 
@@ -19,30 +19,11 @@ const ALL = [{ start: "", end: LAST }];
 const access = new Query();
 let failure = "";
 
-/** @param {Permission} permission */
-function spanOf({ key = "", range_end: rangeEnd = "" }) {
-  const [start, end] = [atob(key), atob(rangeEnd)];
-  if (end === "") return only(start);
-  return { start: start === "\0" ? "" : start, end: end === "\0" ? LAST : end };
-}
-
 /** @returns {Promise<Access>} */
 async function loadAccess() {
-  const everything = { isAdmin: true, reads: ALL, writes: ALL };
-  if (login.token === "") {
-    // This fails if authentication is on. Unlike `auth/status`, it needs no quorum otherwise.
-    await range(only("\0"), { count_only: true });
-    return everything;
-  }
-  /** @type {{roles?: string[]}} */
-  const { roles = [] } = await call("auth/user/get", { name: login.name });
-  if (roles.includes("root")) return everything;
-  const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
-  /** @type {Permission[]} */
-  const permissions = responses.flatMap(({ perm = [] }) => perm);
-  const allBut = (/** @type {string} */ type) =>
-    merged(permissions.filter(({ permType = "READ" }) => permType !== type).map(spanOf));
-  return { isAdmin: false, reads: allBut("WRITE"), writes: allBut("READ") };
+  const { is_admin: isAdmin, reads, writes } = await consoleCall("access");
+  if (isAdmin) return { isAdmin, reads: ALL, writes: ALL };
+  return { isAdmin, reads: merged(reads.map(spanOf)), writes: merged(writes.map(spanOf)) };
 }
 
 /** @param {SubmitEvent} event */
@@ -69,6 +50,7 @@ const loginForm = () => h("form.card.login", { key: "login", onsubmit: act(logIn
   h("label", {}, "Password", h("input", {
     name: "password", type: "password", autocomplete: "current-password", required: true,
   })),
+  !hasLeader() && h("p.notice.warn", {}, "A new login needs a leader, and this member has none."),
   problem(failure),
   h("button.primary", {}, "Log in"));
 

@@ -1,0 +1,124 @@
+// Returns keys to an earlier revision, by new writes. History stays, and watches see ordinary
+// events. Each write applies only if its key is still as the plan found it.
+//
+// A key that has its earlier value and lease is left alone, so a second plan for the same revision
+// contains only what an interrupted one did not do.
+
+import { reason } from "../lib/format.js";
+import { call, isAt } from "../lib/gateway.js";
+import { currentRevision, scan } from "./scan.js";
+
+/** @import { Bytes, Span } from "../lib/bytes.js" */
+/** @import { KeyValue } from "../lib/gateway.js" */
+/**
+ * @typedef {object} Change
+ * @property {Bytes} key
+ * @property {KeyValue} [earlier] none if the key did not exist
+ * @property {KeyValue} [current]
+ * @property {string} [skipped] why it is not written
+ * @property {boolean} [isDone]
+ */
+/** @typedef {{changes: Change[], isPartial: boolean}} Plan */
+
+/** What one plan holds in the browser's memory. */
+const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
+const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
+const LEASE_ENDED = "its lease has ended";
+
+/** @param {Change} change */
+const bytesOf = ({ key, earlier }) => 2 * key.length + (earlier?.value.length ?? 0);
+
+/**
+ * @param {Span} span
+ * @param {bigint} revision
+ * @param {() => boolean} isWanted
+ * @returns {AsyncGenerator<Change>}
+ */
+async function* differences(span, revision, isWanted) {
+  const [olds, news] = [scan(span, revision), scan(span, await currentRevision(span))];
+  let [old, fresh] = [(await olds.next()).value, (await news.next()).value];
+  for (let first; (first = !old || (fresh && fresh.key < old.key) ? fresh : old) && isWanted();) {
+    const { key } = first;
+    const [earlier, current] = [old, fresh].map((kv) => (kv?.key === key ? kv : undefined));
+    if (earlier?.value !== current?.value || earlier?.lease !== current?.lease) {
+      yield { key, earlier, current };
+    }
+    if (earlier) old = (await olds.next()).value;
+    if (current) fresh = (await news.next()).value;
+  }
+}
+
+/**
+ * @param {Span} span
+ * @param {bigint} revision
+ * @param {boolean} deletes whether keys that were created since are to be deleted
+ * @param {() => boolean} isWanted false once nothing waits for the result
+ * @returns {Promise<Plan>}
+ */
+export async function plan(span, revision, deletes, isWanted) {
+  /** @type {Change[]} */
+  const changes = [];
+  const isAlive = new Map([[0n, true]]);
+  let [keys, bytes] = [0, 0];
+  for await (const change of differences(span, revision, isWanted)) {
+    if (!change.earlier && !deletes) continue;
+    if (keys === PLAN_KEYS_MAX || bytes > PLAN_BYTES_MAX) return { changes, isPartial: true };
+    const lease = change.earlier?.lease ?? 0n;
+    if (!isAlive.has(lease)) {
+      isAlive.set(lease, (await call("lease/timetolive", { ID: lease })).TTL !== "-1");
+    }
+    if (isAlive.get(lease)) {
+      changes.push(change);
+      keys += 1;
+      bytes += bytesOf(change) + (change.current?.value.length ?? 0);
+    } else changes.push({ key: change.key, skipped: LEASE_ENDED });
+  }
+  return { changes, isPartial: false };
+}
+
+/**
+ * One transaction of transactions, so that a conflict affects one key only.
+ * @param {Change[]} batch
+ * @returns {Promise<void>}
+ */
+async function write(batch) {
+  const success = batch.map(({ key, earlier, current }) => ({
+    request_txn: {
+      compare: [isAt(key, current?.modified ?? 0n)],
+      success: [earlier
+        ? { request_put: { key: btoa(key), value: btoa(earlier.value), lease: earlier.lease } }
+        : { request_delete_range: { key: btoa(key) } }],
+    },
+  }));
+  try {
+    const { responses } = await call("kv/txn", { success });
+    for (const [at, change] of batch.entries()) {
+      if (responses[at].response_txn.succeeded) change.isDone = true;
+      else change.skipped = "it was changed meanwhile";
+    }
+  } catch (error) {
+    // These refusals have no effect, and may be due to one key or to the size of the batch.
+    const why = reason(error);
+    if (!/lease not found|too many operations|too large|larger than/.test(why)) throw error;
+    if (batch.length === 1) batch[0].skipped = why.includes("lease") ? LEASE_ENDED : why;
+    else {
+      await write(batch.slice(0, batch.length >> 1));
+      await write(batch.slice(batch.length >> 1));
+    }
+  }
+}
+
+/**
+ * Marks each change as done or skipped.
+ * @param {Change[]} changes
+ */
+export async function apply(changes) {
+  const due = changes.filter(({ skipped }) => !skipped);
+  for (let [start, end] = [0, 0]; start < due.length; start = end) {
+    const limit = Math.min(start + BATCH_KEYS_MAX, due.length);
+    for (let bytes = 0; end < limit && bytes < BATCH_BYTES_MAX; end += 1) {
+      bytes += bytesOf(due[end]);
+    }
+    await write(due.slice(start, end));
+  }
+}

@@ -1,0 +1,190 @@
+// The panel that returns a key or a prefix to an earlier revision. The revision is in the URL, so
+// the same undo can be repeated after a reload, or at another member.
+
+import { label, only, prefixed } from "../lib/bytes.js";
+import { act, h, redraw } from "../lib/dom.js";
+import { compacted, hasLeader } from "../lib/feed.js";
+import { counted, grouped, listed, reason } from "../lib/format.js";
+import { consoleCall, login } from "../lib/gateway.js";
+import { href } from "../lib/router.js";
+import { confirmChange, pending, problem } from "../lib/widgets.js";
+import { diff } from "./diff.js";
+import { apply, plan } from "./revert.js";
+import { preview } from "./value.js";
+
+/** @import { Tree } from "../lib/dom.js" */
+/** @import { Params } from "../lib/router.js" */
+/** @import { Change, Plan } from "./revert.js" */
+
+const ROWS_STEP = 20;
+
+/** @param {string} subject */
+const stateFor = (subject) => ({
+  subject,
+  /** A plan is never read again unasked: the user confirms what is shown. */
+  plan: /** @type {Plan | null} */ (null),
+  stage: /** @type {"preview" | "running" | "ended"} */ ("preview"),
+  error: "",
+  rows: ROWS_STEP,
+  /** @type {Map<Change, Tree>} */
+  unfolded: new Map(),
+});
+let state = stateFor("");
+
+addEventListener("hashchange", () => { state = stateFor(""); });
+
+export const compactionNotice = (to = "TIME|REVISION") => h("p.faint.small", {},
+  `History before revision ${grouped(compacted())} is compacted. If the cluster has an archive `
+    + "(docs/archive.md), ", h("code", {}, `raft-node archive restore --to ${to} FILE`),
+  " writes a backup of an earlier state.");
+
+/** @param {Change} change */
+const verbOf = ({ skipped, earlier, current }) =>
+  (skipped ? "skip" : !earlier ? "delete" : current ? "revert" : "recreate");
+
+/** @param {Change[]} changes */
+const tally = (changes) => listed(["recreate", "revert", "delete", "skip"].flatMap((verb) => {
+  const count = changes.filter((change) => verbOf(change) === verb).length;
+  return count > 0 ? `${verb} ${counted(count, "key")}` : [];
+}));
+
+/** @param {Change} change */
+function unfold(change) {
+  const { earlier, current } = change;
+  const kv = earlier ?? current;
+  state.unfolded.set(change, h("div.stack.close", {},
+    earlier && current ? diff(current.value, earlier.value) : kv && preview(kv.value),
+    earlier && current && earlier.lease !== current.lease && h("p", {}, "The lease changes."),
+    !kv && h("p.faint", {}, "Without its lease, the key would never expire.")));
+}
+
+/** @param {Change[]} changes */
+function rows(changes) {
+  const tones = { skip: "warn", delete: "bad", revert: "calm", recreate: "good" };
+  // Skipped and deleted keys come first, since they are the surprises.
+  const sorted = Object.keys(tones).flatMap((verb) => changes.filter((c) => verbOf(c) === verb));
+  return h("div.changes", {}, sorted.slice(0, state.rows).map((change) => h("details.version", {
+    key: change.key,
+    open: state.unfolded.has(change),
+    ontoggle: act((/** @type {ToggleEvent} */ { newState }) =>
+      (newState === "open" ? unfold(change) : state.unfolded.delete(change))),
+  },
+  h("summary", {},
+    h("span.what.mono", {}, label(change.key)),
+    change.skipped && h("span.faint", {}, change.skipped),
+    h("span.state", { class: tones[verbOf(change)] }, verbOf(change))),
+  state.unfolded.get(change))),
+  changes.length > state.rows && h("button.quiet", { onclick: act(() => { state.rows *= 5; }) },
+    `Show more of the other ${grouped(changes.length - state.rows)}`));
+}
+
+/**
+ * @param {typeof state} own
+ * @param {Change[]} changes
+ */
+async function run(own, changes) {
+  own.stage = "running";
+  redraw();
+  own.error = await apply(changes).then(() => "", (error) =>
+    `The undo was interrupted: ${reason(error)}. Preview again to see what is left.`);
+  own.stage = "ended";
+  redraw();
+}
+
+/**
+ * @param {Plan} known
+ * @param {bigint} to
+ */
+function body({ changes, isPartial }, to) {
+  const own = state;
+  const skipped = changes.filter((change) => change.skipped);
+  const due = changes.length - skipped.length;
+  const done = changes.filter(({ isDone }) => isDone).length;
+  const rest = isPartial && h("p.notice.warn", {},
+    "More keys differ than one undo holds. Preview again afterwards for the rest.");
+  if (own.stage !== "preview") {
+    const isWhole = skipped.length === 0 && own.error === "";
+    return [problem(own.error), own.stage === "running"
+      ? h("p", {}, h("progress", { max: due, value: done }), ` ${counted(done, "key")} written`)
+      : h("p.notice", { class: isWhole ? "good" : "warn", role: "status" },
+        `Returned ${counted(done, "key")} to revision ${grouped(to)}.`,
+        skipped.length > 0 && ` Skipped ${counted(skipped.length, "key")}.`), rest, rows(skipped)];
+  }
+  if (changes.length === 0) return [h("p.empty", {}, "This undo would change nothing.")];
+  const onclick = () => confirmChange({
+    title: `Return ${counted(due, "key")} to revision ${grouped(to)}?`,
+    effects: [`This will ${tally(changes)}.`,
+      "A key that has changed since the preview is skipped.",
+      due > 1 && "The keys are written in batches, so clients can see a part of the undo."],
+    verb: "Confirm",
+    destroys: changes.some((change) => verbOf(change) === "delete"),
+    run: async () => { void run(own, changes); },
+  });
+  return [rest, h("div.buttons", {}, h("p.what", {}, `This will ${tally(changes)}.`),
+    due > 0 && h("button.primary", { onclick, disabled: !hasLeader() },
+      `Write ${counted(due, "key")}…`)), rows(changes)];
+}
+
+/**
+ * @param {SubmitEvent} event
+ * @param {Params} params
+ */
+async function choose({ target }, params) {
+  const form = /** @type {HTMLFormElement} */ (target);
+  const data = new FormData(form);
+  let to = String(data.get("to")).replace(/[\s,]/g, "");
+  try {
+    if (data.get("time")) {
+      const atMs = Math.max(new Date(String(data.get("time"))).getTime(), 0);
+      to = (await consoleCall("revision", { at_ms: atMs })).revision;
+      if (!to) {
+        throw new Error("this member has noted the times of revisions only since its start. Give "
+          + "a revision, ask another member, or restore from the archive (docs/archive.md).");
+      }
+      /** @type {HTMLInputElement} */ (form.elements.namedItem("time")).value = "";
+    }
+    location.replace(href("keys", { ...params, to, keep: data.get("keep") ? "1" : "" }));
+    state = stateFor("");
+  } catch (error) {
+    state = { ...stateFor(state.subject), error: reason(error) };
+  }
+}
+
+/** @param {Params} params `to` is the revision, and `keep` spares the keys created since */
+export function undoPanel(params) {
+  const { prefix = "", key = "", to: text = "", keep = "" } = params;
+  const to = /^\d{1,18}$/.test(text) ? BigInt(text) : 0n;
+  const subject = JSON.stringify([login.name, prefix, key, text, keep]);
+  const isCompacted = to > 0n && to < compacted();
+  if (state.subject !== subject) {
+    const own = stateFor(subject);
+    state = own;
+    if (to === 0n) own.error = "Give a revision, such as 120, or a time.";
+    else if (!isCompacted) {
+      plan(key ? only(key) : prefixed(prefix), to, !keep, () => state === own).then((made) => {
+        own.plan = made;
+        if (state === own && made.changes.length === 1) unfold(made.changes[0]);
+      }, (error) => { own.error = reason(error); }).finally(redraw);
+    }
+  }
+  const onsubmit = act((/** @type {SubmitEvent} */ event) => choose(event, params));
+  const onchange = (/** @type {{target: HTMLInputElement}} */ { target }) =>
+    target.form?.requestSubmit();
+  return h("section.card.detail.stack", { key: "undo", id: "undo" },
+    h("header", {},
+      h("h2", {}, key ? "Undo changes of " : prefix ? "Undo changes below " : "Undo all changes",
+        h("span.mono", {}, label(key || prefix))),
+      h("a", { href: href("keys", { ...params, panel: "", to: "", keep: "" }) }, "Close")),
+    h("form", { key: subject, onsubmit },
+      h("fieldset.buttons.fields", { disabled: state.stage === "running" },
+        h("label", {}, "Back to revision",
+          h("input", { name: "to", value: text, inputmode: "numeric", size: 12 })),
+        h("label", {}, "or to local time",
+          h("input", { name: "time", type: "datetime-local", step: 1 })),
+        h("button", {}, "Preview"),
+        !key && h("label.check", {},
+          h("input", { type: "checkbox", name: "keep", checked: keep !== "", onchange }),
+          "Keep the keys that were created since"))),
+    state.plan ? body(state.plan, to)
+      : isCompacted && !state.error ? compactionNotice(text) : pending(state.error));
+}

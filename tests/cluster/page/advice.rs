@@ -1,0 +1,215 @@
+//! Each advice card from a real condition, in the console and from `raft-node doctor`.
+
+use std::fs;
+use std::time::Duration;
+
+use raft_node::kv::{Command, PutRequest};
+use serde_json::json;
+
+use crate::common::mount::Mount;
+use crate::common::{Cluster, Member, Options, eventually, tls};
+use crate::storage::histories::{assert_fenced, backup, empty, move_away, slow_syncs};
+use crate::storage::inspections::inspected;
+use crate::storage::versions::{Directory, killed};
+
+use super::browser::Browser;
+use super::{call, start};
+
+/// Waits until `raft-node doctor`, with the variables of `member`, prints `text` and exits so.
+async fn doctor_says(member: &Member, code: i32, text: &str) {
+    eventually(text, async || {
+        let output = member.command().arg("doctor").output().expect("it runs");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        if output.status.code() == Some(code) && printed.contains(text) {
+            Ok(())
+        } else {
+            Err(printed)
+        }
+    })
+    .await;
+}
+
+/// Waits until both the card and the doctor have `text`.
+async fn advised(browser: &Browser, member: &Member, kind: &str, text: &str) {
+    browser.open(&member.client_addr, "cluster").await;
+    browser.shows(&format!("#advice-{kind}"), text).await;
+    doctor_says(member, 1, text).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_needs_no_client_certificate_and_exits_by_its_findings() {
+    let files = tls::Files::new();
+    let mut cluster = files.cluster(Options::default()).await;
+    doctor_says(cluster.member(1), 1, "does not answer").await;
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.settled().await;
+    doctor_says(cluster.member(1), 0, "node1 sees nothing that needs attention").await;
+    cluster.kill(3);
+    doctor_says(cluster.member(1), 1, "node3 has not answered").await;
+    cluster.kill(2);
+    doctor_says(cluster.member(1), 1, "CRITICAL  This member reaches no quorum").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn full_store_is_traced_to_its_prefix_and_alarms_are_cleared() {
+    let (browser, mut cluster, addr) =
+        start(Options::single().env("RAFT_QUOTA_BYTES", "1MiB")).await;
+    let client = cluster.client(1).clone();
+    client.surely_put("/app/small", "v").await;
+    for _ in 0..9 {
+        client.surely_put("/reports/daily", vec![b'x'; 110 << 10]).await;
+    }
+    advised(&browser, cluster.member(1), "near-quota", "its quota is 1.0 MiB").await;
+    client.put("/reports/daily", vec![b'x'; 110 << 10]).await.expect_err("no space");
+    advised(&browser, cluster.member(1), "nospace", "etcdctl compact 11").await;
+    cluster.member(1).logged("/reports/ 991.").await;
+    let (_, file) = inspected(&backup(&cluster).await);
+    assert_eq!(file["largest_prefixes"][0]["prefix"], "/reports/");
+    browser.press("Show what fills the store").await;
+    browser.shows(".entries li:first-child", "/reports/\n1 key\n110.1\u{a0}KiB\n881.").await;
+    browser.shows("#quota", "of its quota of 1\u{a0}MiB").await;
+    browser.press("Actions").await;
+    browser.press("Compact").await;
+    browser.press("Compact").await;
+    browser.counts("#advice-nospace, #advice-near-quota", 0).await;
+
+    for (alarm, kind) in [("NOSPACE", "nospace-raised"), ("CORRUPT", "corrupt")] {
+        let raise = json!({"action": "ACTIVATE", "memberID": 1, "alarm": alarm});
+        call(&addr, "maintenance/alarm", raise).await;
+        advised(&browser, cluster.member(1), kind, alarm).await;
+        browser.press("Go to the alarms").await;
+        browser.press(&format!("Disarm {alarm}")).await;
+        browser.press("Disarm").await;
+        browser.counts(&format!("#advice-{kind}"), 0).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn diverged_member_is_named() {
+    let options = Options::default().env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
+    let (browser, (mut cluster, cluster_id)) = tokio::join!(Browser::start(), killed(options));
+    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
+    Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.member(2).logged("differs from the majority").await;
+    advised(&browser, cluster.member(1), "diverged", "etcdctl member remove 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn fenced_member_is_named_until_it_is_rebuilt() {
+    let (browser, mut cluster, _) = start(Options::default()).await;
+    cluster.client(3).surely_put("key", "value").await;
+    let file = backup(&cluster).await;
+    cluster.stop(3).await;
+    cluster.others(3).into_iter().for_each(|id| cluster.kill(id));
+    for id in [1, 2] {
+        empty(&mut cluster, id);
+        cluster.member(id).set("RAFT_RESTORE", &file);
+        cluster.restart(id);
+    }
+    cluster.settled_among(&[1, 2]).await;
+    cluster.restart(3);
+    assert_fenced(cluster.member(3), "was restored from a backup").await;
+    advised(&browser, cluster.member(1), "fenced", "3 came up with the data of another history")
+        .await;
+    doctor_says(cluster.member(3), 1, "was restored from a backup").await;
+    move_away(&mut cluster, 3);
+    cluster.restart(3);
+    browser.counts("#advice-fenced", 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn upkeep_of_another_member_is_advised() {
+    let (browser, mut cluster, _) = start(Options::default().patient()).await;
+    let root = cluster.root().to_owned();
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
+    params.not_after = (std::time::SystemTime::now() + Duration::from_hours(60)).into();
+    fs::write(root.join("cert"), params.self_signed(&key).expect("signed").pem()).expect("write");
+    fs::write(root.join("key"), key.serialize_pem()).expect("write");
+    let (library, slow) = slow_syncs(&root);
+    cluster.stop(3).await;
+    let third = cluster.member(3);
+    for (name, file) in
+        [("TLS_CERT_FILE", "cert"), ("TLS_KEY_FILE", "key"), ("BACKUP_DIR", "out/backups")]
+    {
+        third.set(&format!("RAFT_{name}"), &root.join(file).display().to_string());
+    }
+    third.set("RAFT_BACKUP_INTERVAL_MS", "1000");
+    third.set("LD_PRELOAD", &library);
+    third.start();
+    third.logged("backup written").await;
+    let expiry = "node3 has a certificate for its client port that expires within 3 days";
+    advised(&browser, cluster.member(1), "certificate", expiry).await;
+
+    cluster.member(3).freeze();
+    fs::rename(root.join("out"), root.join("unmounted")).expect("rename");
+    fs::write(root.join("out"), "").expect("a file in place of the directory");
+    cluster.member(3).thaw();
+    advised(&browser, cluster.member(1), "backup", "node3 reports").await;
+    fs::remove_file(root.join("out")).expect("remove");
+    browser.counts("#advice-backup", 0).await;
+
+    fs::write(slow, "").expect("write the flag");
+    let client = cluster.client(1).clone();
+    let writes = async {
+        loop {
+            client.surely_put("key", "value").await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    tokio::select! {
+        () = advised(&browser, cluster.member(1), "disk-slow", "node3 takes") => {}
+        never = writes => never,
+    }
+}
+
+/// A member without room for the data stays behind for as long as the test needs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver, and root to mount a tmpfs"]
+async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    let mount = Mount::tmpfs(cluster.root().join("disk"), "24m");
+    let data_dir = mount.path.join("data");
+    cluster.member(3).set("RAFT_DATA_DIR", &data_dir.display().to_string());
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    advised(&browser, cluster.member(1), "disk-fills", "node3 has").await;
+    for number in 0..48 {
+        cluster.client(1).surely_put(&format!("large/{number}"), vec![7; 1 << 20]).await;
+    }
+    advised(&browser, cluster.member(1), "disk-full", "node3 has no room").await;
+    advised(&browser, cluster.member(1), "lagging", "node3 has applied").await;
+    cluster.kill(3);
+    fs::remove_dir_all(data_dir).expect("lose the disk");
+    cluster.restart(3);
+    advised(&browser, cluster.member(1), "rebuilding", "A member is being rebuilt").await;
+    browser.counts("#advice-rebuilding progress", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn directory_emptied_under_a_member_is_advised() {
+    let (browser, mut cluster, _) =
+        start(Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500")).await;
+    for file in fs::read_dir(&cluster.member(1).data_dir).expect("a directory").flatten() {
+        fs::remove_file(file.path()).expect("remove");
+    }
+    advised(&browser, cluster.member(1), "disk-damaged", "node1 has found damage").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver and the earlier release"]
+async fn member_of_the_earlier_release_is_advised() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    cluster.settled().await;
+    advised(&browser, cluster.member(1), "versions", "node3 runs 0.1.0").await;
+}
