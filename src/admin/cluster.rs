@@ -18,6 +18,7 @@ use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
 use crate::server::{ClusterView, MemberView, Outage, Overview};
+use crate::telemetry::metrics::ArchiveReport;
 
 use super::Admin;
 use super::advice::{self, Advice};
@@ -85,6 +86,7 @@ struct Report {
     leader_confirmed: bool,
     shutting_down: bool,
     events: Vec<TimelineView>,
+    archive: Option<ArchiveReport>,
 }
 
 #[derive(Debug, Serialize)]
@@ -197,6 +199,7 @@ fn shown(report: &MemberReport) -> Report {
         leader_confirmed: report.leader_confirmed,
         shutting_down: report.shutting_down,
         events: report.events.iter().map(event).collect(),
+        archive: report.conditions.archive.clone(),
     }
 }
 

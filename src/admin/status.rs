@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::kv::Alarm;
 use crate::node::{Member, Status};
 use crate::server::PeerContact;
+use crate::telemetry::metrics::ArchiveReport;
 
 use super::Admin;
 use super::health::alarm_name;
@@ -73,6 +74,8 @@ struct StatusView {
     members: Vec<MemberView>,
     peers: Vec<PeerView>,
     alarms: Vec<AlarmView>,
+    /// Null if the archive is off.
+    archive: Option<ArchiveReport>,
 }
 
 /// An alarm that this member knows.
@@ -152,6 +155,7 @@ fn view(admin: &Admin) -> StatusView {
         members: members.into_iter().map(member_view).collect(),
         peers,
         alarms: server.known_alarms().into_iter().map(alarm_view).collect(),
+        archive: handle.conditions().archive.clone(),
     }
 }
 

@@ -255,11 +255,7 @@ impl Clients {
         }
         start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
-        runtime.spawn(conditions::record(
-            operations.clone(),
-            Arc::clone(metrics),
-            security.clone(),
-        ));
+        conditions::start(&runtime, config, &operations, metrics, security);
         backups::start(&runtime, config, &operations, metrics);
         scrub::start(config, &handle, metrics)?;
         stale_files::start(&runtime, config, identity, &handle);

@@ -142,8 +142,7 @@ pub(super) const REBUILDING: Card = Card {
     severity: Severity::Warning,
     title: "A member is being rebuilt",
     effect: "That member refuses clients until it has the cluster's data.",
-    remedy: "Wait, and restart no other member meanwhile. A snapshot counts as progress only once \
-             it has arrived whole.",
+    remedy: "Wait, and restart no other member meanwhile.",
     command: "etcdctl endpoint status --cluster -w table",
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
@@ -224,4 +223,15 @@ pub(super) const VERSIONS: Card = Card {
     remedy: "Finish the upgrade, one member at a time.",
     command: "raft-node --version",
     manual: "docs/operations.md#upgrades",
+};
+
+pub(super) const ARCHIVE: Card = Card {
+    kind: "archive",
+    severity: Severity::Warning,
+    title: "The archive is failing",
+    effect: "Nothing, but some writes may not be restorable from the archive.",
+    remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials. The \
+             leader tries again by itself. Save a backup by hand meanwhile.",
+    command: "raft-node archive verify",
+    manual: "docs/archive.md",
 };

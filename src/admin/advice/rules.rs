@@ -15,6 +15,7 @@ use super::{Advice, Finding};
 
 const QUOTA_PERCENT: u64 = 80;
 const CERTIFICATE_DAYS: i64 = 14;
+const ARCHIVE_INTERVALS: u64 = 24;
 const DAY_S: i64 = 86_400;
 /// What a disk needs for the log, beside the room for a snapshot.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -191,7 +192,13 @@ impl Advisor<'_> {
         };
         let committed = self.facts.reports().map(|(_, report)| report.commit_index.0).max();
         let (applied, committed) = (report.applied_index.0, committed.unwrap_or_default());
-        if applied < committed {
+        if let received @ 1.. = report.conditions.snapshot_bytes {
+            let sizes = self.facts.reports().map(|(_, report)| report.data_bytes);
+            let whole = sizes.fold(received, u64::max);
+            let (name, part, all) = (self.facts.name(id), ByteSize(received), ByteSize(whole));
+            let text = format!("{name} has received {part} of a snapshot of at most {all}.");
+            self.add(card, id, Finding { text, percent: Some(percent(received, whole)) });
+        } else if applied < committed {
             let text =
                 format!("{} has applied {applied} of {committed} entries.", self.facts.name(id));
             self.add(card, id, Finding { text, percent: Some(percent(applied, committed)) });
@@ -241,6 +248,15 @@ impl Advisor<'_> {
         }
         if let Some(error) = &report.conditions.backup_error {
             self.find(&cards::BACKUP, id, &format!("reports: {error}"));
+        }
+        if let Some(archive) = &report.conditions.archive {
+            let lag_max_ms = archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS);
+            if let Some(error) = &archive.error {
+                self.find(&cards::ARCHIVE, id, &format!("reports: {error}"));
+            } else if report.leader_confirmed && archive.lag_ms > lag_max_ms {
+                let predicate = format!("has archived no write for {} s", archive.lag_ms / 1000);
+                self.find(&cards::ARCHIVE, id, &predicate);
+            }
         }
         if self.facts.reports().any(|(_, other)| other.version != report.version) {
             self.find(&cards::VERSIONS, id, &format!("runs {}", report.version));

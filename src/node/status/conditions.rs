@@ -4,21 +4,27 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::telemetry::metrics::ArchiveReport;
+
 /// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
 /// and its default means that nothing is wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Conditions {
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
+    /// How much of a snapshot has arrived, while it lacks the data.
+    pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
     /// When the certificate of each port expires, in seconds since 1970.
     pub(crate) certificates: BTreeMap<String, i64>,
     /// Why the last scheduled backup failed, until one succeeds.
     pub(crate) backup_error: Option<String>,
+    pub(crate) archive: Option<ArchiveReport>,
     /// The members that were last met with the data of another history, each with that process.
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
 }

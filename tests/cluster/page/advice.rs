@@ -213,3 +213,26 @@ async fn member_of_the_earlier_release_is_advised() {
     cluster.settled().await;
     advised(&browser, cluster.member(1), "versions", "node3 runs 0.1.0").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn archive_shows_its_span_and_its_failure() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (archive, away) = (root.path().join("archive"), root.path().join("away"));
+    let options = Options::single().env("RAFT_ARCHIVE_URL", archive.display().to_string());
+    let (browser, mut cluster, addr) = start(options.env("RAFT_ARCHIVE_INTERVAL_MS", "200")).await;
+    cluster.client(1).surely_put("key", "archived").await;
+    browser.open(&addr, "cluster").await;
+    browser.shows("#archive", "restorable from").await;
+    let status = "return fetch('status').then((response) => response.json())";
+    assert!(browser.run(status).await["archive"]["restorable_to_ms"].is_u64());
+
+    cluster.member(1).freeze();
+    fs::rename(&archive, &away).expect("rename");
+    fs::write(&archive, "").expect("a file in place of the directory");
+    cluster.member(1).thaw();
+    cluster.client(1).surely_put("key", "waiting").await;
+    advised(&browser, cluster.member(1), "archive", "node1 reports").await;
+    fs::remove_file(&archive).expect("remove");
+    browser.counts("#advice-archive", 0).await;
+}

@@ -2,7 +2,7 @@
 
 import { h, redraw } from "../lib/dom.js";
 import {
-  SAMPLES_MAX, SAMPLE_MS, hasLeader, isReachable, leaderOf, nameOf, ownName, stateOf, urlOf,
+  SAMPLES_MAX, SAMPLE_MS, hasLeader, isReachable, leaderOf, nameOf, ownName, ownOf, stateOf, urlOf,
 } from "../lib/feed.js";
 import { clock, counted, duration, grouped, listed, millis, size } from "../lib/format.js";
 import { choice, facts } from "../lib/widgets.js";
@@ -128,6 +128,19 @@ function electionRow(election, history, width) {
     unfolded.has(term) && closeUp(election, history, width));
 }
 
+/**
+ * The leader uploads, so it knows best.
+ * @param {Cluster} cluster
+ */
+function archiveLine(cluster) {
+  const archive = (leaderOf(cluster) ?? ownOf(cluster))?.report?.archive;
+  if (!archive) return null;
+  const { restorable_from_ms: from, restorable_to_ms: to } = archive;
+  return h("p.faint", { id: "archive" }, h("b", {}, "Archive: "), from === null || to === null
+    ? "nothing is known to be restorable yet"
+    : `restorable from ${clock(from)} to ${duration(cluster.now_ms - to)} ago`);
+}
+
 /** @param {Cluster} cluster */
 export function clusterView(cluster) {
   const history = historyOf(cluster);
@@ -152,6 +165,7 @@ export function clusterView(cluster) {
     h("h1.unseen", {}, "Cluster"),
     h("section.cards", { "aria-label": "Members" },
       cluster.members.map((member) => card(cluster, member))),
+    archiveLine(cluster),
     h("section.card", { id: "timeline" },
       h("header", {}, h("h2", {}, "Leadership"), legend(),
         choice("Time span", names, spanName, (name) => { spanName = name; redraw(); })),
