@@ -44,6 +44,8 @@ RUN mkdir -p src/bin/raft-drill \
 COPY build.rs ./
 COPY proto proto
 COPY src src
+ARG REVISION=unknown
+ENV SOURCE_COMMIT=${REVISION}
 RUN find build.rs proto src -exec touch {} + \
  && cargo build --locked --profile "$PROFILE" $BINARIES --target "$(cat /target)" \
  && mkdir /out /out/data \

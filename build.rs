@@ -1,8 +1,10 @@
 //! Compiles the protos without `protoc`: Rust code into `src/proto.rs`, descriptors for reflection.
-//! Also decides whether a build has the test points of `src/testpoints.rs`.
+//! Also decides whether a build has the test points of `src/testpoints.rs`, and finds
+//! the commit of the source.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 
 const ROOT: &str = "proto";
@@ -22,6 +24,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo:rustc-cfg=testpoints");
     }
 
+    // Anything but a hash counts as no commit, such as the Dockerfile's `unknown`.
+    let commit = commit().filter(|hash| hash.bytes().all(|digit| digit.is_ascii_hexdigit()));
+    println!("cargo:rustc-env=BUILD_COMMIT={:.12}", commit.unwrap_or_default());
+
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     let all: Vec<&str> = PEER.iter().chain(CLIENT).chain(COLLECTOR).copied().collect();
     for (files, codec) in [
@@ -40,6 +46,35 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     write_descriptors(PEER, &out.join("peer_descriptors.bin"))?;
     write_descriptors(CLIENT, &out.join("client_descriptors.bin"))
+}
+
+/// The commit that the builder names, that `cargo package` has noted, or that git has checked out.
+fn commit() -> Option<String> {
+    println!("cargo:rerun-if-env-changed=SOURCE_COMMIT");
+    if let Ok(named) = env::var("SOURCE_COMMIT") {
+        return Some(named);
+    }
+    if let Ok(noted) = fs::read_to_string(".cargo_vcs_info.json") {
+        return noted.split('"').skip_while(|word| *word != "sha1").nth(2).map(str::to_owned);
+    }
+    // In a debug build, every commit would recompile the library and the tests. And in an unpacked
+    // archive, git would answer for a repository further up.
+    if env::var("PROFILE").ok()? == "debug" || !Path::new(".git").exists() {
+        return None;
+    }
+    for name in ["HEAD", "logs/HEAD", "refs/heads"] {
+        let path = rev_parse(&["--git-path", name])?;
+        // cargo takes a missing file for a changed one.
+        if Path::new(&path).exists() {
+            println!("cargo:rerun-if-changed={path}");
+        }
+    }
+    rev_parse(&["HEAD"])
+}
+
+fn rev_parse(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").arg("rev-parse").args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn compiler(files: &[&str]) -> Result<protox::Compiler, Box<dyn Error>> {

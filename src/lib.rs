@@ -93,6 +93,7 @@ mod moved;
 mod platform;
 mod sync;
 mod tasks;
+mod version;
 
 // The paths of release 0.1.0.
 #[doc(hidden)]

@@ -50,6 +50,7 @@ struct StatusView {
     version: &'static str,
     /// The version of this program.
     node_version: &'static str,
+    node_commit: Option<&'static str>,
     role: &'static str,
     term: u64,
     leader: Option<u64>,
@@ -134,6 +135,7 @@ fn view(admin: &Admin) -> StatusView {
         cluster_id: format!("{:x}", status.cluster_id),
         version: versions.server,
         node_version: versions.node,
+        node_commit: crate::version::commit(),
         role: status.role.as_str(),
         term: status.term.0,
         leader: status.leader.map(crate::raft::NodeId::get),

@@ -30,6 +30,7 @@ pub fn run(config: &Config) -> ExitCode {
 pub fn run_full(config: &FullConfig) -> ExitCode {
     info!(
         version = VERSIONS.node,
+        commit = crate::version::commit(),
         etcd_api = VERSIONS.server,
         node_id = (!config.node_id_is_auto).then(|| config.node_id.get()),
         name = config.node_name,

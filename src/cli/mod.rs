@@ -16,5 +16,5 @@ pub use inspect::inspect;
 
 /// The version of this program and of the API that it serves, in one line.
 pub fn version() -> String {
-    format!("raft-node {} (serves the API of etcd {})", env!("CARGO_PKG_VERSION"), api::VERSION)
+    format!("raft-node {} (serves the API of etcd {})", crate::version::described(), api::VERSION)
 }

@@ -10,8 +10,8 @@ use crate::tree::{File, Finding, Tree};
 /// These connect the other modules, and may use all of them.
 const WIRING: [&str; 4] = ["main", "lib", "app", "embed"];
 
-/// Every module may use these: marks and mutants, and the locks.
-const COMMON: [&str; 2] = ["testpoints", "sync"];
+/// Every module may use these: marks and mutants, the locks, and the version.
+const COMMON: [&str; 3] = ["testpoints", "sync", "version"];
 
 /// Ids, terms and indexes.
 const RAFT_TYPES: &[&str] = &["raft::types", "raft::Role"];
@@ -33,6 +33,7 @@ const DRY_RUN: &[&str] = &["compat", "start"];
 /// Metrics and logging, without the exporter of traces.
 const METRICS: &[&str] = &[
     "telemetry::causes",
+    "telemetry::log_detail",
     "telemetry::log_limit",
     "telemetry::metrics",
     "telemetry::stages",
@@ -84,7 +85,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
         "start",
         &[
             &["raft", "kv", "storage", "node::replay", "node::survey", "backup", "archive"],
-            &["api", "transport", "net", "proto", "telemetry::metrics"],
+            &["api", "transport", "net", "proto", "telemetry::log_detail", "telemetry::metrics"],
             &["config", "platform", "process::exit"],
         ],
     ),
@@ -107,12 +108,13 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ),
     ("compat", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
-    ("process", &[&["config", "moved", "platform", "storage::error", "telemetry::metrics"]]),
+    ("process", &[METRICS, &["config", "moved", "platform", "storage::error"]]),
     ("moved", &[]),
     ("proto", &[]),
     ("platform", &[]),
     ("sync", &[]),
     ("testpoints", &[]),
+    ("version", &[]),
 ];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {

@@ -345,7 +345,7 @@ impl<S> Handle<S> {
     pub fn report(&self) -> MemberReport {
         let status = self.status();
         MemberReport {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: crate::version::described(),
             role: status.role.as_str().to_owned(),
             term: status.term,
             commit_index: status.commit,

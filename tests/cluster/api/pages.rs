@@ -24,6 +24,8 @@ async fn pages_of_a_healthy_member() {
     let status = get(&addr, "/status").await;
     let status: serde_json::Value = serde_json::from_str(&status.body).expect("JSON");
     assert_eq!(status["node_version"], env!("CARGO_PKG_VERSION"), "{status}");
+    let commit = Some(env!("BUILD_COMMIT")).filter(|commit| !commit.is_empty());
+    assert_eq!(status.get("node_commit"), Some(&serde_json::json!(commit)), "{status}");
     assert_eq!(status["peers"], serde_json::json!([]), "{status}");
     let log = cluster.member(1).log();
     let told = format!("starting version=\"{}\"", env!("CARGO_PKG_VERSION"));
