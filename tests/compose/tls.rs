@@ -45,6 +45,17 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     // The probes of the containers speak TLS as well.
     containers.docker_says(&containers.ids(), "healthy").await;
 
+    let leader = |flags: &str| {
+        typed(&format!("docker exec node2 raft-drill leader {flags}"), &directory, &[])
+    };
+    for (flags, advice) in
+        [("", "For TLS give --cacert"), ("--cacert /tls/peer/ca.pem", "check --cacert")]
+    {
+        let refused = leader(flags).expect_err("the member is not verified");
+        assert!(refused.contains(advice), "{refused}");
+    }
+    leader("--cacert /tls/ca.pem --cert /tls/cert.pem --key /tls/key.pem").expect("a leader");
+
     let certificates = directory.join("deploy/tls/certificates");
     let verify = |certificate: &str| {
         let command = format!("openssl verify -CAfile node1/peer/ca.pem {certificate}");

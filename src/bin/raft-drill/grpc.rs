@@ -270,6 +270,32 @@ pub fn secure(tls: Dialling) {
     assert!(TLS.set(tls).is_ok(), "said once, before anything is dialled");
 }
 
+/// The first sign that a member and this tool disagree about TLS.
+static TLS_ADVICE: OnceLock<String> = OnceLock::new();
+
+/// What to change if connections have failed because of TLS. Calls see only a lost connection.
+pub fn tls_advice() -> Option<&'static String> {
+    TLS_ADVICE.get()
+}
+
+fn note_refusal(error: &std::io::Error) {
+    TLS_ADVICE.get_or_init(|| {
+        format!("a TLS handshake failed: {error}; check --cacert, --cert and --key")
+    });
+}
+
+fn diagnose(error: &h2::Error) {
+    if let Some(alert) = error.get_io().filter(|io| io.kind() == std::io::ErrorKind::InvalidData) {
+        // In TLS 1.3, a client learns after its handshake that its certificate was refused.
+        note_refusal(alert);
+    } else if TLS.get().is_none() && error.reason() == Some(h2::Reason::FRAME_SIZE_ERROR) {
+        // A port with TLS refuses in HTTP/1.1, which reads as a huge frame.
+        let advice = "the port speaks no plain gRPC. For TLS give --cacert, and --cert and --key \
+                      if the member demands a certificate";
+        TLS_ADVICE.get_or_init(|| advice.to_owned());
+    }
+}
+
 /// Reads and writes an open connection until it ends.
 type Connection = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -278,7 +304,10 @@ async fn dial(endpoint: &Endpoint) -> Option<(SendRequest<Bytes>, Connection)> {
     stream.set_nodelay(true).ok()?;
     match TLS.get() {
         None => greet(stream).await,
-        Some(tls) => greet(tls.secure(endpoint.0.host(), None, stream).await.ok()?).await,
+        Some(tls) => {
+            let secured = tls.secure(endpoint.0.host(), None, stream).await;
+            greet(secured.inspect_err(note_refusal).ok()?).await
+        }
     }
 }
 
@@ -292,7 +321,7 @@ async fn greet(
         .handshake(stream)
         .await
         .ok()?;
-    Some((sender, Box::pin(async move { drop(connection.await) })))
+    Some((sender, Box::pin(async move { drop(connection.await.inspect_err(diagnose)) })))
 }
 
 async fn exchange(
@@ -300,7 +329,10 @@ async fn exchange(
     path: &'static str,
     frame: Bytes,
 ) -> Result<Bytes, CallError> {
-    let broken = |_: h2::Error| CallError::Broken;
+    let broken = |error: h2::Error| {
+        diagnose(&error);
+        CallError::Broken
+    };
     let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
     let (answer, mut body) = sender.send_request(head(path), false).map_err(broken)?;
     body.send_data(frame, true).map_err(broken)?;

@@ -150,6 +150,9 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::progress(&format!("raft-drill: {failure}"));
+            if let Some(advice) = grpc::tls_advice() {
+                output::progress(&format!("raft-drill: {advice}"));
+            }
             ExitCode::from(failure.exit_code())
         }
     }
