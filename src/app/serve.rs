@@ -154,8 +154,8 @@ impl Consensus {
                         error!(error, "the peer port has failed");
                     }
                 });
-                let outbox = TransportOutbox::new(transport.clone(), members, directories);
-                let driver = Driver::new(driver, outbox);
+                let outbox = TransportOutbox::new(transport.clone(), members.clone(), directories);
+                let driver = Driver::new(driver, outbox).with_names(members);
                 tokio::select! {
                     () = driver.run() => {}
                     _ = ended => {}
@@ -275,7 +275,7 @@ impl Clients {
             .with_memory(config.client_limits.request_memory_bytes, metrics);
         addresses.log(config, identity);
         let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
-        runtime.spawn(readiness::announce(handle, clients, config.notifies_systemd));
+        runtime.spawn(readiness::announce(config, handle, clients));
         Ok(Self::serve(runtime, service, incoming, traces)?)
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Builder;
 use tokio::time::timeout_at;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::config::Config;
 use crate::kv::Store;
@@ -20,6 +20,7 @@ use crate::raft::{NodeId, Role};
 use crate::start::wipe::{self, Lost};
 use crate::start::{Identity, StartError};
 use crate::storage::Fence;
+use crate::telemetry::log_detail::detail;
 
 use super::host::Host;
 use super::node::Node;
@@ -166,7 +167,7 @@ fn hand_over(handle: &Handle, deadline: Instant) {
             drop(tokio::time::timeout(NAMING_TIMEOUT, named).await);
         }
         match parting(led, handle.status().leader) {
-            Ok(said) => info!("{said}"),
+            Ok(said) => detail!("{said}"),
             Err(said) => warn!("{said}"),
         }
     });

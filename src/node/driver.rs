@@ -30,7 +30,9 @@ use super::clock::{Ticker, Watchdog};
 use super::event::{Effect, Event, PeerTable};
 use super::replica::Replica;
 use super::status::entry_times::EntryTimes;
+use super::status::members::Members;
 use super::status::report::Reporter;
+use super::status::succession::Succession;
 use super::status::timeline::Timeline;
 use super::status::timeouts::TimeoutReport;
 use super::status::{MatchIndexes, Status};
@@ -134,6 +136,7 @@ pub struct Driver<S, D: Disk> {
     status: watch::Sender<Arc<Status>>,
     metrics: Arc<Metrics>,
     reporter: Reporter,
+    succession: Succession,
     timeouts: TimeoutReport,
     entry_times: EntryTimes,
     large_writes: LargeWrites,
@@ -163,6 +166,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             status,
             metrics,
             reporter: Reporter::new(tick, Instant::now(), timeline),
+            succession: Succession::new(Members::new(Vec::new())),
             timeouts: TimeoutReport::new(tick),
             entry_times,
             large_writes,
@@ -171,6 +175,12 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             disk_space_short: false,
             match_indexes: MatchIndexes::default(),
         }
+    }
+
+    /// Makes the log call members by their names in `members`.
+    pub(crate) fn with_names(mut self, members: Members) -> Self {
+        self.succession = Succession::new(members);
+        self
     }
 
     /// Runs until every sender of client requests is dropped.
@@ -261,6 +271,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match &event {
             Event::Applied { .. } => self.applier.job_done(),
             Event::Persisted { seq } => self.persister.done(*seq),
+            Event::Message(message) => self.succession.message(message),
+            Event::PeerLost(peer) => self.succession.connection(*peer, false),
+            Event::PeerReached { peer, .. } => self.succession.connection(*peer, true),
             _ => {}
         }
         self.handle(event);
@@ -345,7 +358,10 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 }
                 reply.fail(why);
             }
-            Effect::Notice(notice) => self.reporter.notice(notice, Instant::now()),
+            Effect::Notice(notice) => {
+                self.succession.notice(&notice);
+                self.reporter.notice(notice, Instant::now());
+            }
             Effect::SoftState(soft_state) => self.report(soft_state),
         }
     }
@@ -384,6 +400,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             && let Some(gap) = self.reporter.committed(seen.term, leads, Instant::now())
         {
             self.metrics.write_gap_seconds.observe(gap.as_secs_f64());
+            self.succession.announce(seen.leader, seen.term, Some(gap));
+        } else if !(leads && self.reporter.awaits_commit()) {
+            self.succession.announce(seen.leader, seen.term, None);
         }
         if ticked {
             let now = Instant::now();

@@ -18,6 +18,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::{Config, FullConfig, LogFormat, LogOutput};
 use crate::platform::threads::{SystemError, start_thread};
 use crate::sync::MutexExt;
+use crate::telemetry::log_detail;
 use crate::telemetry::metrics::LOG_LINES_LOST;
 
 /// The size of the buffer. Lines that do not fit are dropped.
@@ -89,7 +90,10 @@ pub fn start_on(config: &Config, outputs: Outputs) -> Result<(), SystemError> {
         .with_target(false);
     match config.log_format {
         LogFormat::Text => log.with(lines.with_ansi(has_colours)).init(),
-        LogFormat::Json => log.with(lines.json().flatten_event(true)).init(),
+        LogFormat::Json => {
+            log_detail::raise_to_info();
+            log.with(lines.json().flatten_event(true)).init();
+        }
     }
     Ok(())
 }

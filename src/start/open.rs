@@ -3,12 +3,11 @@
 
 use std::time::Instant;
 
-use tracing::info;
-
 use crate::config::Config;
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId};
 use crate::storage::{self, Options, PeerDirectories, RealDisk};
+use crate::telemetry::log_detail::detail;
 
 use super::bootstrap::Bootstrap;
 use super::error::StartError;
@@ -91,7 +90,7 @@ pub(crate) fn open(
         drop(replayed);
         replayed = read()?;
     }
-    info!(
+    detail!(
         data_dir = %config.data_dir.display(),
         term = replayed.restored.hard_state.term.0,
         applied = replayed.applied.index.0,

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use tracing::{debug, info};
+use tracing::debug;
 
 use crate::net::backoff::Backoff;
 use crate::node::{Handle, RequestError};
 use crate::raft::{Attributes, Change, ChangeError};
+use crate::telemetry::log_detail::detail;
 
 /// The backoff after a refusal: only one change of the membership can be in progress.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -34,7 +35,8 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
         match handle.change_membership(vec![change]).await {
             Ok(()) => {
                 let Attributes { name, client_addr } = &attributes;
-                return info!(name, client_addr, "published");
+                detail!(name, client_addr, "published");
+                return;
             }
             Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
             Err(why) => debug!(%why, "not published yet"),

@@ -1,15 +1,40 @@
 //! Announces that the member has started: in the log, and to systemd for units of `Type=notify`.
 
+use std::net::SocketAddr;
 use std::os::unix::net::UnixDatagram;
 
 use tracing::{info, warn};
 
+use crate::config::FullConfig;
 use crate::node::Handle;
 use crate::platform::socket_address;
 
 /// As in etcd, a member has started once it knows a leader and has applied its log. That includes a
 /// learner, which is promoted only after its unit has started.
-pub(crate) async fn announce(handle: Handle, addresses: Vec<String>, notifies_systemd: bool) {
+pub(crate) fn announce(
+    config: &FullConfig,
+    handle: Handle,
+    addresses: Vec<String>,
+) -> impl Future<Output = ()> + use<> {
+    let console = console_url(config, &addresses);
+    run(handle, addresses, console, config.notifies_systemd)
+}
+
+/// The advertised address as a URL. A browser cannot reach a member with only Unix sockets.
+fn console_url(config: &FullConfig, bound: &[String]) -> Option<String> {
+    let bound = bound.iter().find_map(|address| address.parse::<SocketAddr>().ok())?;
+    let scheme = if config.client_tls.is_some() { "https" } else { "http" };
+    let advertised = &config.client_advertise;
+    let port = if advertised.port() == 0 { bound.port() } else { advertised.port() };
+    Some(format!("{scheme}://{}/", advertised.with_port(port)))
+}
+
+async fn run(
+    handle: Handle,
+    addresses: Vec<String>,
+    console: Option<String>,
+    notifies_systemd: bool,
+) {
     let mut status = handle.watch_status();
     let started = status.wait_for(|status| {
         status.shutting_down || status.leader.is_some() && status.applied_at_start
@@ -17,7 +42,7 @@ pub(crate) async fn announce(handle: Handle, addresses: Vec<String>, notifies_sy
     if started.await.is_ok_and(|status| !status.shutting_down) {
         for address in addresses {
             // Test harnesses wait for these words of etcd.
-            info!(address, "ready to serve client requests");
+            info!(address, console, "ready to serve client requests");
         }
         if notifies_systemd {
             notify("READY=1\n");

@@ -1,10 +1,14 @@
-//! When a peer was last heard.
+//! When a peer was last heard, and under which name.
 //!
 //! Any frame of the peer counts. A leader and its followers exchange heartbeats, but followers have
 //! no messages for each other. So a member pings a peer that sends no messages: see `session`.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use crate::raft::types::NodeId;
+use crate::sync::MutexExt;
 
 /// A peer that is silent for longer counts as unreachable. Members exchange frames twice a second,
 /// which leaves a margin for late ones. A dead member is detected within a second.
@@ -21,9 +25,20 @@ pub struct Contact {
     /// A frame that is neither a ping nor the answer to one.
     message_us: AtomicU64,
     has_stopped: AtomicBool,
+    name: Mutex<Option<String>>,
 }
 
 impl Contact {
+    /// Peers choose their names, so `name` is escaped for the log.
+    pub(super) fn introduced_as(&self, name: &str) {
+        *self.name.locked() = Some(name.escape_debug().to_string());
+    }
+
+    /// What a line of the log calls the peer `id`.
+    pub(super) fn name(&self, id: NodeId) -> String {
+        self.name.locked().clone().unwrap_or_else(|| format!("member {id}"))
+    }
+
     /// Notes a ping, or the answer to one.
     pub fn ping_came(&self, now_us: u64) {
         self.frame_us.store(now_us.max(1), Ordering::Relaxed);

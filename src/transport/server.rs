@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio_stream::Stream;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::net::tls::{MemberStream, PeerConnection};
 use crate::proto::raft as wire;
@@ -22,6 +22,7 @@ use crate::proto::raft::raft_server::Raft;
 use crate::raft::message::Message;
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::NodeId;
+use crate::telemetry::log_detail::detail;
 
 use super::decode::{self, Decoder, Lane};
 use super::detour::Streamed;
@@ -160,6 +161,7 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
                     && let Some(introduction) = decode::introduction(&hello)
                 {
                     let from = peer.id;
+                    peer.contact.introduced_as(&introduction.name);
                     self.inbox.deliver(Delivery::Introduced { from, introduction }).await;
                 }
                 self.open_control(&connection, peer)
@@ -261,7 +263,7 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         peer.redial_now();
         if self.peers.log.admits(peer.id, Line::ConnectedToUs) {
             let sender = connection.address.map(|sender| sender.to_string());
-            info!(peer = peer.id.get(), sender, "peer connected to us");
+            detail!(peer = peer.id.get(), sender, "peer connected to us");
         }
         (frames, Guard::new(connection, Arc::clone(peer), Inbound::Beats, generation))
     }

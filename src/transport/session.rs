@@ -24,6 +24,7 @@ use crate::proto::raft::raft_client::RaftClient;
 use crate::raft::message::Message;
 use crate::raft::peer_claim::Claim;
 use crate::raft::types::DirectoryId;
+use crate::telemetry::log_detail::detail;
 
 use super::decode::{Decoder, Error, Lane};
 use super::detour::Streamed;
@@ -45,6 +46,8 @@ const CALLS_UNDER_WAY_MAX: usize = 16;
 const BULK_GRACE: Duration = Duration::from_millis(50);
 /// The grace period before warning of a peer that has not reached this member yet.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
+/// The grace period before reporting a peer that does not answer the first dials.
+const STAGGERED_START: Duration = Duration::from_secs(3);
 /// The grace period before warning of an unreachable peer that stopped gracefully.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
@@ -152,7 +155,10 @@ impl<I: Inbox> Outbound<I> {
                 self.peer.set_connected(true);
                 let (id, log) = (self.peer.id, &self.peers.log);
                 if log.admits(id, Line::Connected) {
-                    info!(peer = id.get(), addr = self.peer.addr(), "peer connected");
+                    detail!(peer = id.get(), addr = self.peer.addr(), "peer connected");
+                    if self.peer.epoch.load(Ordering::Relaxed) > 1 {
+                        info!("{} is connected again", self.peer.contact.name(id));
+                    }
                 }
                 if let Some(address) = self.peer.addr().map(ToOwned::to_owned) {
                     let peer = self.peer.id;
@@ -167,9 +173,13 @@ impl<I: Inbox> Outbound<I> {
                 };
                 self.peer.contact.set_stopped(why == CLOSED);
                 self.peer.set_connected(false);
+                let name = self.peer.contact.name(id);
                 match log.admits(id, Line::Broke) {
-                    true if why == CLOSED => info!(peer = id.get(), "peer disconnected"),
-                    true => warn!(peer = id.get(), why, "peer connection broke"),
+                    true if why == CLOSED => {
+                        detail!(peer = id.get(), "peer disconnected");
+                        info!("{name} has disconnected");
+                    }
+                    true => warn!(peer = id.get(), %name, why, "peer connection broke"),
                     false => {}
                 }
                 End::Broke { why, lived: began.elapsed() }
@@ -474,8 +484,9 @@ struct Pauses<'a> {
     /// Why the peer could not be reached, and the hint, as they were last logged. The same line is
     /// logged once.
     said: Option<(String, Option<&'static str>)>,
-    /// When the peer ended the last session, if it did so gracefully.
-    stopped_at: Option<Instant>,
+    /// Until when the peer's absence is no news: members start a moment apart, and one that stopped
+    /// gracefully is being restarted.
+    excused_until: Option<Instant>,
 }
 
 impl<'a> Pauses<'a> {
@@ -490,7 +501,7 @@ impl<'a> Pauses<'a> {
             dialled,
             unmet_since: None,
             said: None,
-            stopped_at: None,
+            excused_until: Some(dialled + STAGGERED_START),
         }
     }
 
@@ -509,7 +520,7 @@ impl<'a> Pauses<'a> {
             }
             End::Broke { why, lived } => {
                 debug!(peer = self.peer.id.get(), lane = ?self.lane, why, "connection broke");
-                self.stopped_at = (why == CLOSED).then(Instant::now);
+                self.excused_until = (why == CLOSED).then(|| Instant::now() + PLANNED_ABSENCE);
                 self.said = None;
                 self.unmet_since = None;
                 if lived >= STABLE_CONNECTION {
@@ -536,7 +547,7 @@ impl<'a> Pauses<'a> {
         let is_calling = self.peer.is_unproven();
         let hint = if is_calling { Some(ADDRESS_HINT) } else { hint };
         let line = (why, hint);
-        let is_expected = self.stopped_at.is_some_and(|at| at.elapsed() < PLANNED_ABSENCE);
+        let is_expected = self.excused_until.is_some_and(|until| Instant::now() < until);
         if self.lane == Lane::Control
             && (is_calling || !is_expected)
             && self.said.as_ref() != Some(&line)

@@ -7,7 +7,9 @@ use std::io::stderr;
 
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing::{info, warn};
+use tracing::warn;
+
+use crate::telemetry::log_detail::detail;
 
 /// Descriptors that are not for clients, as in etcd.
 const RESERVE: u64 = 150;
@@ -60,7 +62,7 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     let limit = getrlimit(Resource::Nofile).current;
     let limits = ConnectionLimits::of_process().with_clients_max(clients_max);
     grow_descriptor_table(limits.clients + limits.peers);
-    info!(
+    detail!(
         // Not logged if there is no limit.
         limit,
         clients_max = limits.clients,

@@ -54,6 +54,13 @@ impl Members {
         self.0.read_locked().members.clone()
     }
 
+    /// What a line of the log calls `id`. Peers choose their names, so those are escaped.
+    pub(crate) fn name(&self, id: NodeId) -> String {
+        let registry = self.0.read_locked();
+        let named = registry.members.iter().find(|one| one.id == id && !one.name.is_empty());
+        named.map_or_else(|| format!("member {id}"), |one| one.name.escape_debug().to_string())
+    }
+
     /// The configuration in force here.
     pub fn configuration(&self) -> Configuration {
         self.0.read_locked().configuration.clone()

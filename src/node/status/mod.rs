@@ -5,6 +5,7 @@ pub mod entry_times;
 pub mod load;
 pub mod members;
 pub(crate) mod report;
+pub(crate) mod succession;
 pub mod timeline;
 pub(crate) mod timeouts;
 

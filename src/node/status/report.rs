@@ -12,16 +12,17 @@ use std::time::{Duration, Instant};
 use tracing::{debug, info, warn};
 
 use crate::raft::{Body, Configuration, NodeId, Notice, Role, SoftState, Term};
+use crate::telemetry::log_detail::detail;
 use crate::telemetry::log_limit::LogLimit;
 
 use super::timeline::Timeline;
 
 /// The target of these lines.
-const RAFT: &str = "raft_node::raft";
+pub(super) const RAFT: &str = "raft_node::raft";
 
 /// How often one kind of line is logged within [`PERIOD`].
-const BURST: u32 = 3;
-const PERIOD: Duration = Duration::from_secs(10);
+pub(super) const BURST: u32 = 3;
+pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
 /// The time without a leader after which a warning is logged. An election takes a fraction of it.
 const LEADERLESS_WORTH_A_WARNING: Duration = Duration::from_secs(5);
@@ -79,12 +80,13 @@ impl Reporter {
         if self.membership.as_ref() == Some(&config) {
             return;
         }
-        info!(
-            voters = ids(&config.voters),
-            outgoing = ids(&config.outgoing),
-            learners = ids(&config.learners),
-            "membership"
-        );
+        let [voters, outgoing, learners] =
+            [&config.voters, &config.outgoing, &config.learners].map(ids);
+        if self.membership.is_some() {
+            info!(voters, outgoing, learners, "membership");
+        } else {
+            detail!(voters, outgoing, learners, "membership");
+        }
         self.membership = Some(config);
     }
 
@@ -110,7 +112,7 @@ impl Reporter {
             }
             Notice::Elected { term, granted, refused } => {
                 let (granted, refused) = (ids(&granted), ids(&refused));
-                info!(target: RAFT, term = term.0, granted, refused, "elected");
+                detail!(target: RAFT, term = term.0, granted, refused, "elected");
                 self.cause = Some(format!("elected by {granted}"));
             }
             Notice::Refused { pre_vote, refused } => {
@@ -167,7 +169,7 @@ impl Reporter {
             let (candidate, term) = (candidate.get(), term.0);
             debug!(target: RAFT, candidate, term, pre_vote, granted, "vote answered");
         } else if self.limit.admit(Line::VoteGiven(candidate, term), now).is_some() {
-            info!(target: RAFT, candidate = candidate.get(), term = term.0, "vote given");
+            detail!(target: RAFT, candidate = candidate.get(), term = term.0, "vote given");
         }
     }
 
@@ -182,7 +184,7 @@ impl Reporter {
             && (led || suppressed.is_some())
         {
             let (cause, suppressed) = (cause.as_deref(), suppressed.and_then(shown));
-            info!(target: RAFT, from, to, old_term, term, cause, suppressed, "role changed");
+            detail!(target: RAFT, from, to, old_term, term, cause, suppressed, "role changed");
         }
         if before.leader == after.leader && (before.term == after.term || after.leader.is_none()) {
             return;
@@ -201,7 +203,7 @@ impl Reporter {
                 if let Some(suppressed) = self.limit.admit(Line::LeaderLost(old), now) {
                     let (old_leader, cause) = (old.get(), cause.as_deref());
                     let suppressed = shown(suppressed);
-                    info!(
+                    detail!(
                         target: RAFT,
                         old_leader, old_term, term, cause, suppressed, "leader lost"
                     );
@@ -235,7 +237,7 @@ impl Reporter {
         let gap = now - self.gap_since.take().filter(|_| leads)?;
         let gap_ms = gap.as_millis() as u64;
         self.timeline.add(term, format!("commits; nothing could be written for {gap_ms} ms"));
-        info!(target: RAFT, term = term.0, gap_ms, "writes resumed");
+        detail!(target: RAFT, term = term.0, gap_ms, "writes resumed");
         Some(gap)
     }
 
@@ -257,7 +259,7 @@ impl Reporter {
         if warned || admitted.is_some() {
             let (leader, term) = (leader.get(), term.0);
             let suppressed = admitted.and_then(shown);
-            info!(target: RAFT, leader, term, leaderless_ms, suppressed, "leader known");
+            detail!(target: RAFT, leader, term, leaderless_ms, suppressed, "leader known");
         }
     }
 
@@ -315,6 +317,7 @@ mod tests {
     }
 
     fn lines_of(report: impl FnOnce(&mut Reporter, Instant)) -> Vec<String> {
+        crate::telemetry::log_detail::raise_to_info();
         let lines = Lines::default();
         let sink = lines.clone();
         let subscriber = tracing_subscriber::fmt()

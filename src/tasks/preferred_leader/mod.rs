@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::node::Handle;
+use crate::telemetry::log_detail::detail;
 use crate::transport::PeerCalls;
 
 mod fault_count;
@@ -51,10 +52,13 @@ pub(crate) fn run(
             handle.leadership().set_awaited(preference.is_waiting());
             faults.set(preference.faults_after_crash()).await;
             if let (true, Some(leader), Some(calls)) = (asks, status.leader, calls.get()) {
+                info!("this member is the preferred leader, and asks for leadership");
                 let outcome = timeout(REQUEST_TIMEOUT, calls.request_leadership(leader)).await;
                 let leader = leader.get();
                 match outcome {
-                    Ok(Ok(())) => info!(leader, "the leader handed over to this preferred leader"),
+                    Ok(Ok(())) => {
+                        detail!(leader, "the leader handed over to this preferred leader")
+                    }
                     Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
                     Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
                 }

@@ -28,7 +28,8 @@ async fn status_has_the_fields_that_etcdctl_shows() {
 /// their own restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
-    let mut cluster = Cluster::start(Options::default()).await;
+    let options = Options::default().env("RAFT_LOG", "info,raft_node::tasks=debug");
+    let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     let urls: Vec<String> = cluster
         .ids()

@@ -112,7 +112,8 @@ async fn stop_does_not_wait_for_dns_lookups() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_log_stop_as_info_and_crash_as_warning() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::transport=debug");
+    let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await.id;
     let [second, third] = cluster.others(lead)[..] else { panic!("three members") };
     despite_stalls(async || {
@@ -123,9 +124,9 @@ async fn peers_log_stop_as_info_and_crash_as_warning() {
         cluster.settled_among(&[second, third]).await;
         let log = cluster.member(third).log().split_off(before);
         cluster.member(lead).start();
-        let of_peer = log.lines().filter(|line| line.contains(&format!(" peer={lead}")));
-        let of_peer: Vec<&str> = of_peer.filter(|line| !line.contains("peer connected")).collect();
-        let is_calm = matches!(of_peer[..], [line] if line.contains("INFO peer disconnected"));
+        let of_peer = |line: &str| line.contains("INFO") && line.contains(&format!(" peer={lead}"));
+        let is_calm =
+            log.contains(&format!("INFO node{lead} has disconnected")) && !log.lines().any(of_peer);
         if is_calm && !log.contains("WARN") { Ok(()) } else { Err(log) }
     })
     .await;

@@ -175,6 +175,7 @@ async fn volume_snapshots_of_all_members_keep_the_newest_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recreated_empty_member_does_not_block_the_formation() {
     let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
+    cluster.member(1).set("RAFT_LOG", "info,raft_node::transport=debug");
     for id in [1, 2] {
         cluster.restart(id);
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, Options, eventually, within};
+use crate::common::{Cluster, Options, despite_stalls, eventually, within};
 
 /// Fields that are lists of ids: with one member they look like a number.
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
@@ -23,9 +23,37 @@ async fn logged(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_and_planned_stop_take_few_lines() {
+    despite_stalls(async || {
+        let mut cluster = Cluster::start(Options::default().patient()).await;
+        let old = cluster.settled().await.id;
+        for id in cluster.ids() {
+            let console = format!("console=\"http://{}/\"", cluster.member(id).client_addr);
+            logged(&mut cluster, id, &["ready to serve", &console]).await;
+        }
+        cluster.stop(old).await;
+        let new = cluster.settled().await;
+        let line = format!("node{} is the leader (term {})", new.id, new.term);
+        for id in cluster.others(old) {
+            let told = logged(&mut cluster, id, &[&line]).await;
+            let cause = format!(": node{old} handed over; writes resumed after ");
+            // Up to six for the start, and three for the failover.
+            if lines(&mut cluster, id, &["INFO"]).len() > 9
+                || told.contains(&cause) != (id == new.id)
+            {
+                return Err(cluster.member(id).log());
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_log_names_cause_and_voters() {
     // On a busy host, a short election timeout can end before the connection does.
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::raft=debug");
+    let mut cluster = Cluster::start(options).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
     let new = cluster.settled().await;
@@ -39,6 +67,8 @@ async fn election_log_names_cause_and_voters() {
     logged(&mut cluster, voter, &["vote given", &candidate, &term]).await;
     let leader = format!("leader={}", new.id);
     logged(&mut cluster, voter, &["leader known", &leader, &term]).await;
+    let cause = format!("the connection to node{} broke; writes resumed after", old.id);
+    logged(&mut cluster, new.id, &["INFO", &cause]).await;
     for id in [new.id, voter] {
         for line in lines(&mut cluster, id, &["role changed"]) {
             assert!(line.contains("old_term="), "one term reads as two leaders in it: {line}");
@@ -52,7 +82,7 @@ async fn log_filter_enables_debug_for_raft_only() {
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     logged(&mut cluster, lead.id, &["DEBUG", "vote received", "granted=true"]).await;
-    logged(&mut cluster, lead.id, &["INFO", "elected"]).await;
+    logged(&mut cluster, lead.id, &["INFO", "is the leader"]).await;
     let other = lines(&mut cluster, lead.id, &["INFO", "serving"]);
     assert!(other.is_empty(), "{other:?}");
 }
@@ -72,8 +102,11 @@ async fn lost_quorum_is_logged_with_unreachable_members() {
     for id in &others {
         cluster.member(*id).thaw();
     }
-    cluster.settled().await;
-    logged(&mut cluster, lead.id, &["leader known", "leaderless_ms="]).await;
+    eventually("the next leader in the log", async || {
+        let log = cluster.member(lead.id).log();
+        if log.rfind("is the leader") > log.rfind("no leader:") { Ok(()) } else { Err(log) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,184 @@
+//! The one log line about a new leader: its name, what became of its predecessor, and for how long
+//! writes paused. The single steps of the election are in [`report`](super::report).
+
+use std::time::{Duration, Instant};
+
+use tracing::info;
+
+use crate::raft::{Body, Cause, Message, NodeId, Notice, Term};
+use crate::telemetry::log_limit::LogLimit;
+
+use super::members::Members;
+use super::report::{BURST, PERIOD, RAFT};
+
+/// What this member has seen of the end of its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    /// It ordered the election of this term.
+    Transfer(Term),
+    Disconnected,
+    Silent,
+    QuorumLost,
+}
+
+/// Follows who leads, and why that changes.
+#[derive(Debug)]
+pub(crate) struct Succession {
+    members: Members,
+    /// The leader of the last line.
+    announced: Option<(NodeId, Term)>,
+    /// Whether this member has been without a leader since that line.
+    was_leaderless: bool,
+    ending: Option<Ending>,
+    limit: LogLimit<(NodeId, Term)>,
+}
+
+impl Succession {
+    pub(crate) fn new(members: Members) -> Self {
+        let limit = LogLimit::new(BURST, PERIOD);
+        Self { members, announced: None, was_leaderless: false, ending: None, limit }
+    }
+
+    pub(crate) fn message(&mut self, message: &Message) {
+        if let Body::RequestVote { transfer: true, .. } = message.body
+            && self.announced.is_some_and(|(_, term)| term < message.term)
+        {
+            self.ending = Some(Ending::Transfer(message.term));
+        }
+    }
+
+    pub(crate) fn connection(&mut self, peer: NodeId, is_open: bool) {
+        if self.announced.is_none_or(|(leader, _)| leader != peer) {
+            return;
+        }
+        if !is_open {
+            self.ending.get_or_insert(Ending::Disconnected);
+        } else if !self.was_leaderless {
+            self.ending.take_if(|ending| *ending == Ending::Disconnected);
+        }
+    }
+
+    pub(crate) fn notice(&mut self, notice: &Notice) {
+        match *notice {
+            Notice::CampaignStarted { term, transfer: true, .. } => {
+                self.ending = Some(Ending::Transfer(term));
+            }
+            Notice::QuorumLost { .. } => self.ending = Some(Ending::QuorumLost),
+            // A member grants a pre-vote only if it misses the leader too.
+            Notice::PreVoteStarted { cause: Cause::ElectionTimeout, .. }
+            | Notice::VoteAnswered { pre_vote: true, granted: true, .. } => {
+                self.ending.get_or_insert(Ending::Silent);
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs `leader`, unless that is no news. Only the leader itself knows the `gap` in writes.
+    pub(crate) fn announce(&mut self, leader: Option<NodeId>, term: Term, gap: Option<Duration>) {
+        let Some(leader) = leader else {
+            self.was_leaderless = true;
+            return;
+        };
+        if let Some(line) = self.line(leader, term, gap)
+            && self.limit.admit((leader, term), Instant::now()).is_some()
+        {
+            info!(target: RAFT, gap_ms = gap.map(|gap| gap.as_millis() as u64), "{line}");
+        }
+    }
+
+    fn line(&mut self, leader: NodeId, term: Term, gap: Option<Duration>) -> Option<String> {
+        let was_leaderless = std::mem::take(&mut self.was_leaderless);
+        let before = self.announced.replace((leader, term));
+        let is_same = before == Some((leader, term));
+        if is_same && !was_leaderless {
+            return None;
+        }
+        let ending = self.ending.take();
+        let cause = match (before.map(|(old, _)| (old, self.members.name(old))), ending) {
+            (None, _) => String::new(),
+            _ if is_same => ": contact is restored".to_owned(),
+            (Some((old, _)), _) if old == leader => ": elected again".to_owned(),
+            (Some((_, old)), Some(Ending::Transfer(ordered))) if ordered == term => {
+                format!(": {old} handed over")
+            }
+            (Some((_, old)), Some(Ending::Disconnected)) => {
+                format!(": the connection to {old} broke")
+            }
+            (Some((_, old)), Some(Ending::Silent)) => format!(": {old} stopped answering"),
+            (Some((_, old)), Some(Ending::QuorumLost)) => format!(": {old} lost its quorum"),
+            (Some((_, old)), Some(Ending::Transfer(_)) | None) => format!(" in place of {old}"),
+        };
+        let gap = gap.map(|gap| format!("; writes resumed after {} ms", gap.as_millis()));
+        let (name, gap) = (self.members.name(leader), gap.unwrap_or_default());
+        Some(format!("{name} is the leader (term {}){cause}{gap}", term.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Configuration;
+
+    fn id(raw: u64) -> NodeId {
+        NodeId::new(raw).expect("positive")
+    }
+
+    fn under_first_leader() -> Succession {
+        let members = Members::new(Vec::new());
+        members.set(&Configuration::of_voters([1, 2, 3, 4].map(id)));
+        for (raw, name) in [(1, "a"), (2, "b"), (3, "c\nERROR")] {
+            members.introduce(id(raw), name.to_owned(), "host:2379".to_owned());
+        }
+        let mut succession = Succession::new(members);
+        assert_eq!(succession.line(id(1), Term(1), None).unwrap(), "a is the leader (term 1)");
+        succession
+    }
+
+    #[test]
+    fn line_names_the_first_cause() {
+        let cause = |events: &dyn Fn(&mut Succession)| {
+            let mut succession = under_first_leader();
+            events(&mut succession);
+            succession.line(id(2), Term(3), None).unwrap().replace("b is the leader (term 3)", "")
+        };
+        let transfer =
+            |term| Notice::CampaignStarted { term: Term(term), transfer: true, granted: vec![] };
+        let timeout = Notice::PreVoteStarted { term: Term(3), cause: Cause::ElectionTimeout };
+        let stop = cause(&|seen| {
+            seen.notice(&transfer(3));
+            seen.connection(id(1), false);
+        });
+        assert_eq!(stop, ": a handed over");
+        let crash = cause(&|seen| {
+            seen.connection(id(1), false);
+            seen.notice(&timeout);
+        });
+        assert_eq!(crash, ": the connection to a broke");
+        let freeze_after_reconnect = cause(&|seen| {
+            seen.connection(id(1), false);
+            seen.connection(id(1), true);
+            seen.connection(id(3), false);
+            seen.notice(&timeout);
+        });
+        assert_eq!(freeze_after_reconnect, ": a stopped answering");
+        assert_eq!(cause(&|seen| seen.notice(&transfer(2))), " in place of a", "it had failed");
+    }
+
+    #[test]
+    fn same_leader_is_news_only_after_its_loss() {
+        let mut succession = under_first_leader();
+        assert_eq!(succession.line(id(1), Term(1), None), None);
+        succession.announce(None, Term(1), None);
+        assert!(succession.line(id(1), Term(1), None).unwrap().ends_with("contact is restored"));
+        let line = succession.line(id(1), Term(2), Some(Duration::from_millis(9))).unwrap();
+        assert_eq!(line, "a is the leader (term 2): elected again; writes resumed after 9 ms");
+    }
+
+    #[test]
+    fn odd_and_unknown_names_stay_on_one_line() {
+        let mut succession = under_first_leader();
+        succession.line(id(3), Term(2), None);
+        let line = succession.line(id(4), Term(3), None).unwrap();
+        assert_eq!(line, r"member 4 is the leader (term 3) in place of c\nERROR");
+    }
+}

@@ -1,0 +1,29 @@
+//! The level of events that programs read and people skip: single votes, roles and connections.
+//!
+//! A text log is for people, and has these details at `debug`. A JSON log feeds queries and alerts
+//! that select events by their message and fields, so it has them at `info`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static AT_INFO: AtomicBool = AtomicBool::new(false);
+
+/// Logs all later details of this process at `info`.
+pub(crate) fn raise_to_info() {
+    AT_INFO.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_at_info() -> bool {
+    AT_INFO.load(Ordering::Relaxed)
+}
+
+/// Logs a detail. Takes the arguments of `tracing::info!`.
+macro_rules! detail {
+    ($($argument:tt)*) => {
+        if $crate::telemetry::log_detail::is_at_info() {
+            tracing::info!($($argument)*);
+        } else {
+            tracing::debug!($($argument)*);
+        }
+    };
+}
+pub(crate) use detail;
