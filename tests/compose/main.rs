@@ -25,6 +25,7 @@ mod game_day;
 mod health;
 mod lab;
 mod manual;
+mod procedures;
 mod start;
 mod tls;
 mod traffic;
@@ -42,7 +43,7 @@ use common::trials;
 /// A test: gets the one cluster, which it settles before it does anything to it.
 type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-const TESTS: [(&str, Test); 18] = [
+const TESTS: [(&str, Test); 19] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
@@ -59,6 +60,7 @@ const TESTS: [(&str, Test); 18] = [
     ("a_game_day_loses_no_write_and_health_is_right", |c| Box::pin(game_day::every_step(c))),
     ("a_member_moves_to_another_address", |c| Box::pin(address::changed(c))),
     ("the_readme_grows_shrinks_and_replaces", |c| Box::pin(manual::grow_shrink_replace(c))),
+    ("runbooks_backup_and_recovery_work_as_written", |c| Box::pin(procedures::as_written(c))),
     ("the_manual_starts_a_cluster_with_tls", |c| Box::pin(tls::started_by_the_manual(c))),
     ("the_lab_runs_as_one_container", |c| Box::pin(lab::in_one_container(c))),
     ("image_is_built_once_and_never_pulled", |c| {

@@ -50,6 +50,7 @@ pub async fn grow_shrink_replace(containers: &mut Containers) {
     let directory = root.path().join(PROJECT);
     std::fs::create_dir(&directory).expect("a directory");
     std::fs::write(directory.join("docker-compose.yml"), patient_compose_file()).expect("a file");
+    crate::procedures::link_scripts(&directory);
     run("docker compose up -d --no-build", &directory).await;
     containers.voters(&[1, 2, 3], 1).await;
     eventually("a write", async || {

@@ -51,6 +51,17 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         terms.push(term.parse().expect("a term"));
     }
     let terms: [u64; 2] = terms.try_into().expect("the walk asks twice who leads");
+    // The README shows these lines too.
+    let log = run("docker compose logs", directory);
+    for words in [
+        "ready to serve client requests",
+        "console=\"http://127.0.0.1:22379/\"",
+        "node1 is the leader (term ",
+        "; writes resumed after ",
+    ] {
+        assert!(README.contains(words), "{words}");
+        assert!(log.contains(words), "{words} in {log}");
+    }
     assert!(terms[0] < terms[1], "no election: {terms:?}");
     terms
 }

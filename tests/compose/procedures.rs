@@ -1,0 +1,102 @@
+//! Every `console` block of the pages for emergencies, in the shell that the README leaves behind.
+//! Commands for Kubernetes and systemd stand in `sh` blocks, which need another cluster.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use crate::cluster::Containers;
+use crate::common::launch::compose_tool;
+use crate::docker::{PROJECT, has_wait, typed};
+
+const README: &str = include_str!("../../README.md");
+const BACKUP: &str = include_str!("../../docs/backup.md");
+const PAGES: [&str; 3] =
+    [include_str!("../../docs/runbooks.md"), BACKUP, include_str!("../../docs/recovery.md")];
+
+/// A part of a block, and what the block prints if it has done its job. Exit codes are not enough:
+/// a pipeline succeeds although its `grep` finds nothing.
+const PRINTED: [(&str, &str); 8] = [
+    ("grep -E 'leader", "node1 is the leader"),
+    ("grep 'writes resumed'", "gap_ms="),
+    ("exit_code", "stopping signal"),
+    ("move-leader", "Leadership transferred"),
+    ("etcdctl compact", "compacted revision"),
+    ("snapshot save", "TOTAL KEYS"),
+    ("restore.yml", "\"Revision\" : 1000000"),
+    ("RAFT_FORCE_NEW_CLUSTER=true", "FORCE_NEW_CLUSTER=1@"),
+];
+
+/// `ETCD` names a binary beside `etcdutl`. Root may have no `sudo`. `healthy` is `--wait` for
+/// docker-compose 1.29.
+const PRELUDE: &str = r#"
+[[ -z $ETCD ]] || PATH=${ETCD%/*}:$PATH
+((UID)) || sudo() { "$@"; }
+healthy() {
+    while docker inspect --format '{{.State.Health.Status}}' node{1,2,3} | grep -qvx healthy; do
+        ((SECONDS < 100))
+        sleep 0.2
+    done
+}
+"#;
+
+pub async fn as_written(containers: &mut Containers) {
+    containers.clear().expect("nothing in the way");
+    // The folder's name is not the project's, so no volume's name can be derived from it.
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path();
+    let restore = blocks(BACKUP, "yaml").next().expect("the page has restore.yml");
+    for (name, text) in
+        [("docker-compose.yml", include_str!("../../docker-compose.yml")), ("restore.yml", restore)]
+    {
+        std::fs::write(directory.join(name), text).expect("a file");
+    }
+    link_scripts(directory);
+    run(
+        "$ docker compose up --wait\n$ etcdctl put greeting hello\n$ docker restart node1",
+        directory,
+    );
+    containers.settled().await;
+    let mut unseen = PRINTED.to_vec();
+    for block in PAGES.iter().flat_map(|page| blocks(page, "console")) {
+        let printed = run(block, directory);
+        for (_, wanted) in unseen.extract_if(.., |(part, _)| block.contains(*part)) {
+            assert!(printed.contains(wanted), "{wanted:?} is not in:\n{printed}");
+        }
+        containers.led(&containers.ids()).await;
+        for id in containers.ids() {
+            let kept = containers.client(id).sure_value("greeting").await;
+            assert_eq!(kept.as_deref(), Some(&b"hello"[..]), "member {id} after {block}");
+        }
+    }
+    assert!(unseen.is_empty(), "the pages no longer have {unseen:?}");
+}
+
+/// Makes the repository's `deploy` available to commands in `directory`.
+pub fn link_scripts(directory: &Path) {
+    let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
+    std::os::unix::fs::symlink(scripts, directory.join("deploy")).expect("a link");
+}
+
+fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+    page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
+}
+
+/// Runs the commands of a block in one shell, which ends at the first failure.
+fn run(block: &str, directory: &Path) -> String {
+    let tool = compose_tool().expect("the cluster runs").join(" ");
+    let exports = README.lines().filter(|line| line.starts_with("$ export "));
+    let block = block.replace("|\n", "| ").replace("\\\n", " ");
+    let mut script = PRELUDE.to_owned();
+    for command in exports.chain(block.lines()).filter_map(|line| line.trim().strip_prefix("$ ")) {
+        let mut command = command.replace("docker compose", &tool);
+        if command.contains("--wait") && !has_wait() {
+            command = command.replace("--wait", "--detach") + "\nhealthy";
+        }
+        writeln!(script, "{command}").expect("a string grows");
+    }
+    assert!(script.contains("export ETCDCTL_ENDPOINTS="), "the README sets the endpoints");
+    let shell = [("COMPOSE_PROJECT_NAME", PROJECT)];
+    std::fs::write(directory.join("block.sh"), script).expect("a file");
+    typed("bash -e block.sh </dev/null", directory, &shell)
+        .unwrap_or_else(|error| panic!("{block}\n{error}"))
+}
