@@ -1,8 +1,9 @@
 //! Data directories of earlier formats (`tests/fixtures`), and clusters with members of this
 //! release and of an earlier one, during an upgrade and a downgrade.
 //!
-//! `EARLIER_NODE` names the earlier binary, which `.ci/earlier-release` builds. The tests that
-//! need it have `earlier_release` in their names, by which `.ci/run` skips them without history.
+//! `EARLIER_NODE` and `FB6FC0D_NODE` name the binaries that `.ci/earlier-release` builds. Tests
+//! that need one have `earlier_release` in their names, by which `.ci/run` skips them without
+//! history.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -116,7 +117,15 @@ async fn directory_of_392f18e_opens_with_all_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_of_c4bd72d_opens_with_all_data() {
-    let mut cluster = opened("c4bd72d").await;
+    has_lease_and_user(opened("c4bd72d").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_fb6fc0d_opens_with_all_data() {
+    has_lease_and_user(opened("fb6fc0d").await).await;
+}
+
+async fn has_lease_and_user(mut cluster: Cluster) {
     let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
     assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));
     let user = done(&mut cluster, 1, "auth/user/get", "", r#"{"name":"ann"}"#).await;
@@ -148,7 +157,17 @@ async fn of_the_earlier_release(binary: &PathBuf, options: Options) -> (Cluster,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the earlier release"]
 async fn rolling_upgrade_from_and_back_to_earlier_release() {
-    let earlier = earlier_release();
+    upgrade_and_downgrade_under_load(earlier_release()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the earlier release"]
+async fn rolling_upgrade_from_and_back_to_earlier_release_fb6fc0d() {
+    let binary = std::env::var_os("FB6FC0D_NODE").expect("FB6FC0D_NODE names a binary");
+    upgrade_and_downgrade_under_load(binary.into()).await;
+}
+
+async fn upgrade_and_downgrade_under_load(earlier: PathBuf) {
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(50).await;
