@@ -46,8 +46,8 @@ const CALLS_UNDER_WAY_MAX: usize = 16;
 const BULK_GRACE: Duration = Duration::from_millis(50);
 /// The grace period before warning of a peer that has not reached this member yet.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// The grace period before reporting a peer that does not answer the first dials.
-const STAGGERED_START: Duration = Duration::from_secs(3);
+/// The grace period before reporting failed dials, after the start and after a broken connection.
+const BRIEF_ABSENCE: Duration = Duration::from_secs(3);
 /// The grace period before warning of an unreachable peer that stopped gracefully.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
@@ -484,9 +484,9 @@ struct Pauses<'a> {
     /// Why the peer could not be reached, and the hint, as they were last logged. The same line is
     /// logged once.
     said: Option<(String, Option<&'static str>)>,
-    /// Until when the peer's absence is no news: members start a moment apart, and one that stopped
-    /// gracefully is being restarted.
-    excused_until: Option<Instant>,
+    /// Until when the peer's absence is no news: members start a moment apart, and the end of a
+    /// connection has a line of its own.
+    excused_until: Instant,
 }
 
 impl<'a> Pauses<'a> {
@@ -501,7 +501,7 @@ impl<'a> Pauses<'a> {
             dialled,
             unmet_since: None,
             said: None,
-            excused_until: Some(dialled + STAGGERED_START),
+            excused_until: dialled + BRIEF_ABSENCE,
         }
     }
 
@@ -520,7 +520,8 @@ impl<'a> Pauses<'a> {
             }
             End::Broke { why, lived } => {
                 debug!(peer = self.peer.id.get(), lane = ?self.lane, why, "connection broke");
-                self.excused_until = (why == CLOSED).then(|| Instant::now() + PLANNED_ABSENCE);
+                let absence = if why == CLOSED { PLANNED_ABSENCE } else { BRIEF_ABSENCE };
+                self.excused_until = Instant::now() + absence;
                 self.said = None;
                 self.unmet_since = None;
                 if lived >= STABLE_CONNECTION {
@@ -547,7 +548,7 @@ impl<'a> Pauses<'a> {
         let is_calling = self.peer.is_unproven();
         let hint = if is_calling { Some(ADDRESS_HINT) } else { hint };
         let line = (why, hint);
-        let is_expected = self.excused_until.is_some_and(|until| Instant::now() < until);
+        let is_expected = Instant::now() < self.excused_until;
         if self.lane == Lane::Control
             && (is_calling || !is_expected)
             && self.said.as_ref() != Some(&line)
