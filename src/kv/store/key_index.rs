@@ -230,6 +230,11 @@ impl Record {
         (begin.max(read)..self.upto(upto)).map(|place| self.nth(place))
     }
 
+    /// The versions that began at or after revision `main`, oldest first.
+    pub(crate) fn since(&self, main: i64) -> impl ExactSizeIterator<Item = &Version> {
+        (self.upto(main - 1)..self.upto(i64::MAX)).map(|place| self.nth(place))
+    }
+
     /// The number of versions that began at or before revision `main`.
     pub(crate) fn upto(&self, main: i64) -> usize {
         self.upto_revision(Revision::end_of(main))

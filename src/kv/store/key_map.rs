@@ -41,7 +41,7 @@ pub(crate) struct KeyMap<V> {
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        let last = Leaf { keys: Vec::new(), values: Vec::new(), live: 0, changed: 0 };
+        let last = Leaf { keys: Vec::new(), values: Vec::new(), live: 0, changed: 0, written: 0 };
         Self { leaves: BTreeMap::new(), last, len: 0 }
     }
 }
@@ -193,6 +193,11 @@ impl<'a, V: Liveness> Span<'a, V> {
         self.entries()
     }
 
+    /// No later revision has written one of the entries.
+    pub(crate) fn last_write(&self) -> i64 {
+        self.leaf.written
+    }
+
     /// The number of live entries at `revision`. None if a later revision has created or deleted a
     /// key of the leaf.
     pub(crate) fn live_at(&self, revision: i64) -> Option<usize> {
@@ -216,10 +221,13 @@ struct Leaf<V> {
     live: usize,
     /// No later revision has created or deleted a key here. Updates of live keys do not count.
     changed: i64,
+    /// No later revision has written a key here in any way.
+    written: i64,
 }
 
 impl<V: Liveness> Leaf<V> {
     fn note(&mut self, was_live: bool, is_live: bool, revision: i64) {
+        self.written = self.written.max(revision);
         if was_live != is_live {
             self.live = self.live + usize::from(is_live) - usize::from(was_live);
             // A snapshot is loaded in the order of keys, not of revisions.
@@ -265,7 +273,7 @@ impl<V: Liveness> Leaf<V> {
         let values: Vec<V> = self.values.drain(..count).collect();
         let live = count_live(&values);
         self.live -= live;
-        Self { keys: self.keys.drain(..count).collect(), values, live, changed: self.changed }
+        Self { keys: self.keys.drain(..count).collect(), values, live, ..*self }
     }
 }
 

@@ -12,6 +12,7 @@
 
 mod interval;
 mod owners;
+mod sparse;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -299,13 +300,32 @@ impl Store {
         changes_max: usize,
         bytes_max: usize,
     ) -> Result<History, Compacted> {
+        self.history_among(None, keys, from, prev_kv, changes_max, bytes_max)
+    }
+
+    /// Like [`history`](Self::history). If the [`sparse_revisions`](Self::sparse_revisions) of
+    /// `keys` are given, all others are skipped, and do not count for `changes_max`.
+    pub(crate) fn history_among(
+        &self,
+        revisions: Option<Vec<i64>>,
+        keys: &KeySet,
+        from: i64,
+        prev_kv: bool,
+        changes_max: usize,
+        bytes_max: usize,
+    ) -> Result<History, Compacted> {
         let compacted = self.compacted_revision();
         let is_compacted = from < compacted;
         mutate!(CompactedWatchSilent => let is_compacted = false);
         if is_compacted {
             return Err(Compacted { revision: compacted });
         }
-        let (mut events, mut next, mut next_is_large) = (Vec::new(), from, false);
+        let mut revisions = revisions.map(Vec::into_iter);
+        let mut first_from = |from: i64| match &mut revisions {
+            Some(revisions) => revisions.next().unwrap_or(self.revision() + 1),
+            None => from,
+        };
+        let (mut events, mut next, mut next_is_large) = (Vec::new(), first_from(from), false);
         let (mut changes, mut bytes) = (0, 0);
         while next <= self.revision() && changes < changes_max && bytes < bytes_max {
             let next_changes = self.changes.count(next);
@@ -324,7 +344,7 @@ impl Store {
             bytes += next_bytes;
             // A revision counts even if all its changes are compacted.
             changes += next_changes + 1;
-            next += 1;
+            next = first_from(next + 1);
         }
         Ok(History { events, next, next_is_large, revision: self.revision() })
     }

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::super::command::Command;
 use super::super::machine::{LogPosition, Machine};
+use super::super::snapshot::{SnapshotCursor, SnapshotLoader};
 use super::super::types::{CompactionRequest, DeleteRangeRequest, EventKind, PutRequest};
 use super::*;
 
@@ -219,4 +220,71 @@ fn large_revision_stays_readable_until_released() {
     let mut again = pinned.restarted();
     assert_eq!(again.step(store, 10, usize::MAX).unwrap(), whole);
     assert!(again.has_ended() && !pinned.has_ended());
+}
+
+/// The events of `keys` from `from` on, in steps of a few changes.
+fn history_in_steps(store: &Store, keys: &KeySet, mut from: i64, searches: bool) -> Vec<Event> {
+    let mut events = Vec::new();
+    while from <= store.revision() {
+        let revisions = store.sparse_revisions(keys, from, usize::MAX).filter(|_| searches);
+        let step = store.history_among(revisions, keys, from, true, 8, usize::MAX).unwrap();
+        events.extend(step.events);
+        from = step.next;
+    }
+    events
+}
+
+fn reloaded(store: &Store) -> Store {
+    let (mut cursor, mut loader) = (SnapshotCursor::new(store), SnapshotLoader::new());
+    while let Some(chunk) = cursor.next_chunk(store, 4096).unwrap() {
+        loader.chunk(&chunk).unwrap();
+    }
+    loader.finish().unwrap()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn search_finds_the_events_of_a_scan(
+        writes in prop::collection::vec((0..600, prop::bool::weighted(0.2)), 1000..1500),
+        compacted in 1..500_i64,
+        watches in prop::collection::vec((0..600, 0..30, 0..1000_i64), 20),
+    ) {
+        let name = |number: i32| format!("{number:03}");
+        let mut machine = Machine::new();
+        for (key, deletes) in writes {
+            if deletes {
+                let (key, range_end) = (name(key).into(), name(key + 3).into());
+                let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+                machine.apply(next(&machine), Command::DeleteRange(delete)).unwrap();
+            } else {
+                put(&mut machine, &name(key), "value");
+            }
+        }
+        compact(&mut machine, compacted);
+        let loaded = reloaded(machine.store());
+        for (key, width, later) in watches {
+            let end = if width == 0 { String::new() } else { name(key + width) };
+            let keys = keys(name(key).as_bytes(), end.as_bytes()).unwrap();
+            for from in [compacted, compacted + later] {
+                let scanned = history_in_steps(machine.store(), &keys, from, false);
+                prop_assert_eq!(&history_in_steps(machine.store(), &keys, from, true), &scanned);
+                prop_assert_eq!(&history_in_steps(&loaded, &keys, from, true), &scanned);
+            }
+        }
+    }
+}
+
+#[test]
+fn search_skips_unwritten_leaves_and_gives_up_on_dense_changes() {
+    let mut machine = Machine::new();
+    (0..10_000).for_each(|number| put(&mut machine, &format!("quiet/{number:04}"), ""));
+    let from = machine.store().revision() + 1;
+    put(&mut machine, "quiet/5000", "again");
+    (0..100).for_each(|_| put(&mut machine, "busy", ""));
+    let (store, quiet) = (machine.store(), keys(b"quiet/", b"\0").unwrap());
+    assert_eq!(store.sparse_revisions(&quiet, from, 500), Some(vec![from]));
+    assert_eq!(store.sparse_revisions(&quiet, from, 100), None);
+    assert_eq!(store.sparse_revisions(&keys(b"busy", b"").unwrap(), from, 500), None);
 }

@@ -12,7 +12,7 @@
 //! fast as the client reads, until it has caught up. So a client that does not read costs a queue
 //! of bounded size, and delays no other. If its history is compacted in the meantime, the watch is
 //! cancelled with the revision of the compaction. While clients write, history is read more slowly
-//! (`pace`).
+//! (`pace`). A watch whose keys changed seldom skips the other revisions (`search`).
 //!
 //! A revision with more events than fit in a queue is always read from history, in parts. So no
 //! response is in memory as a whole, however much one command deletes. All queues together have a
@@ -37,6 +37,7 @@ mod pace;
 mod parts;
 mod queue;
 mod readers;
+mod search;
 mod stream;
 mod synced;
 #[cfg(test)]

@@ -20,6 +20,7 @@ use super::pace::{HistoryPauses, Pace};
 use super::parts::Parts;
 use super::queue::{Item, Queue};
 use super::readers::HeldReader;
+use super::search::Search;
 use super::watcher::Watcher;
 use super::{SharedEvent, WatchLimits, WatchRequest, WatchResponse};
 
@@ -62,10 +63,12 @@ pub struct WatchStream {
 }
 
 /// The state of a watch that is behind.
+#[derive(Default)]
 struct Behind {
     /// Reads its next revision, if that is too large for a queue.
     reader: Option<HeldReader>,
     pace: Pace,
+    search: Search,
 }
 
 /// A watch that the member has ended.
@@ -345,7 +348,7 @@ impl WatchStream {
     /// Queues a watch for reading history. The `reader` reads the first revision, if there is one.
     fn fell_behind(&mut self, id: i64, number: u64, reader: Option<HeldReader>) {
         if self.has(id, number) {
-            self.behind.insert(id, Behind { reader, pace: Pace::default() });
+            self.behind.insert(id, Behind { reader, ..Behind::default() });
         }
     }
 
@@ -375,7 +378,8 @@ impl WatchStream {
         let from = watcher.next();
         let read = self.hub.handle().with_store(|store| {
             watcher.owner.check(store, &watcher.keys)?;
-            Ok(store.history(&watcher.keys, from, prev_kv, changes_max, bytes_max))
+            let revisions = behind.search.revisions(store, &watcher.keys, from, step_changes);
+            Ok(store.history_among(revisions, &watcher.keys, from, prev_kv, changes_max, bytes_max))
         });
         let read = match read {
             Ok(read) => read,

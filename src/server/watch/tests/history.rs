@@ -58,3 +58,18 @@ async fn reused_watch_id_gets_no_history_of_its_predecessor() {
     let revision = member.put("a", "2");
     assert_eq!(events(&mut stream).await, [seen(revision, "a", "2")]);
 }
+
+#[tokio::test]
+async fn quiet_watch_catches_up_in_one_step() {
+    let member = member();
+    let first = member.put("quiet", "1");
+    for _ in 0..5000 {
+        member.put("busy", "");
+    }
+    let last = member.put("quiet", "2");
+    let mut stream = member.open();
+    stream.create(&from("quiet", "", 1));
+    assert_eq!(created(&mut stream).await, 0);
+    assert_eq!(events(&mut stream).await, [seen(first, "quiet", "1"), seen(last, "quiet", "2")]);
+    assert!(!stream.reads_history());
+}
