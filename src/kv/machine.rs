@@ -39,6 +39,7 @@ pub struct StoreFigures(Arc<Figures>);
 struct Figures {
     revision: AtomicI64,
     size_bytes: AtomicU64,
+    surcharge_bytes: AtomicU64,
     is_unused: AtomicBool,
 }
 
@@ -53,6 +54,11 @@ impl StoreFigures {
         self.0.size_bytes.load(Ordering::Relaxed)
     }
 
+    /// The [surcharge](Store::surcharge_bytes) of the store.
+    pub(crate) fn surcharge_bytes(&self) -> u64 {
+        self.0.surcharge_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether the store [is unused](Store::is_unused).
     pub(crate) fn is_unused(&self) -> bool {
         self.0.is_unused.load(Ordering::Relaxed)
@@ -61,6 +67,7 @@ impl StoreFigures {
     fn follow(&self, store: &Store) {
         self.0.is_unused.store(store.is_unused(), Ordering::Relaxed);
         self.0.revision.store(store.revision(), Ordering::Relaxed);
+        self.0.surcharge_bytes.store(store.surcharge_bytes(), Ordering::Relaxed);
         self.0.size_bytes.store(store.size_bytes(), Ordering::Relaxed);
     }
 }

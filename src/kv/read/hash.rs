@@ -49,7 +49,8 @@ impl Hasher {
             place.copy_from_slice(&number.to_le_bytes());
         }
         self.0.update(&fixed);
-        self.0.update(version.blob());
+        self.0.update(version.key());
+        self.0.update(version.value());
     }
 
     /// Adds a chunk of a section of a snapshot.
@@ -145,7 +146,7 @@ impl HashScan {
                     return Some((key.clone(), last));
                 }
                 self.hasher.add(version);
-                bytes += VERSION_OVERHEAD_BYTES + version.blob().len();
+                bytes += VERSION_OVERHEAD_BYTES + version.content_bytes();
                 last = Some(version.revision());
             }
         }

@@ -144,7 +144,7 @@ impl LiveScan {
                     assert_eq!(version.revision(), at, "a record keeps its number");
                     visit(version.sub, version.to_key_value());
                     *last = Some(at);
-                    bytes += version.blob().len();
+                    bytes += version.content_bytes();
                     if bytes >= STEP_BYTES {
                         break;
                     }

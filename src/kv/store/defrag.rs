@@ -4,7 +4,7 @@
 //! Versions are allocated in the order of writes. After a compaction, the remaining ones are spread
 //! over all pages, so no page is free. The allocator fills a page before it uses the next one, so
 //! copying all remaining versions frees the old pages. This copies the remaining data once, and
-//! only after compactions have freed at least half as much.
+//! only after compactions have freed at least a quarter as much.
 //!
 //! Like physical compaction it affects nothing but memory, and its progress differs between
 //! members.
@@ -37,7 +37,7 @@ impl Defrag {
     /// Copies up to `budget` records of `index`. True if none are left.
     pub(crate) fn step(&mut self, index: &mut KeyIndex, budget: usize) -> bool {
         let (used_bytes, _) = index.size_bytes();
-        let worthwhile = self.freed_bytes >= FREED_BYTES_MIN && self.freed_bytes > used_bytes / 2;
+        let worthwhile = self.freed_bytes >= FREED_BYTES_MIN && self.freed_bytes > used_bytes / 4;
         if self.next.is_none() && !worthwhile {
             return true;
         }

@@ -4,6 +4,8 @@
 use std::borrow::Borrow;
 use std::fmt;
 
+use super::size_class::block_bytes;
+
 /// The length up to which a key needs no allocation: 24 bytes without the tag and the length.
 const INLINE_BYTES: usize = 22;
 
@@ -32,6 +34,11 @@ impl Key {
         let mut bytes = [0; INLINE_BYTES];
         bytes[..key.len()].copy_from_slice(key);
         Self::Inline { length: key.len() as u8, bytes }
+    }
+
+    /// The memory that a key of this length allocates.
+    pub(super) fn heap_bytes(length: usize) -> u64 {
+        if length > INLINE_BYTES { block_bytes(length) } else { 0 }
     }
 
     /// The bytes of the key.

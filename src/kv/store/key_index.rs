@@ -12,143 +12,17 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::sync::Arc;
 
-use crate::kv::types::KeyValue;
 use crate::testpoints::{Mark, mark, mutate};
 
 use super::key::Key;
 use super::key_map::{Bounds, KeyMap, Liveness, Span};
 use super::revision::Revision;
+use super::size_class::SHARED_BYTES_MAX;
 use super::slab::Slab;
+use super::version::Cost;
 
-/// The estimated size of a version in memory without key and value: its share of tree, slab and
-/// allocator.
-pub(super) const VERSION_OVERHEAD_BYTES: u64 = 128;
-
-/// Larger versions are not moved: any allocator gives them pages of their own.
-const MOVED_BYTES_MAX: usize = 64 << 10;
-
-/// A larger scratch buffer is not kept.
-const SCRATCH_BYTES_MAX: usize = 256 << 10;
-
-/// One version of a key: a value, or a deletion (a tombstone, with `version` 0).
-#[expect(clippy::struct_field_names, reason = "a version's number is its version, to clients")]
-#[derive(Clone, Debug)]
-pub(crate) struct Version {
-    /// The key followed by the value, in one allocation of exact size. Responses share it.
-    blob: Arc<[u8]>,
-    /// The revision that created the key.
-    pub(crate) create: i64,
-    /// The number of puts since then. 0 marks a tombstone.
-    pub(crate) version: i64,
-    /// The lease to which the key is attached, or 0.
-    pub(crate) lease: i64,
-    /// The revision of this version (`mod_revision`).
-    pub(crate) main: i64,
-    /// The position within that revision.
-    pub(crate) sub: u32,
-    /// The length of the key in `blob`.
-    key_bytes: u32,
-}
-
-impl Version {
-    /// A version of `key` with these fields. `scratch` is a buffer that is reused to save an
-    /// allocation.
-    pub(crate) fn new(key: &[u8], value: &[u8], fields: &Fields, scratch: &mut Vec<u8>) -> Self {
-        scratch.clear();
-        scratch.extend_from_slice(key);
-        scratch.extend_from_slice(value);
-        let blob = Arc::from(scratch.as_slice());
-        if scratch.capacity() > SCRATCH_BYTES_MAX {
-            *scratch = Vec::new();
-        }
-        Self {
-            blob,
-            create: fields.create,
-            version: fields.version,
-            lease: fields.lease,
-            main: fields.at.main,
-            sub: fields.at.sub,
-            key_bytes: u32::try_from(key.len()).expect("keys are shorter than any request"),
-        }
-    }
-
-    /// The key.
-    pub(crate) fn key(&self) -> &[u8] {
-        &self.blob[..self.key_bytes as usize]
-    }
-
-    /// The value. A tombstone has none.
-    pub(crate) fn value(&self) -> &[u8] {
-        &self.blob[self.key_bytes as usize..]
-    }
-
-    /// The key followed by the value.
-    pub(crate) fn blob(&self) -> &[u8] {
-        &self.blob
-    }
-
-    /// Whether the key was deleted here.
-    pub(crate) fn is_tombstone(&self) -> bool {
-        self.version == 0
-    }
-
-    /// The position in the history at which this version began.
-    pub(crate) fn revision(&self) -> Revision {
-        Revision { main: self.main, sub: self.sub }
-    }
-
-    /// Converts to the type that clients receive, and shares the bytes.
-    pub(crate) fn to_key_value(&self) -> KeyValue {
-        let mut key = bytes::Bytes::from_owner(Arc::clone(&self.blob));
-        let value = key.split_off(self.key_bytes as usize);
-        KeyValue {
-            key,
-            create_revision: self.create,
-            mod_revision: self.main,
-            version: self.version,
-            value,
-            lease: self.lease,
-        }
-    }
-
-    /// The same version without its value, so that the value is not kept in memory.
-    pub(crate) fn without_value(&self) -> Self {
-        Self { blob: Arc::from(self.key()), ..*self }
-    }
-
-    /// The memory that a copy of this version keeps in use if the store drops its own.
-    pub(crate) fn held_bytes(&self) -> u64 {
-        (size_of::<Self>() + self.blob.len()) as u64
-    }
-
-    fn size_bytes(&self) -> u64 {
-        self.blob.len() as u64 + VERSION_OVERHEAD_BYTES
-    }
-
-    /// Copies the bytes to a new allocation, and returns how many were copied.
-    fn relocate(&mut self) -> usize {
-        if self.blob.len() > MOVED_BYTES_MAX {
-            return 0;
-        }
-        self.blob = Arc::from(&*self.blob);
-        self.blob.len()
-    }
-}
-
-/// The fields of a version apart from key and value.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Fields {
-    /// The position in the history.
-    pub(crate) at: Revision,
-    /// See [`Version::create`].
-    pub(crate) create: i64,
-    /// See [`Version::version`].
-    pub(crate) version: i64,
-    /// See [`Version::lease`].
-    pub(crate) lease: i64,
-}
+pub(crate) use super::version::{Fields, Version};
 
 /// The versions of a key in ascending order. There is always at least one.
 #[derive(Debug)]
@@ -256,8 +130,8 @@ impl Record {
         }
     }
 
-    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns the
-    /// freed bytes, and whether no version is left.
+    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns their
+    /// cost, and whether no version is left.
     fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
         assert!(self.head.revision() >= at, "a change outlives its record: {at:?}");
         let goes = |version: &Version| {
@@ -265,10 +139,10 @@ impl Record {
             version.revision() < at
                 || (tombstone_too && version.revision() == at && version.is_tombstone())
         };
-        let mut bytes = 0;
+        let mut cost = Cost::default();
         if let Some(older) = &mut self.older {
             while older.0.front().is_some_and(goes) {
-                bytes += older.0.pop_front().map_or(0, |version| version.size_bytes());
+                cost += older.0.pop_front().map(|version| version.cost()).unwrap_or_default();
             }
             if older.0.is_empty() {
                 self.older = None;
@@ -277,7 +151,11 @@ impl Record {
             }
         }
         let empty = self.older.is_none() && goes(&self.head);
-        Trimmed { bytes: bytes + if empty { self.head.size_bytes() } else { 0 }, empty }
+        if empty {
+            cost += self.head.cost();
+            cost += Cost::of_entry(self.head.key());
+        }
+        Trimmed { cost, empty }
     }
 
     /// Copies the versions from `place` on to new allocations, and stops when it has copied
@@ -294,7 +172,7 @@ impl Record {
                 place += 1;
             }
             // Any allocator gives a longer list pages of its own.
-            if older.0.len() * size_of::<Version>() <= MOVED_BYTES_MAX {
+            if older.0.len() * size_of::<Version>() <= SHARED_BYTES_MAX {
                 let mut versions = VecDeque::with_capacity(older.0.len());
                 versions.append(&mut older.0);
                 self.older = Some(Box::new(Older(versions)));
@@ -305,7 +183,7 @@ impl Record {
 }
 
 struct Trimmed {
-    bytes: u64,
+    cost: Cost,
     empty: bool,
 }
 
@@ -360,9 +238,33 @@ pub(crate) struct KeyIndex {
     order: KeyMap<Slot>,
     slab: Slab<Record>,
     scratch: Vec<u8>,
-    bytes: u64,
+    totals: Totals,
+}
+
+/// Sums over all keys.
+#[derive(Debug, Default)]
+struct Totals {
+    cost: Cost,
     /// The number of keys that are not deleted.
     live: usize,
+}
+
+impl Totals {
+    /// Counts a new `version`, which follows the version `before` of its key.
+    fn add(&mut self, version: &Version, before: Option<&Version>) {
+        self.cost += version.cost();
+        if before.is_none() {
+            self.cost += Cost::of_entry(version.key());
+        }
+        let existed = before.is_some_and(|before| !before.is_tombstone());
+        if existed && version.is_tombstone() {
+            self.live -= 1;
+            self.cost -= Cost::of_deletion(version.key());
+        } else if !existed && !version.is_tombstone() {
+            self.live += 1;
+            self.cost += Cost::of_deletion(version.key());
+        }
+    }
 }
 
 impl KeyIndex {
@@ -418,12 +320,17 @@ impl KeyIndex {
 
     /// The number of keys that exist.
     pub(super) fn live_len(&self) -> usize {
-        self.live
+        self.totals.live
     }
 
     /// The size of all versions, and the size of unused slots.
     pub(crate) fn size_bytes(&self) -> (u64, u64) {
-        (self.bytes, self.slab.unused_bytes())
+        (self.totals.cost.size_bytes, self.slab.unused_bytes())
+    }
+
+    /// The memory that the keys take or reserve beyond their size.
+    pub(super) fn surcharge_bytes(&self) -> u64 {
+        self.totals.cost.memory_bytes.saturating_sub(self.totals.cost.size_bytes)
     }
 
     /// Puts a value at `at`. Returns the number of the changed record, and the previous lease of
@@ -432,7 +339,6 @@ impl KeyIndex {
         let mut fields = Fields { at, create: at.main, version: 1, lease };
         let (mut number, mut lease_before) = (0, 0);
         self.order.update(key, at.main, |slot| {
-            self.live += usize::from(slot.is_none_or(|slot| slot.is_deleted()));
             let record = slot.map(|slot| self.slab.get_mut(slot.number()));
             let record = record.map(|record| record.expect("every key has a record"));
             if let Some(Record { head, .. }) = record.as_deref() {
@@ -444,7 +350,7 @@ impl KeyIndex {
                 lease_before = head.lease;
             }
             let version = Version::new(key, value, &fields, &mut self.scratch);
-            self.bytes += version.size_bytes();
+            self.totals.add(&version, record.as_deref().map(Record::head));
             number = match slot.zip(record) {
                 Some((slot, record)) => {
                     record.push(version);
@@ -468,12 +374,11 @@ impl KeyIndex {
     ) {
         self.order.update_live(bounds, at.main, |slot| {
             let number = slot.number();
-            self.live -= 1;
             let record = self.slab.get_mut(number).expect("every key has a record");
             deleted(number, &record.head);
             let fields = Fields { at, create: 0, version: 0, lease: 0 };
             let tombstone = Version::new(record.head.key(), &[], &fields, &mut self.scratch);
-            self.bytes += tombstone.size_bytes();
+            self.totals.add(&tombstone, Some(&record.head));
             record.push(tombstone);
             at.sub += 1;
             Slot::new(number, true)
@@ -503,7 +408,7 @@ impl KeyIndex {
     pub(crate) fn trim(&mut self, number: u32, at: Revision, tombstone_too: bool) {
         let record = self.slab.get_mut(number).expect("a listed change has a record");
         let trimmed = record.trim(at, tombstone_too);
-        self.bytes -= trimmed.bytes;
+        self.totals.cost -= trimmed.cost;
         if trimmed.empty {
             mark(Mark::TombstoneSwept);
             let record = self.slab.remove(number).expect("it was there just now");
@@ -527,9 +432,9 @@ pub(crate) struct Builder {
 impl Builder {
     /// Adds a version, and returns the number of its record. None if the versions are not in order.
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8], fields: &Fields) -> Option<u32> {
-        let KeyIndex { order, slab, scratch, bytes, live } = &mut self.index;
+        let KeyIndex { order, slab, scratch, totals } = &mut self.index;
         let version = Version::new(key, value, fields, scratch);
-        let (size_bytes, deleted) = (version.size_bytes(), version.is_tombstone());
+        let deleted = version.is_tombstone();
         let last = self.last.and_then(|number| Some((number, slab.get_mut(number)?)));
         let number = match last {
             Some((_, Record { head, .. }))
@@ -538,15 +443,16 @@ impl Builder {
                 return None;
             }
             Some((number, record)) if record.head.key() == key => {
-                *live -= usize::from(!record.head.is_tombstone());
+                totals.add(&version, Some(&record.head));
                 record.push(version);
                 number
             }
-            Some(_) | None => slab.insert(Record::new(version), Slot::LIMIT),
+            Some(_) | None => {
+                totals.add(&version, None);
+                slab.insert(Record::new(version), Slot::LIMIT)
+            }
         };
         order.update(key, fields.at.main, |_| Slot::new(number, deleted));
-        *bytes += size_bytes;
-        *live += usize::from(!deleted);
         self.last = Some(number);
         Some(number)
     }

@@ -11,6 +11,9 @@ use super::key::Key;
 /// The estimated size of a lease in memory.
 const LEASE_BYTES: u64 = 128;
 
+/// What a lease takes beyond that: its deadline, and the first node of its set of keys.
+pub(super) const SURCHARGE_BYTES: u64 = 512;
+
 /// The estimated size of an attachment in memory, without the length of its key.
 pub(super) const ATTACHMENT_BYTES: u64 = 64;
 

@@ -6,6 +6,7 @@
 //! Reads and commands are in the files of their subjects, such as `range`, `txn` and `compaction`,
 //! which use this one.
 
+mod blob;
 pub(crate) mod counts;
 pub(crate) mod defrag;
 pub(crate) mod key;
@@ -16,7 +17,9 @@ pub(crate) mod page_counts;
 pub(crate) mod pins;
 pub(crate) mod revision;
 pub(crate) mod revision_log;
+mod size_class;
 pub(crate) mod slab;
+mod version;
 
 use crate::testpoints::{Mark, mark, mutate};
 
@@ -94,10 +97,16 @@ impl Store {
         used + unused + self.leases.size_bytes() + self.auth.size_bytes()
     }
 
+    /// The memory that the store needs beyond [`Self::size_bytes`]: for the allocator's rounding,
+    /// the copies of long keys, leases, and the tombstones that deleting every key would add.
+    pub(crate) fn surcharge_bytes(&self) -> u64 {
+        self.index.surcharge_bytes() + self.leases.len() as u64 * lease_index::SURCHARGE_BYTES
+    }
+
     /// What a version of a key adds to [`Self::size_bytes`].
     pub(crate) fn version_bytes(key: &[u8], value: &[u8], has_lease: bool) -> u64 {
         let attached = if has_lease { lease_index::ATTACHMENT_BYTES + key.len() as u64 } else { 0 };
-        key_index::VERSION_OVERHEAD_BYTES + (key.len() + value.len()) as u64 + attached
+        version::OVERHEAD_BYTES + (key.len() + value.len()) as u64 + attached
     }
 
     /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy: etcd's

@@ -204,7 +204,8 @@ fn hash_restarts_when_the_store_is_replaced() {
 /// The address in memory of the current value of each key.
 fn places(node: &Node, keys: usize) -> Vec<*const u8> {
     let store = node.machine.store();
-    let place = |key: usize| store.current(format!("{key:06}").as_bytes()).unwrap().blob().as_ptr();
+    let place =
+        |key: usize| store.current(format!("{key:06}").as_bytes()).unwrap().value().as_ptr();
     (0..keys).map(place).collect()
 }
 
@@ -273,4 +274,23 @@ fn records_of_deleted_keys_are_eventually_freed() {
     }
     assert_eq!(node.machine.store().keys(), 20_000);
     assert_eq!(node.get("019999").unwrap().value, "z");
+}
+
+#[test]
+fn keys_reserve_the_memory_of_their_deletion() {
+    let memory_bytes = |node: &Node| {
+        let store = node.machine.store();
+        store.size_in_use_bytes() + store.surcharge_bytes()
+    };
+    let mut node = Node::new();
+    node.put(&"k".repeat(1000), "");
+    // The key is in its version, in the tree, and in the tombstone to come.
+    let expected = 3 * 1024 + 2 * 108;
+    assert_eq!((node.machine.store().size_bytes(), memory_bytes(&node)), (1128, expected));
+    node.delete("k", "l");
+    assert_eq!(memory_bytes(&node), expected);
+    let revision = node.put("a", "a");
+    node.compact(revision).unwrap();
+    node.sweep();
+    assert_eq!(memory_bytes(&node), memory_bytes(&Node::with(&["a"])));
 }
