@@ -52,8 +52,8 @@ use super::snapshots::Transfers;
 use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
-    backups, conditions, load, memory, metrics_port, preferred_leader, publish, readiness, scrub,
-    stale_files, traces,
+    backups, conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish,
+    readiness, scrub, stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -226,7 +226,6 @@ impl Clients {
             incoming = incoming.with_socket(&runtime, socket, encryption)?;
         }
         let names = allowed_names(config);
-        runtime.spawn(memory::give_back());
         runtime.spawn(publish::publish(handle.clone(), attributes));
         if config.preferred_leader {
             runtime.spawn(preferred_leader::run(config, handle.clone(), Arc::clone(&peer_calls)));
@@ -253,6 +252,7 @@ impl Clients {
             operations = operations.awaiting_root();
             runtime.spawn(operations.clone().create_root(password));
         }
+        guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         conditions::start(&runtime, config, &operations, metrics, security);
@@ -354,7 +354,19 @@ fn client_port_limits(config: &Config, metrics: &Metrics) -> (Connections, Intak
     (connections, IntakeLimits::of_clients(limits.connections_per_s, opening, unread))
 }
 
+/// An embedded member has no guard, since the memory of the process is not its own.
+fn guard_memory(
+    config: &Config,
+    port: &Incoming<ClientConnection>,
+    operations: &server::Server,
+    host: &Host,
+) -> Result<(), SystemError> {
+    let Host::Process = host else { return Ok(()) };
+    memory_guard::start(config.memory_limit, port.connections(), operations.watches().clone())
+}
+
 fn start_server_tasks(runtime: &Runtime, config: &Config, operations: &server::Server, host: Host) {
+    runtime.spawn(memory::give_back());
     runtime.spawn(operations.leases().clone().run());
     runtime.spawn(operations.watches().clone().run());
     runtime.spawn(operations.health().clone().run());

@@ -1,4 +1,4 @@
-//! The memory limit of this process's control group, v1 or v2.
+//! The memory limit of this process's control group, v1 or v2, and the memory of its sockets.
 //!
 //! A limit applies to a cgroup and all of its descendants, so the lowest limit on the path to the
 //! root is the effective one. Without cgroups none of the files exists, and there is no limit.
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// cgroup v1 represents "no limit" by a number close to the maximum.
 const UNLIMITED_FROM: u64 = 1 << 62;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
     V1,
     V2,
@@ -16,13 +16,8 @@ enum Version {
 
 /// The limit in bytes. `read` gives the text of a file.
 pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let groups = read(Path::new("/proc/self/cgroup"))?;
-    let mounts = read(Path::new("/proc/self/mountinfo"))?;
     let mut limits = Vec::new();
-    for (version, root, mount_point) in mounts.lines().filter_map(mount) {
-        let Some(group) = groups.lines().find_map(|line| group(line, version)) else { continue };
-        // A container has only its own part of the hierarchy mounted.
-        let Ok(below) = Path::new(group).strip_prefix(&root) else { continue };
+    for (version, mount_point, below) in own_groups(&read) {
         for directory in below.ancestors().map(|ancestor| mount_point.join(ancestor)) {
             let file = |name: &str| read(&directory.join(name)).unwrap_or_default();
             let number = |text: &str| text.trim().parse::<u64>().ok();
@@ -45,6 +40,46 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
         }
     }
     limits.into_iter().flatten().filter(|bytes| (1..UNLIMITED_FROM).contains(bytes)).min()
+}
+
+/// The buffers of the group's sockets, which are no part of a process's resident memory.
+#[derive(Debug)]
+pub(crate) struct SocketMemory(Vec<(Version, PathBuf)>);
+
+impl SocketMemory {
+    /// Finds the files that have the figure. A group without a limit counts as having no sockets,
+    /// since it may contain the whole machine.
+    pub(crate) fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
+        let groups = if memory_limit(&read).is_some() { own_groups(&read) } else { Vec::new() };
+        let files = groups.into_iter().map(|(version, mount_point, below)| {
+            let name = match version {
+                Version::V1 => "memory.kmem.tcp.usage_in_bytes",
+                Version::V2 => "memory.stat",
+            };
+            (version, mount_point.join(below).join(name))
+        });
+        Self(files.filter(|(_, file)| read(file).is_some()).collect())
+    }
+
+    pub(crate) fn bytes(&self, read: impl Fn(&Path) -> Option<String>) -> u64 {
+        let bytes = self.0.iter().find_map(|(version, file)| {
+            let label = if *version == Version::V2 { "sock " } else { "" };
+            read(file)?.lines().find_map(|line| line.strip_prefix(label)?.parse().ok())
+        });
+        bytes.unwrap_or(0)
+    }
+}
+
+/// The groups of this process: the version, the mount point, and the path below that.
+fn own_groups(read: impl Fn(&Path) -> Option<String>) -> Vec<(Version, PathBuf, PathBuf)> {
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let mounts = read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
+    let own = mounts.lines().filter_map(mount).filter_map(|(version, root, mount_point)| {
+        let group = groups.lines().find_map(|line| group(line, version))?;
+        // A container has only its own part of the hierarchy mounted.
+        Some((version, mount_point, Path::new(group).strip_prefix(root).ok()?.to_owned()))
+    });
+    own.collect()
 }
 
 /// The version, the mounted group and the mount point, if a line of `mountinfo` is that of a
@@ -117,6 +152,23 @@ mod tests {
         assert_eq!(limit(groups, mounts, &[own, stat]), Some(4096));
         assert_eq!(limit(groups, mounts, &[own]), None);
         assert_eq!(limit(groups, mounts, &[(own.0, "512\n")]), Some(512));
+    }
+
+    #[test]
+    fn v2_sockets_count_in_a_group_with_a_limit() {
+        for (max, expected) in [("1000\n", 300), ("max\n", 0)] {
+            let read = |path: &Path| {
+                let text = match path.to_str()? {
+                    "/proc/self/cgroup" => "0::/a\n",
+                    "/proc/self/mountinfo" => V2,
+                    "/sys/fs/cgroup/a/memory.max" => max,
+                    "/sys/fs/cgroup/a/memory.stat" => "anon 1\nsock_throttled 2\nsock 300\n",
+                    _ => return None,
+                };
+                Some(text.to_owned())
+            };
+            assert_eq!(SocketMemory::find(read).bytes(read), expected);
+        }
     }
 
     #[test]

@@ -63,6 +63,7 @@ pub(crate) use addresses::Sockets;
 pub(crate) use archive::Cloud;
 pub(crate) use archive::{ArchiveAccess, ArchiveUrl, ArchivedState, Archiving};
 pub(crate) use auth::{ROOT_PASSWORD, ROOT_PASSWORD_FILE, go_duration};
+pub(crate) use cgroup::SocketMemory;
 pub(crate) use full::{ClientPort, LogOutput};
 pub(crate) use names::{injected_for_a_service, nearest};
 pub(crate) use value::switch;

@@ -28,6 +28,12 @@ pub(crate) struct Share {
     pub(super) was_refused: AtomicBool,
 }
 
+impl Share {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed) as u64
+    }
+}
+
 /// The budget is used up, and so is the connection's share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exhausted;

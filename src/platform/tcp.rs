@@ -12,6 +12,8 @@ pub(crate) struct TcpBytes {
     /// Sent, and acknowledged by the other side.
     pub(crate) acknowledged: u64,
     pub(crate) received: u64,
+    /// In the buffers of the socket now, in both directions.
+    pub(crate) queued: u64,
 }
 
 /// The counts of the connection between these addresses, if the system reports them. Does not
@@ -51,6 +53,10 @@ mod sock_diag {
     const REQUEST_BYTES: u32 = 16 + 56;
     const REPLY_HEAD_BYTES: usize = 16 + 72;
 
+    /// The offsets of `idiag_rqueue` and `idiag_wqueue` in the reply.
+    const RECEIVE_QUEUE: usize = 16 + 56;
+    const SEND_QUEUE: usize = 16 + 60;
+
     /// The offsets of `tcpi_bytes_acked` and `tcpi_bytes_received` in `tcp_info`.
     const BYTES_ACKED: usize = 120;
     const BYTES_RECEIVED: usize = 128;
@@ -87,6 +93,8 @@ mod sock_diag {
         if u16::from_ne_bytes(field(reply, 4)?) != SOCK_DIAG_BY_FAMILY {
             return None;
         }
+        let queue = |at| field(reply, at).map(u32::from_ne_bytes).map(u64::from);
+        let queued = queue(RECEIVE_QUEUE)? + queue(SEND_QUEUE)?;
         let mut attributes = reply.get(REPLY_HEAD_BYTES..)?;
         loop {
             let len = usize::from(u16::from_ne_bytes(field(attributes, 0)?));
@@ -94,7 +102,7 @@ mod sock_diag {
             if u16::from_ne_bytes(field(attributes, 2)?) == INET_DIAG_INFO {
                 let count = |at| field(value, at).map(u64::from_ne_bytes);
                 let (acknowledged, received) = (count(BYTES_ACKED)?, count(BYTES_RECEIVED)?);
-                return Some(TcpBytes { acknowledged, received });
+                return Some(TcpBytes { acknowledged, received, queued });
             }
             attributes = attributes.get(len.next_multiple_of(4)..)?;
         }
@@ -126,8 +134,8 @@ mod tests {
             client.read_exact(&mut [0; 700]).expect("read");
             // These bytes carry the acknowledgement.
             client.write_all(&[0; 30]).expect("written");
-            server.read_exact(&mut [0; 30]).expect("read");
-            let expected = TcpBytes { acknowledged: 700, received: 30 };
+            server.read_exact(&mut [0; 20]).expect("read");
+            let expected = TcpBytes { acknowledged: 700, received: 30, queued: 10 };
             assert_eq!(tcp_bytes(local, remote), Some(expected), "{host}");
         }
     }

@@ -22,6 +22,10 @@ impl<T> PerConnection<T> {
         Self(Mutex::new(Table { entries: BTreeMap::new(), sweep_at: 0 }))
     }
 
+    pub(super) fn get(&self, connection: ConnectionId) -> Option<Arc<T>> {
+        self.0.locked().entries.get(&connection)?.upgrade()
+    }
+
     /// Without a `connection`, the state is not shared.
     pub(super) fn get_or(
         &self,

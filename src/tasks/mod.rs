@@ -5,6 +5,7 @@ pub(crate) mod backups;
 pub(crate) mod conditions;
 pub(crate) mod load;
 pub(crate) mod memory;
+pub(crate) mod memory_guard;
 pub(crate) mod metrics_port;
 pub(crate) mod preferred_leader;
 pub(crate) mod publish;

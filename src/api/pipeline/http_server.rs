@@ -13,7 +13,10 @@ use hyper_util::server::graceful::GracefulShutdown;
 use tokio_stream::StreamExt;
 use tonic::transport::server::Connected;
 
-use crate::net::listener::{ClientConnection, Connection, Incoming, PING_INTERVAL};
+use crate::net::listener::{
+    CONNECTION_WINDOW_BYTES, ClientConnection, Connection, Incoming, PING_INTERVAL,
+    STREAM_WINDOW_BYTES,
+};
 
 use super::service::ClientService;
 
@@ -31,15 +34,6 @@ const ERROR_RESETS_MAX: usize = 4096;
 /// Maximum streams that the client has reset before hyper accepted them. Each takes 1 or 2 kB. The
 /// port's token bucket pauses a client that cancels calls before it reaches this.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
-
-/// How much a client may send on one stream before its handler reads it.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-
-/// The connection window is large, so that a stalled stream blocks no other. h2 also closes a
-/// connection whose unread frames, at 256 bytes each, exceed half of this. A stream's window runs
-/// out before that, even if each frame is an empty message of 5 bytes.
-const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
-const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
 /// Serves the requests on all `incoming` connections until `stopped` is ready. Then the listener
 /// closes at once, and this waits until the requests in progress are answered and all connections

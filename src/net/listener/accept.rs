@@ -11,7 +11,7 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener as StdListener};
 use std::os::fd::AsFd;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -188,6 +188,10 @@ impl<I> Incoming<I> {
     /// How many requests may be in progress on one connection.
     pub fn requests_max(&self) -> u32 {
         self.connections.requests_max()
+    }
+
+    pub(crate) fn connections(&self) -> Weak<Connections> {
+        Arc::downgrade(&self.connections)
     }
 
     fn admitted(

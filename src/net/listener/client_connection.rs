@@ -9,6 +9,15 @@ use crate::net::tls::PresentedCertificate;
 
 use super::traffic::Traffic;
 
+/// How much a client may send on one stream before its handler reads it.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+
+/// The connection window is large, so that a stalled stream blocks no other. h2 also closes a
+/// connection whose unread frames, at 256 bytes each, exceed half of this. A stream's window runs
+/// out before that, even if each frame is an empty message of 5 bytes.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
+
 /// A connection to the client port. Clones share its counts.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
@@ -83,6 +92,13 @@ impl ClientConnection {
     /// How many requests are in progress.
     pub fn requests(&self) -> usize {
         self.requests.load(Ordering::Relaxed)
+    }
+
+    /// The memory of its requests, of what they have not read yet, and of its socket.
+    pub(super) fn held_bytes(&self) -> u64 {
+        let windows_bytes = self.requests() as u64 * u64::from(STREAM_WINDOW_BYTES);
+        let unread_bytes_max = windows_bytes.min(CONNECTION_WINDOW_BYTES.into());
+        self.calls.bytes() + self.streams.bytes() + self.traffic.buffered_bytes(unread_bytes_max)
     }
 
     /// Whether a request was refused for lack of memory since the last call.

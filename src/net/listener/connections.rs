@@ -30,7 +30,7 @@ use crate::telemetry::metrics::PortMetrics;
 use super::client_connection::ClientConnection;
 use super::descriptors::ConnectionLimits;
 use super::port_log::{LOG_INTERVAL, PortLog};
-use super::traffic::Traffic;
+use super::traffic::{Close, Traffic};
 
 /// The sample size for eviction: enough to find one of the idlest connections.
 const COMPARED_MAX: usize = 512;
@@ -93,18 +93,20 @@ struct Table {
 
 /// The state of one connection.
 #[derive(Debug)]
-struct ConnectionState {
+pub(super) struct ConnectionState {
     /// The address for which it counts.
     address: Option<IpAddr>,
     /// Whether it has a spare slot.
     is_spare: bool,
-    client: ClientConnection,
+    pub(super) client: ClientConnection,
     member_streams: MemberStreams,
     protocol_known: AtomicBool,
     /// When bytes last went either way, in milliseconds since the port was made.
     active_ms: AtomicU64,
     /// Whether it is being evicted.
     closing: AtomicBool,
+    /// Whether that is to free its memory.
+    is_shed: AtomicBool,
     /// The task that reads and writes it.
     task: Mutex<Option<Waker>>,
 }
@@ -150,6 +152,10 @@ impl Connections {
     /// The counts of this port.
     pub(super) fn counts(&self) -> &PortMetrics {
         &self.log.counts
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<ConnectionState>> {
+        self.lock().slots.iter().flatten().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -207,6 +213,7 @@ impl Connections {
             protocol_known: AtomicBool::new(false),
             active_ms: AtomicU64::new(self.now_ms()),
             closing: AtomicBool::new(false),
+            is_shed: AtomicBool::new(false),
             task: Mutex::default(),
         });
         if let Some(address) = address {
@@ -339,6 +346,14 @@ impl Table {
 }
 
 impl ConnectionState {
+    pub(super) fn shed(&self) {
+        if !self.is_shed.swap(true, Ordering::Relaxed) {
+            let why = "the member is near its memory limit, and this connection holds the most";
+            self.client.traffic.report_close(Close::Shed, &why);
+        }
+        self.close();
+    }
+
     fn close(&self) {
         self.closing.store(true, Ordering::SeqCst);
         let task = self.task.locked().take();
@@ -412,10 +427,14 @@ impl ConnectionSlot {
         (before < UNFINISHED_HEADERS_MAX).then_some(counted)
     }
 
+    pub(super) fn is_shed(&self) -> bool {
+        self.state.is_shed.load(Ordering::Relaxed)
+    }
+
     /// An error if this connection has to close.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state.closing.load(Ordering::Relaxed) {
-            let why = "closed because the port is full";
+            let why = "closed because the port or the memory is full";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
         Ok(())

@@ -102,6 +102,8 @@ pub(super) struct FrameFilter {
     newest_stream: u32,
     request_price: i64,
     credit: i64,
+    /// The length of all DATA frames so far.
+    pub(super) data_bytes: u64,
 }
 
 impl FrameFilter {
@@ -116,6 +118,7 @@ impl FrameFilter {
             newest_stream: 0,
             request_price,
             credit: CREDIT,
+            data_bytes: 0,
         }
     }
 
@@ -170,6 +173,7 @@ impl FrameFilter {
             };
             self.head.clear();
             self.payload_bytes = head.length;
+            self.data_bytes += if head.kind == DATA { head.length as u64 } else { 0 };
             self.credit -= head.price(self.request_price, requests);
             open = self.begin_frame(head, open, &mut out)?;
         }

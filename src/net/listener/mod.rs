@@ -7,6 +7,7 @@
 //! 4. hyper reads and writes it as a `connection`, which adds timeouts. HTTP/2 passes the
 //!    `frame_filter`, and `flood_control` slows a connection that the filter finds abusive.
 //! 5. The `timers` follow its `traffic`, and spare a client that is merely slow.
+//! 6. If memory runs out, `shedding` closes the connections that hold the most.
 
 mod accept;
 mod authority;
@@ -17,16 +18,19 @@ mod descriptors;
 mod flood_control;
 mod frame_filter;
 mod port_log;
+mod shedding;
 mod socket;
 mod timers;
 mod tls_stream;
 mod traffic;
 
 pub(crate) use accept::{Incoming, IntakeLimits, listen, remote_addr};
+pub(crate) use client_connection::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 pub use client_connection::{ClientConnection, RequestGuard};
 pub(crate) use connection::Connection;
 pub(crate) use connections::{ConnectionSlot, Connections};
 pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};
+pub(crate) use shedding::Shortage;
 pub(crate) use socket::{Encryption, Socket};
 pub(crate) use timers::{PING_INTERVAL, StallTimer};
 pub(crate) use traffic::{Direction, Progress, Traffic};

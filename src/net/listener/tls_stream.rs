@@ -193,6 +193,21 @@ fn answer_plain(stream: &TcpStream) {
     }
 }
 
+impl ByteStream for TlsStream<TcpStream> {
+    fn socket(&self) -> Option<&TcpStream> {
+        Some(self.get_ref().0)
+    }
+}
+
+impl ByteStream for LazyTlsStream {
+    fn socket(&self) -> Option<&TcpStream> {
+        match &self.state {
+            State::Open(stream) => stream.socket(),
+            State::Silent(_) | State::Handshake(_) | State::Failed => None,
+        }
+    }
+}
+
 impl AsyncRead for LazyTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,

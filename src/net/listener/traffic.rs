@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use tracing::debug;
 
-use crate::platform::tcp::tcp_bytes;
+use crate::platform::tcp::{TcpBytes, tcp_bytes};
 
 use super::port_log::PortLog;
 
@@ -30,6 +30,9 @@ struct Shared {
     /// These stand in for the kernel's counts where the system has none.
     written_bytes: AtomicU64,
     read_bytes: AtomicU64,
+    /// The bytes of request bodies that have arrived by HTTP/2, and that their requests have read.
+    body_arrived_bytes: AtomicU64,
+    body_taken_bytes: AtomicU64,
     /// Whether bytes were read since the last write.
     is_unanswered: AtomicBool,
 }
@@ -46,6 +49,7 @@ pub(crate) enum Close {
     TimedOut,
     HeadersRefused,
     ProtocolError,
+    Shed,
 }
 
 impl Traffic {
@@ -56,6 +60,8 @@ impl Traffic {
             ends: OnceLock::new(),
             written_bytes: AtomicU64::new(0),
             read_bytes: AtomicU64::new(0),
+            body_arrived_bytes: AtomicU64::new(0),
+            body_taken_bytes: AtomicU64::new(0),
             is_unanswered: AtomicBool::new(false),
         })))
     }
@@ -74,6 +80,28 @@ impl Traffic {
         shared.is_unanswered.store(matches!(direction, Direction::FromClient), Ordering::Relaxed);
     }
 
+    /// Records how many bytes of request bodies have arrived since the connection began.
+    pub(super) fn set_body_arrived(&self, total_bytes: u64) {
+        let Some(shared) = &self.0 else { return };
+        shared.body_arrived_bytes.store(total_bytes, Ordering::Relaxed);
+    }
+
+    /// Records that a request has read `bytes` of its body.
+    pub(crate) fn count_body_taken(&self, bytes: usize) {
+        let Some(shared) = &self.0 else { return };
+        shared.body_taken_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The bytes that wait in the socket, and up to `unread_bytes_max` that wait for their
+    /// requests. That bound is needed because the body of a refused request is never read.
+    pub(super) fn buffered_bytes(&self, unread_bytes_max: u64) -> u64 {
+        let Some(shared) = &self.0 else { return 0 };
+        let arrived_bytes = shared.body_arrived_bytes.load(Ordering::Relaxed);
+        let taken_bytes = shared.body_taken_bytes.load(Ordering::Relaxed);
+        let queued_bytes = shared.kernel().map_or(0, |kernel| kernel.queued);
+        queued_bytes + arrived_bytes.saturating_sub(taken_bytes).min(unread_bytes_max)
+    }
+
     pub(crate) fn progress(&self, direction: Direction) -> Progress {
         Progress { traffic: self.clone(), direction, seen_bytes: 0 }
     }
@@ -85,6 +113,7 @@ impl Traffic {
         match kind {
             Close::TimedOut => counts.timed_out.inc(),
             Close::HeadersRefused => counts.headers_refused.inc(),
+            Close::Shed => counts.shed.inc(),
             Close::ProtocolError => counts.protocol_errors.inc(),
         };
         shared.log.warn(shared.sender, "a connection is closed", Some(why.to_string()));
@@ -133,8 +162,12 @@ impl Shared {
         }
     }
 
+    fn kernel(&self) -> Option<TcpBytes> {
+        self.ends.get().and_then(|(local, remote)| tcp_bytes(*local, *remote))
+    }
+
     fn bytes(&self, direction: Direction) -> u64 {
-        match (self.ends.get().and_then(|(local, remote)| tcp_bytes(*local, *remote)), direction) {
+        match (self.kernel(), direction) {
             (Some(kernel), Direction::ToClient) => kernel.acknowledged,
             (Some(kernel), Direction::FromClient) => kernel.received,
             (None, _) => self.counter(direction).load(Ordering::Relaxed),

@@ -11,8 +11,8 @@ use crate::kv::RevisionReader;
 use crate::node::{Handle, RequestError};
 use crate::sync::MutexExt;
 
-use super::super::Error;
 use super::super::health::is_leaderless;
+use super::super::{ConnectionId, Error};
 use super::WatchLimits;
 use super::memory::WatchMemory;
 use super::queue::{Item, Queue};
@@ -91,6 +91,11 @@ impl Hub {
             events: self.shared.source.events.load(Ordering::Relaxed),
             refused: self.shared.memory.refused(),
         }
+    }
+
+    /// The memory of the watches of a connection, and of their unread events.
+    pub(crate) fn held_bytes(&self, client: ConnectionId) -> u64 {
+        self.shared.memory.held_bytes(client)
     }
 
     /// Counts delivered events.

@@ -80,6 +80,11 @@ impl WatchMemory {
         self.0.connections.get_or(client, || Share { memory: self.clone(), watches, waiting })
     }
 
+    pub(super) fn held_bytes(&self, client: ConnectionId) -> u64 {
+        let share = self.0.connections.get(client);
+        share.map_or(0, |share| share.watches.bytes() + share.waiting.bytes())
+    }
+
     /// The number of watches.
     pub(super) fn watches(&self) -> usize {
         self.0.count.load(Ordering::Relaxed)

@@ -128,6 +128,8 @@ pub struct PortMetrics {
     pub open: Gauge,
     /// Idle connections evicted for new ones.
     pub evicted: Counter,
+    /// Connections closed near the memory limit.
+    pub shed: Counter,
     /// Connections refused because the port was full.
     pub refused: Counter,
     /// Connections refused by the limit per address.
@@ -155,6 +157,7 @@ impl PortMetrics {
         registry.register("open", "Connections", self.open.clone());
         let counters = [
             ("evicted", "Idle connections evicted for new ones", &self.evicted),
+            ("shed", "Connections closed near the memory limit", &self.shed),
             ("refused", "Connections refused because the port was full", &self.refused),
             (
                 "refused_per_address",

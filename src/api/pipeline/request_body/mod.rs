@@ -279,6 +279,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
             // Any other frame has trailers. In requests they have no meaning.
             if let Ok(data) = frame.into_data() {
                 stages::received(data.len());
+                self.connection.count_body_taken(data.len());
                 if let Some(traffic) = &self.traffic {
                     traffic.received_bytes.inc_by(data.len() as u64);
                 }

@@ -24,8 +24,16 @@ use super::timers::{PingTimer, PingWitness, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
 /// Plain TCP, or TLS.
-pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
+    /// None until a TLS handshake is over.
+    fn socket(&self) -> Option<&TcpStream>;
+}
+
+impl ByteStream for TcpStream {
+    fn socket(&self) -> Option<&TcpStream> {
+        Some(self)
+    }
+}
 
 /// How long a port waits for the other side of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -157,8 +165,9 @@ impl<I> Connection<I> {
     }
 
     /// Sets whether the connection comes from this host.
-    pub(super) fn with_local(self, is_local: bool) -> Self {
-        Self { is_local, ..self }
+    pub(super) fn with_local(mut self, is_local: bool) -> Self {
+        self.is_local = is_local;
+        self
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -240,6 +249,7 @@ impl<I> Connection<I> {
     fn filter<'b>(&mut self, mut bytes: &'b [u8]) -> io::Result<&'b [u8]> {
         let Some(filter) = &mut self.filter else { unreachable!("HTTP/1 is not filtered") };
         let filtered = filter.filter(&mut bytes, self.slot.client_connection().requests());
+        self.slot.traffic().set_body_arrived(filter.data_bytes);
         self.filtered = filtered.map_err(|error| self.fail(error))?.into();
         Ok(bytes)
     }
@@ -367,6 +377,15 @@ pub(super) fn set_options(stream: &TcpStream) {
     let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE);
     let _ = sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL);
     let _ = sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES);
+}
+
+impl<I> Drop for Connection<I> {
+    fn drop(&mut self) {
+        // After an orderly close, the kernel would keep the unsent bytes for minutes.
+        if let Some(socket) = self.stream.socket().filter(|_| self.slot.is_shed()) {
+            let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
+        }
+    }
 }
 
 impl<I: Unpin> AsyncRead for Connection<I> {

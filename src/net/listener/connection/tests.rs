@@ -224,3 +224,9 @@ async fn close_for_the_servers_own_ping_is_counted() {
         assert_eq!(counted.get(), expected, "after {silence:?}");
     }
 }
+
+impl ByteStream for tokio::io::BufWriter<tokio::io::DuplexStream> {
+    fn socket(&self) -> Option<&TcpStream> {
+        None
+    }
+}

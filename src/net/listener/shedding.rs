@@ -1,0 +1,75 @@
+//! Closes the connections that hold the most memory, when the process is about to run out of it.
+//!
+//! No budget covers the buffers of a socket, or the bytes that wait unread in HTTP/2. A fixed limit
+//! that is safe with thousands of connections would slow every one of them down (ADR 43).
+
+use std::cmp::Reverse;
+
+use super::client_connection::ClientConnection;
+use super::connections::Connections;
+
+/// How much memory connections have to give up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shortage {
+    pub(crate) missing_bytes: u64,
+    /// What all connections together may hold in any case. If they hold less, they are not the
+    /// cause, and closing them would not help.
+    pub(crate) granted_bytes: u64,
+}
+
+impl Connections {
+    /// Closes connections to end the `shortage`. `more_bytes` gives the memory of a connection that
+    /// the port does not know. False if none had to close.
+    pub(crate) fn shed(
+        &self,
+        shortage: Shortage,
+        more_bytes: impl Fn(&ClientConnection) -> u64,
+    ) -> bool {
+        let holders = self.all().into_iter().map(|state| {
+            let bytes = state.client.held_bytes() + more_bytes(&state.client);
+            (state, bytes)
+        });
+        let chosen = choose(holders.collect(), shortage);
+        for state in &chosen {
+            state.shed();
+        }
+        !chosen.is_empty()
+    }
+}
+
+/// The largest holders, and no more than necessary.
+fn choose<T>(mut holders: Vec<(T, u64)>, shortage: Shortage) -> Vec<T> {
+    let held_bytes: u64 = holders.iter().map(|(_, bytes)| bytes).sum();
+    let mut due_bytes =
+        shortage.missing_bytes.min(held_bytes.saturating_sub(shortage.granted_bytes));
+    holders.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
+    let mut chosen = Vec::new();
+    for (holder, bytes) in holders {
+        if due_bytes == 0 {
+            break;
+        }
+        due_bytes = due_bytes.saturating_sub(bytes);
+        chosen.push(holder);
+    }
+    chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(missing_bytes: u64, granted_bytes: u64) -> String {
+        let holders = vec![('a', 1), ('b', 50), ('c', 9), ('d', 40)];
+        choose(holders, Shortage { missing_bytes, granted_bytes }).into_iter().collect()
+    }
+
+    #[test]
+    fn largest_holders_close_until_enough_is_free() {
+        assert_eq!([0, 50, 51].map(|missing| chosen(missing, 0)), ["", "b", "bd"]);
+    }
+
+    #[test]
+    fn granted_memory_is_kept_in_any_shortage() {
+        assert_eq!([100, 99, 10].map(|granted| chosen(1000, granted)), ["", "b", "bd"]);
+    }
+}

@@ -1,0 +1,65 @@
+//! Keeps clients from pushing the process over its memory limit.
+//!
+//! The budgets bound each use of memory, but a full store leaves no room for all of them at once,
+//! and the buffers of connections have no budget. So this thread compares the memory in use with
+//! the limit, and sheds connections before the system would kill the member (ADR 43).
+
+use std::fs;
+use std::path::Path;
+use std::sync::Weak;
+use std::time::Duration;
+
+use crate::config::{MemoryLimit, SocketMemory};
+use crate::net::listener::{ClientConnection, Connections, Shortage};
+use crate::platform::resident_bytes;
+use crate::platform::threads::{SystemError, start_thread};
+use crate::server::{ConnectionId, Hub};
+
+/// This fraction of the limit stays free, for the kernel and for the growth between two checks.
+const RESERVE_PART: u64 = 8;
+
+/// Connections may always hold this fraction of the limit, and a few of the largest requests.
+const GRANTED_PART: u64 = 32;
+const GRANTED_BYTES_MIN: u64 = 8 << 20;
+
+/// The next check comes before memory that grows at this rate has reached the reserve.
+const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
+const PAUSE_MS_MIN: u64 = 5;
+const PAUSE_MS_MAX: u64 = 1000;
+
+/// The pause in a shortage that connections have not caused. That may last for days.
+const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
+
+/// Starts the thread, if there is a limit. It ends with the client `port`.
+pub(crate) fn start(
+    limit: MemoryLimit,
+    port: Weak<Connections>,
+    watches: Hub,
+) -> Result<(), SystemError> {
+    let Some(limit_bytes) = limit.bytes() else { return Ok(()) };
+    let read = |path: &Path| fs::read_to_string(path).ok();
+    let sockets = SocketMemory::find(read);
+    let used_bytes = move || resident_bytes().unwrap_or(0) + sockets.bytes(read);
+    let guard = move || {
+        while let Some(pause_ms) =
+            port.upgrade().map(|port| check(limit_bytes, &used_bytes, &port, &watches))
+        {
+            std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
+        }
+    };
+    start_thread("memory", guard).map(drop)
+}
+
+/// Frees memory if it is short. Returns the milliseconds until the next check.
+fn check(limit_bytes: u64, used_bytes: impl Fn() -> u64, port: &Connections, watches: &Hub) -> u64 {
+    let usable_bytes = limit_bytes - limit_bytes / RESERVE_PART;
+    if let Some(free_bytes) = usable_bytes.checked_sub(used_bytes()) {
+        return free_bytes / GROWTH_BYTES_PER_MS;
+    }
+    mimalloc::collect(true);
+    let Some(missing_bytes) = used_bytes().checked_sub(usable_bytes) else { return PAUSE_MS_MIN };
+    let granted_bytes = (limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
+    let of_watches = |client: &ClientConnection| watches.held_bytes(ConnectionId(client.id()));
+    let has_shed = port.shed(Shortage { missing_bytes, granted_bytes }, of_watches);
+    if has_shed { PAUSE_MS_MIN } else { LASTING_SHORTAGE_PAUSE_MS }
+}
