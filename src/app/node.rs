@@ -22,7 +22,7 @@ use super::advice::Advice;
 use super::host::Host;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
-    REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
+    REQUESTS_MAX, first_status, limits, members, new_metrics, quota, replica_config, tick,
     write_memory_bytes,
 };
 use super::unused;
@@ -97,6 +97,7 @@ impl Node {
         )
         .with_disk_space(disk_space.clone())
         .with_write_memory(write_memory_bytes(config))
+        .with_quota(quota(config))
         .with_preference(config.preferred_leader)
         .with_revisions(revisions_seen)
         .with_entry_times(EntryTimes::new(config.traces.is_some()));

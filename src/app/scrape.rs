@@ -44,6 +44,7 @@ pub(super) fn scrape(
         metrics::mirror(&metrics.responses.refused, responses.refused());
         let reserved_bytes = i64::try_from(responses.reserved_bytes()).unwrap_or(i64::MAX);
         metrics.responses.memory_bytes.set(reserved_bytes);
+        metrics.quota_bytes.set(handle.quota_bytes());
         metrics.disk_free_bytes.set(handle.disk_space().free_bytes());
         metrics.disk_full.set(i64::from(handle.disk_space().is_short()));
         let counts = peer_calls.get().map(PeerCalls::counts).unwrap_or_default();

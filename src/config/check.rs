@@ -22,7 +22,6 @@ const SLOW_REQUEST_MS_MAX: u64 = 60 * MINUTE_MS;
 const CORRUPT_CHECK_MS_MAX: u64 = 30 * 24 * 60 * MINUTE_MS;
 /// Leaves most of the range of revisions for later writes.
 const BUMP_REVISION_MAX: u64 = 1 << 60;
-const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 40;
 const LOG_CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// An entry with such a request must fit a frame of the transport.
@@ -339,10 +338,10 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     let max_txn_ops =
         reader.get("RAFT_MAX_TXN_OPS", |raw| value::integer(TXN_OPS, "operations", raw));
     let four_requests = 4 * max_request_bytes.unwrap_or(0);
+    let quota_bytes = memory.quota(reader, four_requests);
     let mut budget = |name, least: u64, bounds: RangeInclusive<u64>| {
         memory.budget(reader, name, least.max(*bounds.start()), |raw| value::size(bounds, raw))
     };
-    let quota_bytes = budget("RAFT_QUOTA_BYTES", four_requests, QUOTA_BYTES);
     let log_cache_bytes = budget("RAFT_LOG_CACHE_BYTES", 0, LOG_CACHE_BYTES);
     let response_memory_bytes =
         budget("RAFT_RESPONSE_MEMORY_BYTES", four_requests, RESPONSE_MEMORY_BYTES);
@@ -361,12 +360,6 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
     let slow_request_ms =
         reader.get("RAFT_SLOW_REQUEST_MS", |raw| value::milliseconds(0..=SLOW_REQUEST_MS_MAX, raw));
     let (quota_bytes, max_request_bytes) = (quota_bytes?, max_request_bytes?);
-    if let Some(limit) = memory.bytes().filter(|limit| quota_bytes > limit / 2) {
-        reader.warnings.push(format!(
-            "RAFT_QUOTA_BYTES={quota_bytes} is more than half of the memory limit of {limit} \
-             bytes: the system may kill this member before it refuses writes"
-        ));
-    }
     let response_memory_bytes = response_memory_bytes?;
     // A response may use at most half of the memory, and the largest value must fit in one with
     // some headroom.

@@ -1,8 +1,8 @@
 //! The memory limit, and the defaults that follow it.
 //!
-//! With the documented defaults, the data and all budgets together fit into [`FULL_BYTES`]. Under a
-//! lower limit each default shrinks in proportion, so the sum still fits. A variable that is set is
-//! never changed, and no budget is checked against stored data.
+//! A member needs 1.5 times its data plus [`BASE_BYTES`], and the default quota follows from that.
+//! Below [`FULL_BYTES`], the default of each budget shrinks in proportion to the limit. A variable
+//! that is set is never changed, and no budget is checked against stored data (ADR 43).
 
 use std::ops::RangeInclusive;
 
@@ -14,26 +14,72 @@ const LIMIT_BYTES: RangeInclusive<u64> = 32 << 20..=1 << 50;
 /// From this limit on, every default is as documented.
 const FULL_BYTES: u64 = 8 << 30;
 
+/// The memory to plan besides 1.5 times the data.
+const BASE_BYTES: u64 = 128 << 20;
+
+/// Data of any shape fit into this multiple of their size. That allows more under a small limit.
+const MEMORY_PER_DATA_MAX: u64 = 4;
+
+const QUOTA: &str = "RAFT_QUOTA_BYTES";
+const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 40;
+
 /// How much memory the process may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MemoryLimit(Option<u64>);
+pub struct MemoryLimit {
+    bytes: Option<u64>,
+    is_quota_set: bool,
+}
 
 impl MemoryLimit {
     /// The limit, if there is one.
     pub fn bytes(self) -> Option<u64> {
-        self.0
+        self.bytes
     }
 
     /// Whether it makes defaults smaller.
     pub(crate) fn is_tight(self) -> bool {
-        self.0.is_some_and(|bytes| bytes < FULL_BYTES)
+        self.bytes.is_some_and(|bytes| bytes < FULL_BYTES)
     }
 
     /// Scales a budget of `full` to this limit, with `least` as the minimum.
     pub(crate) fn scale(self, full: u64, least: u64) -> u64 {
-        let limit = self.0.unwrap_or(FULL_BYTES).min(FULL_BYTES);
+        let limit = self.bytes.unwrap_or(FULL_BYTES).min(FULL_BYTES);
         let scaled = u128::from(full) * u128::from(limit) / u128::from(FULL_BYTES);
         (scaled as u64).max(least)
+    }
+
+    /// The size of the data that this limit is enough for.
+    pub(crate) fn data_bytes_max(self) -> u64 {
+        let Some(limit) = self.bytes else { return u64::MAX };
+        (limit.saturating_sub(BASE_BYTES) / 3 * 2).max(limit / MEMORY_PER_DATA_MAX)
+    }
+
+    /// The lowest limit that is enough for `data_bytes`.
+    pub(crate) fn planned_bytes(data_bytes: u64) -> u64 {
+        (data_bytes.div_ceil(2) * 3 + BASE_BYTES).min(MEMORY_PER_DATA_MAX * data_bytes)
+    }
+
+    /// The quota if it is set, else its default under this limit, which is at least `least`.
+    pub(super) fn quota(self, reader: &mut Reader, least: u64) -> Option<u64> {
+        let mut quota = reader.get(QUOTA, |raw| value::size(QUOTA_BYTES, raw))?;
+        if !self.is_quota_set {
+            quota = quota.min(self.data_bytes_max()).max(least).max(*QUOTA_BYTES.start());
+        }
+        if let Some(limit) = self.bytes.filter(|limit| quota > self.data_bytes_max().max(limit / 2))
+        {
+            reader.warnings.push(format!(
+                "{QUOTA}={quota} is more than half of the memory limit of {limit} bytes, and needs \
+                 a limit of {}: the system may kill this member before it refuses writes",
+                Self::planned_bytes(quota)
+            ));
+        }
+        Some(quota)
+    }
+
+    /// The part of `quota_bytes` that data of any shape may use. `least` is as in [`Self::quota`].
+    pub(crate) fn quota_bytes_min(self, quota_bytes: u64, least: u64) -> u64 {
+        let limit = self.bytes.filter(|_| !self.is_quota_set).unwrap_or(u64::MAX);
+        (limit / MEMORY_PER_DATA_MAX).max(least).min(quota_bytes)
     }
 
     /// The value of `name` if it is set, else its default under this limit.
@@ -55,5 +101,5 @@ pub(super) fn read(reader: &mut Reader, of_cgroup: Option<u64>) -> MemoryLimit {
         Ok(false) => Ok(None),
         Ok(true) | Err(_) => value::size(LIMIT_BYTES, raw).map(Some),
     });
-    MemoryLimit(set.unwrap_or(of_cgroup))
+    MemoryLimit { bytes: set.unwrap_or(of_cgroup), is_quota_set: reader.is_set(QUOTA) }
 }

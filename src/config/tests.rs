@@ -424,16 +424,24 @@ fn defaults_follow_the_memory_limit() {
             .map(|bytes| bytes >> 20)
     };
     let full = [2048, 64, 512, 256, 768];
-    assert_eq!(mebibytes(&under(256 << 20, &[])), [64, 2, 16, 8, 24]);
+    assert_eq!(mebibytes(&under(256 << 20, &[])), [85, 2, 16, 8, 24]);
     assert_eq!(mebibytes(&under(128 << 20, &[])), [32, 1, 8, 6, 12]);
     assert_eq!(under(128 << 20, &[]).client_limits.connections, 1024);
     assert_eq!(mebibytes(&under(1 << 40, &[])), full);
     assert_eq!(mebibytes(&under(128 << 20, &[("RAFT_MEMORY_LIMIT_BYTES", "0")])), full);
-    assert_eq!(config(&[("RAFT_MEMORY_LIMIT_BYTES", "1Gi")]).quota_bytes, 256 << 20);
+    assert_eq!(config(&[("RAFT_MEMORY_LIMIT_BYTES", "1Gi")]).quota_bytes >> 20, 597);
+    for (limit, least, most) in
+        [(384, 96, 170), (512, 128, 256), (3200, 800, 2048), (8192, 2048, 2048)]
+    {
+        let Config { memory_limit, quota_bytes, warnings, .. } = under(limit << 20, &[]);
+        let range = (memory_limit.quota_bytes_min(quota_bytes, 0) >> 20, quota_bytes >> 20);
+        assert_eq!((range, warnings), ((least, most), Vec::new()));
+    }
     let large_requests = under(128 << 20, &[("RAFT_MAX_REQUEST_BYTES", "16MiB")]);
     assert_eq!(mebibytes(&large_requests), [64, 1, 64, 64, 64]);
     let set = under(128 << 20, &[("RAFT_QUOTA_BYTES", "2GiB"), ("RAFT_LOG_CACHE_BYTES", "3Mi")]);
     assert_eq!(mebibytes(&set), [2048, 3, 8, 6, 12]);
+    assert_eq!(set.memory_limit.quota_bytes_min(set.quota_bytes, 0), 2 << 30);
     assert!(set.warnings[0].contains("more than half of the memory limit"), "{:?}", set.warnings);
 }
 

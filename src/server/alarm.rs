@@ -60,7 +60,7 @@ impl Server {
                 Ok(_) if action == AlarmAction::Raise => {
                     let largest_prefixes = self.largest_prefixes().await;
                     warn!(
-                        quota_bytes = self.handle().limits().quota_bytes,
+                        quota_bytes = self.handle().quota_bytes(),
                         largest_prefixes,
                         "alarm NOSPACE: the data has reached RAFT_QUOTA_BYTES. Writes are refused \
                          until keys are deleted and history is compacted"
@@ -102,7 +102,7 @@ impl Server {
 
     /// Whether less than an eighth of the quota is left.
     fn is_near_quota(&self) -> bool {
-        let quota_bytes = self.handle().limits().quota_bytes;
+        let quota_bytes = self.handle().quota_bytes();
         self.handle().with_store(Store::size_bytes) > quota_bytes - quota_bytes / 8
     }
 }

@@ -86,7 +86,7 @@ impl Server {
             revision,
             size_bytes,
             size_in_use_bytes,
-            quota_bytes: self.handle.limits().quota_bytes,
+            quota_bytes: self.handle.quota_bytes(),
             is_learner: this.is_some_and(|member| member.learner),
         }
     }

@@ -5,16 +5,16 @@ use bytesize::ByteSize;
 
 use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
-use crate::config::Config;
+use crate::config::{Config, MemoryLimit};
 
 /// The memory of a member without data.
 const IDLE_BYTES: u64 = 16 << 20;
-/// What loading needs for each version, besides a second copy of it.
-const LOADING_BYTES_PER_VERSION: u64 = 256;
+/// What loading needs for each version to sort it, besides its size.
+const LOADING_BYTES_PER_VERSION: u64 = 128;
+/// The allocator rounds a block up by at most this fraction.
+const ROUNDING_PART: u64 = 4;
 /// Four times what measuring needs for each key.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The memory to plan for each byte of data. The default quota follows the limit in this ratio.
-const MEMORY_PER_DATA: u64 = 4;
 
 /// The limits of a member.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +29,8 @@ pub(crate) enum TooLarge {
     #[error(
         "the data take {data} in memory without their history, and the quota is {quota}, so every \
          write would be refused. Nothing was written. Give the member {planned} of memory, and a \
-         larger quota (RAFT_QUOTA_BYTES or --quota-backend-bytes); by default that is a quarter \
-         of the memory limit, and at most 2 GiB"
+         larger quota (RAFT_QUOTA_BYTES or --quota-backend-bytes); by default that follows the \
+         memory limit, up to 2 GiB"
     )]
     Quota { data: ByteSize, quota: ByteSize, planned: ByteSize },
     #[error(
@@ -48,7 +48,8 @@ impl Capacity {
 
     /// How many keys a [`Footprint`] may track at once.
     pub(super) fn keys_max(self) -> usize {
-        let memory_bytes = self.memory_bytes.unwrap_or(MEMORY_PER_DATA * self.quota_bytes);
+        let memory_bytes =
+            self.memory_bytes.unwrap_or(MemoryLimit::planned_bytes(self.quota_bytes));
         (memory_bytes / MEASURING_BYTES_PER_KEY) as usize
     }
 
@@ -88,12 +89,12 @@ fn planned(footprint: &Footprint) -> ByteSize {
 
 /// The memory that a member needs while it loads data of this size.
 pub(crate) fn loading_bytes(size: Size) -> u64 {
-    IDLE_BYTES + 2 * size.bytes + LOADING_BYTES_PER_VERSION * size.versions
+    IDLE_BYTES + size.bytes + size.bytes / ROUNDING_PART + LOADING_BYTES_PER_VERSION * size.versions
 }
 
 /// The memory to plan for serving data of this size.
 pub(crate) fn planned_bytes(size: Size) -> u64 {
-    loading_bytes(size).max(MEMORY_PER_DATA * size.bytes)
+    loading_bytes(size).max(MemoryLimit::planned_bytes(size.bytes))
 }
 
 #[cfg(test)]
@@ -118,12 +119,22 @@ mod tests {
             (32, Some(128), [32, 32, 900], Some(History::Compacted)),
             (32, Some(128), [33, 33, 33], None),
             (32, None, [33, 33, 33], None),
-            (4096, Some(128), [10, 10, 55], Some(History::Kept)),
-            (4096, Some(128), [10, 10, 56], Some(History::Compacted)),
-            (4096, Some(128), [10, 56, 56], None),
-            (4096, None, [10, 56, 56], Some(History::Kept)),
+            (4096, Some(128), [10, 10, 89], Some(History::Kept)),
+            (4096, Some(128), [10, 10, 90], Some(History::Compacted)),
+            (4096, Some(128), [10, 90, 90], None),
+            (4096, None, [10, 90, 90], Some(History::Kept)),
         ] {
             assert_eq!(decide(quota, memory, sizes).ok(), expected, "{quota} {memory:?} {sizes:?}");
+        }
+    }
+
+    #[test]
+    fn backup_of_a_full_store_fits_the_same_limit() {
+        for limit in ["32Mi", "128Mi", "384Mi", "512Mi", "3200Mi", "8Gi"] {
+            let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
+            let peak = Size { versions: config.quota_bytes / 1024, bytes: config.quota_bytes };
+            let footprint = Footprint { peak, ..Footprint::default() };
+            assert_eq!(Capacity::of(&config).check_memory(&footprint), Ok(()), "{limit}");
         }
     }
 
@@ -131,7 +142,7 @@ mod tests {
     fn refusals_give_the_sizes() {
         let quota = decide(32, Some(128), [40; 3]).unwrap_err().to_string();
         assert!(["40.0 MiB", "32.0 MiB", "160.0 MiB"].iter().all(|size| quota.contains(size)));
-        let memory = decide(4096, Some(128), [60; 3]).unwrap_err().to_string();
-        assert!(["60.0 MiB", "136.0 MiB", "128.0 MiB"].iter().all(|size| memory.contains(size)));
+        let memory = decide(4096, Some(128), [96; 3]).unwrap_err().to_string();
+        assert!(["96.0 MiB", "136.0 MiB", "128.0 MiB"].iter().all(|size| memory.contains(size)));
     }
 }

@@ -68,12 +68,41 @@ fn requests_without_end(path: &str) -> Vec<u8> {
 
 /// Reads of a large value, by a client whose flow-control window is zero.
 fn unread_responses() -> Vec<u8> {
+    [frames::window(0), large_reads(100)].concat()
+}
+
+/// Reads of a large value with wide windows, so that the responses fill the socket.
+fn responses_in_the_socket() -> Vec<u8> {
+    let widen = frame(frames::WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+    [frames::window(1 << 30), widen, large_reads(3)].concat()
+}
+
+/// Each round opens a stream, and nearly fills its window with requests for watches. The server
+/// stops reading them when its responses find no window.
+fn unread_requests(round: u32) -> Vec<u8> {
+    const STREAMS: u32 = 120;
+    if round >= STREAMS {
+        return Vec::new();
+    }
+    let create = pb::WatchCreateRequest { key: vec![b'w'; 4000].into(), ..Default::default() };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    let request = frames::data(stream(round), 0, &pb::WatchRequest { request_union });
+    [frames::call(stream(round), WATCH), request.repeat(60)].concat()
+}
+
+/// A zero window, and the acknowledgement that makes the server's own windows valid.
+fn closed_window() -> Vec<u8> {
+    const ACK: u8 = 1;
+    [frames::window(0), frame(frames::SETTINGS, ACK, 0, &[])].concat()
+}
+
+fn large_reads(count: u32) -> Vec<u8> {
     let range = pb::RangeRequest { key: LARGE.into(), ..Default::default() };
     let read = |number| {
         let call = frames::call(stream(number), "/etcdserverpb.KV/Range");
         [call, frames::data(stream(number), frames::END_STREAM, &range)].concat()
     };
-    [frames::window(0), (0..100).flat_map(read).collect()].concat()
+    (0..count).flat_map(read).collect()
 }
 
 /// Bytes that begin no TLS record, so that the server closes the connection after its hello.
@@ -134,6 +163,24 @@ pub const AT_CLIENT_PORT: [Attack; 10] = [
     Attack { name: "unread responses", connections: 50, opening: unread_responses, ..NONE },
     Attack { name: "connections", connections: 1000, ..NONE },
     Attack { name: "connections that fail at once", connections: 8, opening: misplaced, ..NONE },
+];
+
+/// Floods that fill the buffers of connections, which only the memory limit bounds.
+pub const OF_BUFFERS: [Attack; 2] = [
+    Attack {
+        name: "unread requests",
+        connections: 40,
+        opening: closed_window,
+        burst: unread_requests,
+        ..NONE
+    },
+    Attack {
+        name: "full sockets",
+        connections: 50,
+        opening: responses_in_the_socket,
+        reads: false,
+        ..NONE
+    },
 ];
 
 const TO_PEERS: Attack = Attack { at_peer_port: true, ..NONE };

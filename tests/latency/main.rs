@@ -12,6 +12,7 @@ mod common;
 mod attacks;
 mod floods;
 mod frames;
+mod full_store;
 mod loads;
 mod table;
 
@@ -21,8 +22,12 @@ use clap::Parser;
 use libtest_mimic::Trial;
 
 use common::trials::{block_on, serial_arguments};
+use full_store::{LARGE_VALUES, LONG_KEYS, TINY_KEYS, stays_within_limit};
 
-const TESTS: [(&str, fn()); 3] = [
+const TESTS: [(&str, fn()); 6] = [
+    ("full_store_of_large_values_fits_the_limit", || block_on(stays_within_limit(LARGE_VALUES))),
+    ("full_store_of_tiny_keys_fits_the_limit", || block_on(stays_within_limit(TINY_KEYS))),
+    ("full_store_of_long_keys_fits_the_limit", || block_on(stays_within_limit(LONG_KEYS))),
     ("large_values_are_accepted_without_election", || block_on(loads::large_values())),
     ("small_reads_are_served_beside_large_responses", || block_on(loads::large_responses())),
     ("writes_are_served_beside_silent_connections", || block_on(loads::silent_connections())),

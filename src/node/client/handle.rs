@@ -25,6 +25,7 @@ use crate::telemetry::stages::{self, Stage};
 use super::admission::Admission;
 use super::large_writes::LargeWrites;
 use super::leadership::Leadership;
+use super::quota::Quota;
 use super::reply::{Applied, ReplyChannels};
 use super::{proposal_batcher, read_batcher};
 
@@ -60,6 +61,7 @@ pub struct Handle<S = SharedStore> {
     members: Members,
     admission: Admission,
     limits: Limits,
+    quota: Quota,
     disk_space: DiskSpace,
     over_quota: Arc<Notify>,
     revisions: watch::Receiver<i64>,
@@ -102,6 +104,7 @@ impl Handle {
             members,
             admission,
             limits,
+            quota: Quota::fixed(limits.quota_bytes),
             disk_space,
             over_quota: Arc::default(),
             revisions,
@@ -137,6 +140,11 @@ impl Handle {
     /// Limits the writes in progress to `bytes`.
     pub(crate) fn with_write_memory(self, bytes: usize) -> Self {
         Self { admission: Admission::of_bytes(bytes, self.limits.request_timeout), ..self }
+    }
+
+    /// Replaces the fixed quota of the [`Limits`].
+    pub(crate) fn with_quota(self, quota: Quota) -> Self {
+        Self { quota, ..self }
     }
 
     /// Sets whether this member is a preferred leader.
@@ -236,7 +244,7 @@ impl Handle {
             return true;
         }
         let is_full = |store: &kv::Store| {
-            let over_quota = store.size_bytes() + more_bytes > self.limits.quota_bytes;
+            let over_quota = store.size_bytes() + more_bytes > self.quota_bytes();
             over_quota || store.alarms().any(|(alarm, _)| alarm.kind == kv::AlarmKind::NoSpace)
         };
         let full = self.with_store(is_full);
@@ -260,6 +268,7 @@ impl<S> Handle<S> {
             members: self.members.clone(),
             admission: self.admission.clone(),
             limits: self.limits,
+            quota: self.quota,
             disk_space: self.disk_space.clone(),
             over_quota: Arc::clone(&self.over_quota),
             revisions: self.revisions.clone(),
@@ -272,6 +281,11 @@ impl<S> Handle<S> {
             leadership: Arc::clone(&self.leadership),
             created: self.created,
         }
+    }
+
+    /// The quota for the present data.
+    pub(crate) fn quota_bytes(&self) -> u64 {
+        self.quota.bytes(self.figures.surcharge_bytes())
     }
 
     /// What is known of the store without its lock.
@@ -355,7 +369,7 @@ impl<S> Handle<S> {
             match_indexes: Arc::clone(&status.match_indexes),
             revision: self.figures.revision(),
             data_bytes: self.figures.size_bytes(),
-            quota_bytes: self.limits.quota_bytes,
+            quota_bytes: self.quota_bytes(),
             alive: status.alive,
             ready: status.ready,
             leader_confirmed: status.leader_confirmed,

@@ -19,11 +19,11 @@ async fn refuses_until_it_fits(host: &mut Host, cases: &[(&str, &str)]) {
     for &(quota, expected) in cases {
         host.variables.extend([(LIMIT, "32MiB".to_owned()), ("RAFT_QUOTA_BYTES", quota.into())]);
         let refusal = host.refusal().await;
-        assert!(refusal.contains("the data take 10.0 MiB") && refusal.contains(expected));
+        assert!(refusal.contains("the data take 14.0 MiB") && refusal.contains(expected));
         assert_eq!(fs::read_dir(host.own_dir()).map_or(0, Iterator::count), 0);
         assert!(!host.marker().exists());
     }
-    host.variables.extend([(LIMIT, "48MiB".to_owned()), ("RAFT_QUOTA_BYTES", String::new())]);
+    host.variables.extend([(LIMIT, "64MiB".to_owned()), ("RAFT_QUOTA_BYTES", String::new())]);
     host.start_swapped();
     assert_eq!(host.client().sure_value("9").await, Some(vec![1; 1 << 20]));
     host.client().surely_put("new", "value").await;
@@ -35,8 +35,8 @@ async fn import_and_restore_refuse_before_they_write() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     // The history alone would exceed the quota.
-    for number in 0..20_u8 {
-        host.client().surely_put(&(number % 10).to_string(), vec![number / 10; 1 << 20]).await;
+    for number in 0..28_u8 {
+        host.client().surely_put(&(number % 14).to_string(), vec![number / 14; 1 << 20]).await;
     }
     let backup = deployment.root.path().join("backup.db").display().to_string();
     let mut save = Command::new(etcd::binary().with_file_name("etcdctl"));

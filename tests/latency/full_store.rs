@@ -1,0 +1,217 @@
+//! Members whose store is at the default quota stay within their memory limit: beside floods, and
+//! through a backup, a snapshot from the leader, a rebuild, a restart, a restore, and the deletion
+//! of every key.
+//!
+//! Each step compares the peak of each process with the limit. `MEMORY_LIMIT_MIB` sets another
+//! limit. If `MEMORY_CGROUP` names a cgroup's folder, each member runs in a new group below it, and
+//! the kernel enforces the limit.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_node::proto::etcdserverpb as pb;
+use tokio::sync::oneshot;
+
+use crate::attacks::{self, AT_CLIENT_PORT, OF_BUFFERS};
+use crate::common::http::gauge;
+use crate::common::{Client, Cluster, Member, Options, PATIENCE, bulk, eventually};
+
+const SHED: &str = "raft_node_client_connections_shed_total";
+
+/// How long the floods go on after they have filled the memory.
+const FLOODED_FOR: Duration = Duration::from_secs(3);
+
+/// The lengths of the keys and values in a store.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    key_bytes: usize,
+    value_bytes: usize,
+    /// The part of an empty store's quota that such data must reach.
+    quota_percent: i64,
+}
+
+pub const LARGE_VALUES: Shape = Shape { key_bytes: 16, value_bytes: 2048, quota_percent: 99 };
+pub const TINY_KEYS: Shape = Shape { key_bytes: 8, value_bytes: 1, quota_percent: 50 };
+pub const LONG_KEYS: Shape = Shape { key_bytes: 1030, value_bytes: 0, quota_percent: 37 };
+
+pub async fn stays_within_limit(shape: Shape) {
+    let mut limit = Limit::from_environment();
+    let mut cluster = limit.cluster(Options::default().patient()).await;
+    let leader = cluster.settled().await.id;
+    let follower = cluster.others(leader)[0];
+    let client = cluster.new_client(leader).with_deadline(PATIENCE);
+    attacks::prepare(&client).await;
+    let quota = client.status().await.expect("a status").db_size_quota;
+
+    // The follower misses more than the leader's log in memory holds.
+    let written = fill(&client, shape, 0, 92).await;
+    cluster.caught_up(follower, leader).await;
+    cluster.kill(follower);
+    let written = fill(&client, shape, written, 100).await;
+    let size = client.status().await.expect("a status").db_size;
+    println!("{written} keys, {} MiB", size >> 20);
+    assert!(size * 100 >= quota * shape.quota_percent, "full at {size} of {quota}");
+    limit.check("filling", &mut cluster);
+    limit.start(cluster.member(follower));
+    cluster.caught_up(follower, leader).await;
+    limit.check("a snapshot over old data", &mut cluster);
+
+    let addr = cluster.member(leader).client_addr.clone();
+    assert_eq!(gauge(&addr, SHED).await, 0, "ordinary clients keep their connections");
+    let backup = cluster.root().join("backup.db");
+    cluster.kill(follower);
+    fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
+    beside_floods(&addr, async {
+        limit.start(cluster.member(follower));
+        tokio::join!(save(&client, &backup), cluster.caught_up(follower, leader));
+        assert_eq!(count(&client).await, written + 1);
+    })
+    .await;
+    limit.check("floods, a backup and a rebuild", &mut cluster);
+
+    cluster.kill(follower);
+    limit.start(cluster.member(follower));
+    cluster.caught_up(follower, leader).await;
+    let all = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    client.timely(client.kv().delete_range(all)).await.expect("a deletion");
+    cluster.caught_up(follower, leader).await;
+    limit.check("a restart, and deleting all keys", &mut cluster);
+
+    let restore = Options::single().env("RAFT_RESTORE", backup.display().to_string());
+    let mut restored = limit.cluster(restore).await;
+    assert_eq!(count(restored.client(1)).await, written + 1);
+    limit.check("a restore", &mut restored);
+}
+
+/// Adds keys in no order, until the store is at `percent` of its quota or refuses them. Returns the
+/// new number of keys.
+async fn fill(client: &Client, shape: Shape, mut written: u32, percent: i64) -> u32 {
+    const KEYS_PER_TXN: u32 = 128;
+    let put = |number: u32| {
+        let key = format!("{:01$x}", number.wrapping_mul(0x9e37_79b1), shape.key_bytes);
+        bulk::put(key, vec![7; shape.value_bytes])
+    };
+    loop {
+        let firsts = (0..4).map(|txn| written + txn * KEYS_PER_TXN);
+        let txns = firsts.map(async |first| {
+            let success = (first..first + KEYS_PER_TXN).map(put).collect();
+            client.timely(client.kv().txn(pb::TxnRequest { success, ..Default::default() })).await
+        });
+        let mut is_refused = false;
+        for outcome in join_all(txns).await {
+            match outcome {
+                Ok(_) => written += KEYS_PER_TXN,
+                Err(why) if why.message().contains("space exceeded") => is_refused = true,
+                Err(why) => panic!("a write: {why}"),
+            }
+        }
+        let status = client.status().await.expect("a status");
+        if is_refused || status.db_size * 100 > status.db_size_quota * percent {
+            return written;
+        }
+    }
+}
+
+async fn count(client: &Client) -> u32 {
+    let all = pb::RangeRequest { count_only: true, ..bulk::everything() };
+    let counted = client.timely(client.kv().range(all)).await.expect("a count");
+    counted.count.try_into().expect("not negative")
+}
+
+async fn save(client: &Client, path: &Path) {
+    let mut file = File::create(path).expect("a file");
+    let parts = client.timely(client.maintenance().snapshot(pb::SnapshotRequest {})).await;
+    let mut parts = parts.expect("a backup begins");
+    while let Some(part) = parts.message().await.expect("a part of the backup") {
+        file.write_all(&part.blob).expect("written");
+    }
+}
+
+/// Sends all floods that take memory at once, and runs `work` when they have filled it.
+async fn beside_floods(addr: &str, work: impl Future<Output = ()>) {
+    let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
+    let (mut ends, mut floods) = (Vec::new(), Vec::new());
+    for attack in of_budgets.chain(&OF_BUFFERS) {
+        let (end, ended) = oneshot::channel();
+        ends.push(end);
+        floods.push(attack.flood(addr.to_owned(), Arc::default(), ended));
+    }
+    let meanwhile = async {
+        eventually("the floods to fill the memory", async || {
+            if gauge(addr, SHED).await > 0 { Ok(()) } else { Err("none is shed".to_owned()) }
+        })
+        .await;
+        tokio::join!(work, tokio::time::sleep(FLOODED_FOR));
+        drop(ends);
+    };
+    tokio::join!(join_all(floods), meanwhile);
+}
+
+/// The memory limit of each member.
+struct Limit {
+    bytes: u64,
+    groups: Vec<PathBuf>,
+}
+
+impl Limit {
+    fn from_environment() -> Self {
+        let mib = std::env::var("MEMORY_LIMIT_MIB").map_or(Ok(384), |mib| mib.parse::<u64>());
+        Self { bytes: mib.expect("MEMORY_LIMIT_MIB is a number") << 20, groups: Vec::new() }
+    }
+
+    async fn cluster(&mut self, options: Options) -> Cluster {
+        let mut cluster = Cluster::prepare(options).await;
+        for id in cluster.ids() {
+            self.start(cluster.member(id));
+        }
+        cluster.settled().await;
+        cluster
+    }
+
+    fn start(&mut self, member: &mut Member) {
+        let bytes = self.bytes.to_string();
+        let Some(parent) = std::env::var_os("MEMORY_CGROUP") else {
+            member.set("RAFT_MEMORY_LIMIT_BYTES", &bytes);
+            return member.start();
+        };
+        let name = format!("raft-node-{}-{}", std::process::id(), self.groups.len());
+        let group = Path::new(&parent).join(name);
+        fs::create_dir(&group).expect("MEMORY_CGROUP is writable");
+        self.groups.push(group.clone());
+        // In v1, sockets are counted only if they have a limit of their own.
+        let v1 = ["memory.limit_in_bytes", "memory.kmem.tcp.limit_in_bytes"];
+        let files: &[&str] = if group.join("memory.max").exists() { &["memory.max"] } else { &v1 };
+        for file in files {
+            fs::write(group.join(file), &bytes).expect("the group has the memory controller");
+        }
+        member.start_after(&format!("echo $$ > '{}/cgroup.procs'", group.display()));
+    }
+
+    /// Checks the peaks since the last step.
+    fn check(&self, step: &str, cluster: &mut Cluster) {
+        const RESET_PEAK: &str = "5";
+        let mut peaks_mib = Vec::new();
+        for id in cluster.ids() {
+            let member = cluster.member(id);
+            if member.runs() {
+                member.assert_runs();
+                peaks_mib.push(member.memory_peak_bytes() >> 20);
+                fs::write(format!("/proc/{}/clear_refs", member.pid()), RESET_PEAK).expect("reset");
+            }
+        }
+        println!("{step}: {peaks_mib:?} MiB");
+        assert!(peaks_mib.iter().all(|peak| *peak < self.bytes >> 20), "{step}: {peaks_mib:?}");
+    }
+}
+
+impl Drop for Limit {
+    fn drop(&mut self) {
+        for group in &self.groups {
+            fs::remove_dir(group).ok();
+        }
+    }
+}
