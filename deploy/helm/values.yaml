@@ -17,7 +17,7 @@ image:
 # The name of the StatefulSet and of the clients' Service. Empty: RELEASE-raft-node.
 fullnameOverride: ""
 
-# The quota for data is a quarter of the memory limit, at most 2 GiB. Set no CPU limit: a member
+# The quota for data is (memory limit - 128 MiB) / 1.5, at most 2 GiB. Set no CPU limit: a member
 # that is throttled misses heartbeats.
 resources:
   requests: {cpu: 100m, memory: 256Mi}

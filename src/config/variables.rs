@@ -208,8 +208,8 @@ pub static VARIABLES: [Variable; 97] = [
     derived(
         "RAFT_MEMORY_LIMIT_BYTES",
         "the limit of the cgroup",
-        "the memory that this member has; below 8GiB, the defaults of the quota and of all \
-         budgets shrink with it; `0`: no limit",
+        "the memory that this member has; the defaults of the quota and of all budgets follow \
+         it; `0`: no limit",
     ),
     fixed("RAFT_QUOTA_BYTES", "2GiB", "the size of the data at which writes are refused"),
     fixed(

@@ -89,7 +89,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # The quota is a quarter of the memory limit, at most 2 GiB (docs/install.md). No CPU
+          # The quota follows the memory limit, up to 2 GiB (docs/install.md). No CPU
           # limit: a member that is throttled misses heartbeats.
           resources:
             requests: {cpu: 500m, memory: 1Gi}
