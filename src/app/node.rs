@@ -78,7 +78,8 @@ impl Node {
         let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
         let leases: Vec<_> = replayed.machine.store().leases().collect();
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
-        let staging = Staging::beside(&replayed.machine, host.staging_limit(config.quota_bytes));
+        let quota = quota(config);
+        let staging = Staging::beside(&replayed.machine, host.staging_limit(quota.bytes_min));
         let machine = Arc::new(RwLock::new(replayed.machine));
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
@@ -97,7 +98,7 @@ impl Node {
         )
         .with_disk_space(disk_space.clone())
         .with_write_memory(write_memory_bytes(config))
-        .with_quota(quota(config))
+        .with_quota(quota)
         .with_preference(config.preferred_leader)
         .with_revisions(revisions_seen)
         .with_entry_times(EntryTimes::new(config.traces.is_some()));

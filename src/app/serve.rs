@@ -362,7 +362,7 @@ fn guard_memory(
     host: &Host,
 ) -> Result<(), SystemError> {
     let Host::Process = host else { return Ok(()) };
-    memory_guard::start(config.memory_limit, port.connections(), operations.watches().clone())
+    memory_guard::start(config.memory_limit, port.connections(), operations.clone())
 }
 
 fn start_server_tasks(runtime: &Runtime, config: &Config, operations: &server::Server, host: Host) {

@@ -35,6 +35,11 @@ impl Store {
             || self.changes.get(self.next_at(self.compacted)).is_some()
     }
 
+    /// Whether a reader keeps compacted history in memory.
+    pub(crate) fn is_compaction_held(&self) -> bool {
+        self.pins.lowest().is_some_and(|pin| pin < self.compacted)
+    }
+
     /// The physical part: examines up to `budget` changes, or else defragments the remaining
     /// versions. True if nothing is left to do now. Readers may still need some history, which is
     /// freed later.

@@ -16,6 +16,7 @@ use super::read::found::Found;
 use super::read::hash::{HashCheckScan, HashScan};
 use super::read::outline::{Notes, Outline};
 use super::store::Store;
+use super::store::pins::Pins;
 use super::types::{
     AlarmResponse, CompactionResponse, HashCheckResponse, HashReportResponse,
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Response,
@@ -239,6 +240,11 @@ impl Machine {
         let is_done = self.store.compact_step(budget);
         self.figures.follow(&self.store);
         is_done
+    }
+
+    /// Lets compaction proceed. To every reader, the store looks as if a snapshot had replaced it.
+    pub(crate) fn revoke_pins(&mut self) {
+        self.store.pins = Pins::default();
     }
 
     /// The scan with which this member computes its hash for the check in progress. None if it was

@@ -9,11 +9,13 @@ use std::path::Path;
 use std::sync::Weak;
 use std::time::Duration;
 
+use tracing::warn;
+
 use crate::config::{MemoryLimit, SocketMemory};
 use crate::net::listener::{ClientConnection, Connections, Shortage};
 use crate::platform::resident_bytes;
 use crate::platform::threads::{SystemError, start_thread};
-use crate::server::{ConnectionId, Hub};
+use crate::server::{ConnectionId, Server};
 
 /// This fraction of the limit stays free, for the kernel and for the growth between two checks.
 const RESERVE_PART: u64 = 8;
@@ -34,7 +36,7 @@ const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
 pub(crate) fn start(
     limit: MemoryLimit,
     port: Weak<Connections>,
-    watches: Hub,
+    server: Server,
 ) -> Result<(), SystemError> {
     let Some(limit_bytes) = limit.bytes() else { return Ok(()) };
     let read = |path: &Path| fs::read_to_string(path).ok();
@@ -42,7 +44,7 @@ pub(crate) fn start(
     let used_bytes = move || resident_bytes().unwrap_or(0) + sockets.bytes(read);
     let guard = move || {
         while let Some(pause_ms) =
-            port.upgrade().map(|port| check(limit_bytes, &used_bytes, &port, &watches))
+            port.upgrade().map(|port| check(limit_bytes, &used_bytes, &port, &server))
         {
             std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
         }
@@ -51,15 +53,24 @@ pub(crate) fn start(
 }
 
 /// Frees memory if it is short. Returns the milliseconds until the next check.
-fn check(limit_bytes: u64, used_bytes: impl Fn() -> u64, port: &Connections, watches: &Hub) -> u64 {
+fn check(
+    limit_bytes: u64,
+    used_bytes: impl Fn() -> u64,
+    port: &Connections,
+    server: &Server,
+) -> u64 {
     let usable_bytes = limit_bytes - limit_bytes / RESERVE_PART;
     if let Some(free_bytes) = usable_bytes.checked_sub(used_bytes()) {
         return free_bytes / GROWTH_BYTES_PER_MS;
     }
     mimalloc::collect(true);
     let Some(missing_bytes) = used_bytes().checked_sub(usable_bytes) else { return PAUSE_MS_MIN };
+    if server.handle().free_held_history() {
+        warn!("memory is short: backups and long reads end, since they keep compacted history");
+    }
     let granted_bytes = (limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
-    let of_watches = |client: &ClientConnection| watches.held_bytes(ConnectionId(client.id()));
+    let of_watches =
+        |client: &ClientConnection| server.watches().held_bytes(ConnectionId(client.id()));
     let has_shed = port.shed(Shortage { missing_bytes, granted_bytes }, of_watches);
     if has_shed { PAUSE_MS_MIN } else { LASTING_SHORTAGE_PAUSE_MS }
 }

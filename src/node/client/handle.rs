@@ -234,6 +234,17 @@ impl Handle {
         self.status.borrow().applied.max(Index(machine.applied()))
     }
 
+    /// Ends the long reads, if they keep compacted history while the store is above its quota. The
+    /// other members have freed that history, so they go on accepting writes. True if it did.
+    pub(crate) fn free_held_history(&self) -> bool {
+        let is_due = self.figures.size_bytes() > self.quota_bytes()
+            && self.machine.try_read().is_ok_and(|machine| machine.store().is_compaction_held());
+        if is_due {
+            self.machine.write_locked().revoke_pins();
+        }
+        is_due
+    }
+
     /// Whether a command that adds `more_bytes` is refused for lack of space. One that adds nothing
     /// never is, since it may free some.
     fn lacks_space(&self, more_bytes: u64) -> bool {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_node::proto::etcdserverpb as pb;
 
-use crate::common::{Client, Cluster, Options, eventually};
+use crate::common::{Client, Cluster, Options, bulk, eventually};
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 500_000;
@@ -82,5 +82,37 @@ async fn writes_are_refused_before_memory_runs_out() {
     }
     cluster.settled().await;
     delete_and_compact(cluster.client(2)).await;
+    assert_within_limit(&mut cluster);
+}
+
+/// The leader frees what it compacts, so its quota never stops these writes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_backup_ends_only_when_its_history_fills_the_memory() {
+    let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
+    let mut cluster = Cluster::start(options).await;
+    let leader = cluster.settled().await.id;
+    let follower = cluster.others(leader)[0];
+    let (writer, reader) = (cluster.new_client(leader), cluster.new_client(follower));
+    bulk::fill_large(&writer, 16).await;
+    for (writes, completes) in [(20, true), (300, false)] {
+        cluster.caught_up(follower, leader).await;
+        let backup = reader.timely(reader.maintenance().snapshot(pb::SnapshotRequest {})).await;
+        let mut backup = backup.expect("a backup begins");
+        backup.message().await.expect("its first part");
+        for _ in 0..writes {
+            let put = async || {
+                writer.put("hot", vec![7; VALUE_BYTES]).await.map_err(|why| why.to_string())
+            };
+            let revision = eventually("a write", put).await;
+            let compact = pb::CompactionRequest { revision, physical: false };
+            writer.timely(writer.kv().compact(compact)).await.expect("a compaction");
+            cluster.caught_up(follower, leader).await;
+        }
+        let mut part = backup.message().await;
+        while let Ok(Some(_)) = part {
+            part = backup.message().await;
+        }
+        assert_eq!(part.is_ok(), completes, "after {writes} writes: {part:?}");
+    }
     assert_within_limit(&mut cluster);
 }
