@@ -17,6 +17,8 @@ CLIENT_PORTS=()
 PEER_PORTS=()
 ENDPOINTS=
 PIDS=()
+# Further variables for the members, as NAME=VALUE.
+MEMBER_VARIABLES=()
 # The largest quota that etcd recommends, for both: ten million keys exceed their default.
 QUOTA_BYTES=${QUOTA_BYTES:-$((8 << 30))}
 
@@ -72,7 +74,8 @@ start_member() {
   [[ $system != etcd ]] || binary=$(etcd_binary) quota=ETCD_QUOTA_BACKEND_BYTES
   "$drill" member --system "$system" --binary "$binary" --data-dir "$work/data/n$number" \
     --client-port "${CLIENT_PORTS[number]}" --peer-ports "$(IFS=, && echo "${PEER_PORTS[*]}")" \
-    --index "$number" --set "$quota=$QUOTA_BYTES" >>"$work/data/n$number.log" 2>&1 &
+    --index "$number" --set "$quota=$QUOTA_BYTES" "${MEMBER_VARIABLES[@]/#/--set=}" \
+    >>"$work/data/n$number.log" 2>&1 &
   PIDS[number]=$!
 }
 
