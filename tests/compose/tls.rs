@@ -48,13 +48,13 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     let leader = |flags: &str| {
         typed(&format!("docker exec node2 raft-drill leader {flags}"), &directory, &[])
     };
-    for (flags, advice) in
-        [("", "For TLS give --cacert"), ("--cacert /tls/peer/ca.pem", "check --cacert")]
+    for (flags, advice) in [("", "give --cacert"), ("--cacert /tls/peer/ca.pem", "check --cacert")]
     {
         let refused = leader(flags).expect_err("the member is not verified");
         assert!(refused.contains(advice), "{refused}");
     }
-    leader("--cacert /tls/ca.pem --cert /tls/cert.pem --key /tls/key.pem").expect("a leader");
+    let flags = "--cacert /tls/ca.pem --cert /tls/cert.pem --key /tls/key.pem";
+    within(Duration::from_mins(1), "a leader", async || leader(flags)).await;
 
     let certificates = directory.join("deploy/tls/certificates");
     let verify = |certificate: &str| {

@@ -270,30 +270,25 @@ pub fn secure(tls: Dialling) {
     assert!(TLS.set(tls).is_ok(), "said once, before anything is dialled");
 }
 
-/// The first sign that a member and this tool disagree about TLS.
-static TLS_ADVICE: OnceLock<String> = OnceLock::new();
+/// Why the first TLS handshake failed. Calls see only that there is no connection.
+static HANDSHAKE_ERROR: OnceLock<String> = OnceLock::new();
 
-/// What to change if connections have failed because of TLS. Calls see only a lost connection.
-pub fn tls_advice() -> Option<&'static String> {
-    TLS_ADVICE.get()
+/// What to change if TLS may be the cause of `failure`. A member closes the connection of a client
+/// without TLS or without a certificate, which looks the same as a crash.
+pub fn tls_advice(failure: &str) -> Option<String> {
+    if let Some(error) = HANDSHAKE_ERROR.get() {
+        return Some(format!("a TLS handshake failed: {error}; check --cacert, --cert and --key"));
+    }
+    let advice = match TLS.get() {
+        None => "is the member running? If it has TLS, give --cacert, and perhaps --cert and --key",
+        Some(_) => "is the member running? If it demands a certificate, check --cert and --key",
+    };
+    let signs = [CallError::Broken, CallError::NotConnected];
+    signs.iter().any(|sign| failure.contains(&sign.to_string())).then(|| advice.to_owned())
 }
 
 fn note_refusal(error: &std::io::Error) {
-    TLS_ADVICE.get_or_init(|| {
-        format!("a TLS handshake failed: {error}; check --cacert, --cert and --key")
-    });
-}
-
-fn diagnose(error: &h2::Error) {
-    if let Some(alert) = error.get_io().filter(|io| io.kind() == std::io::ErrorKind::InvalidData) {
-        // In TLS 1.3, a client learns after its handshake that its certificate was refused.
-        note_refusal(alert);
-    } else if TLS.get().is_none() && error.reason() == Some(h2::Reason::FRAME_SIZE_ERROR) {
-        // A port with TLS refuses in HTTP/1.1, which reads as a huge frame.
-        let advice = "the port speaks no plain gRPC. For TLS give --cacert, and --cert and --key \
-                      if the member demands a certificate";
-        TLS_ADVICE.get_or_init(|| advice.to_owned());
-    }
+    HANDSHAKE_ERROR.get_or_init(|| error.to_string());
 }
 
 /// Reads and writes an open connection until it ends.
@@ -321,7 +316,7 @@ async fn greet(
         .handshake(stream)
         .await
         .ok()?;
-    Some((sender, Box::pin(async move { drop(connection.await.inspect_err(diagnose)) })))
+    Some((sender, Box::pin(async move { drop(connection.await) })))
 }
 
 async fn exchange(
@@ -329,10 +324,7 @@ async fn exchange(
     path: &'static str,
     frame: Bytes,
 ) -> Result<Bytes, CallError> {
-    let broken = |error: h2::Error| {
-        diagnose(&error);
-        CallError::Broken
-    };
+    let broken = |_: h2::Error| CallError::Broken;
     let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
     let (answer, mut body) = sender.send_request(head(path), false).map_err(broken)?;
     body.send_data(frame, true).map_err(broken)?;

@@ -150,7 +150,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::progress(&format!("raft-drill: {failure}"));
-            if let Some(advice) = grpc::tls_advice() {
+            if let Some(advice) = grpc::tls_advice(&failure.to_string()) {
                 output::progress(&format!("raft-drill: {advice}"));
             }
             ExitCode::from(failure.exit_code())
