@@ -35,7 +35,7 @@ for ((round = 0; round < rounds; round++)); do
   MEMBER_VARIABLES=("${archiving[@]}")
   puts archive
 done
-"$drill" summary <"$work/figures"
+"$drill" summary --base without --other archive "$work/figures"
 
 curl --silent "http://${ENDPOINTS%%,*}/metrics" | grep '^etcd_mvcc_db_total_size_in_bytes'
 kill -TERM "${PIDS[@]}"
