@@ -49,6 +49,7 @@ impl<D: Disk> Snapshots for Transfers<D> {
 
     async fn receive(&self, meta: &SnapshotMeta) -> io::Result<Sink<D>> {
         let (applier, meta) = (Arc::clone(&self.applier), meta.clone());
+        // Gives way to the disk only: the requests at this member wait for the snapshot.
         let throttle = Throttle::new(&Demand::default());
         off_loop(move || {
             // Waits while the previous snapshot is loaded, which needs the memory.
@@ -109,7 +110,6 @@ impl<D: Disk> SnapshotSink for Sink<D> {
         })
         .await?;
         self.file = Some(file);
-        // No pause: the requests at this member wait for the snapshot.
         self.throttle.step(began.elapsed());
         Ok(())
     }

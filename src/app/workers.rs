@@ -6,6 +6,7 @@ use std::sync::mpsc as thread_channel;
 use std::sync::{Arc, Mutex, RwLock};
 use std::thread::JoinHandle;
 
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::{mpsc, watch};
 
 use crate::archive::Feed;
@@ -27,13 +28,19 @@ use crate::telemetry::metrics::Metrics;
 use super::advice::Advice;
 use super::host::Host;
 
-/// Maximum number of removed files queued for freeing: 2 GiB of log. Each holds a descriptor.
-pub(super) const REMOVED_MAX: usize = 32;
+/// Maximum number of removed files queued for freeing: 32 GiB of log. A snapshot releases as much
+/// log as there is data, and the log writer would take seconds to free that itself.
+pub(super) const REMOVED_MAX: u64 = 512;
+
+/// Each queued file holds a descriptor. They may take this fraction of the process's limit.
+const REMOVED_PART: u64 = 32;
 
 /// Opens the data directory, and starts the thread that frees its removed files. That ends with the
 /// last clone of the disk.
 pub(super) fn open_disk(data_dir: &Path) -> Result<RealDisk, StartError> {
-    let (removed, files) = thread_channel::sync_channel(REMOVED_MAX);
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let queued_max = (descriptors / REMOVED_PART).min(REMOVED_MAX);
+    let (removed, files) = thread_channel::sync_channel(queued_max as usize);
     let disk = RealDisk::open(data_dir)?.with_deferred_freeing(removed);
     start_thread("free", move || files.into_iter().for_each(drop))?;
     Ok(disk)
