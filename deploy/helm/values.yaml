@@ -80,10 +80,12 @@ archive:
 
 # The data with which a new cluster starts.
 restore:
-  # An archive and a revision in it; the history only if several have that revision.
+  # An archive and a revision in it, as `raft-node archive restore` prints them. The history and
+  # the time are optional.
   url: ""
   revision: 0
   history: ""
+  time: ""
   # Or a backup: a volume that all members mount, and the path of the file in it.
   volume: {}
   file: ""

@@ -59,12 +59,15 @@ pub enum Error {
     /// The archive does not cover this target.
     #[error("{0} is outside the archive")]
     Outside(String),
-    /// The choice among these histories is the operator's.
+    /// For this reason, the choice among these histories is the operator's.
+    #[error("{0}. Choose with `--history NAME`, or with `&history=NAME` in RAFT_RESTORE:{1}")]
+    Ambiguous(&'static str, String),
+    /// This history cannot be restored at all.
     #[error(
-        "name one of these histories, with `--history NAME`, or `&history=NAME` in \
-         RAFT_RESTORE:{0}"
+        "the base of history {0} is missing or incomplete. `raft-node archive list` shows what \
+         other histories restore"
     )]
-    Ambiguous(String),
+    NoBase(String),
     /// No history has a complete base.
     #[error("the archive has no complete base, so nothing can be restored: check its URL")]
     Empty,

@@ -46,7 +46,7 @@ fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
 fn history_is_chosen_only_where_the_target_is_unambiguous() {
     let restored = history(2, [1050, 1060], [61, 70]);
     let unbumped = history(2, [50, 60], [61, 70]);
-    let emptied = history(2, [1, 3], [61, 70]);
+    let emptied = history(2, [1, 300], [61, 70]);
     let neighbour = history(2, [1, 500], [10, 61]);
     let minute = |minute: u64| Target::Time(minute * 60_000);
     for (second, target, named, expected) in [

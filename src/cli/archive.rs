@@ -36,7 +36,7 @@ struct Refusal(u8, String);
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
         let code = match failure.error {
-            Error::Outside(_) | Error::InexactTime(..) | Error::Ambiguous(_) | Error::Empty => {
+            Error::Outside(_) | Error::InexactTime(..) | Error::Ambiguous(..) | Error::Empty => {
                 exit::NEEDS_ATTENTION
             }
             Error::UnknownKey(..) | Error::Unencrypted(_) | Error::TooLarge(_) => {
@@ -106,6 +106,11 @@ async fn run(config: &FullConfig, arguments: &[&str]) -> Result<(), Refusal> {
         Command::List => listed.list(),
         Command::Verify { history } => listed.verify(history).await,
         Command::Restore { to, history, file } => {
+            if to.is_none() && Target::parse(file, &now).is_ok() {
+                return Err(wrong(&format!(
+                    "{file:?} is a target, and no file: put --to before it"
+                )));
+            }
             let to = to.unwrap_or("latest");
             let parsed = Target::parse(to, &now);
             let (target, offset) = parsed.map_err(|why| wrong(&format!("--to {to:?}: {why}")))?;
@@ -198,7 +203,15 @@ impl Listed<'_> {
         if let Some(end) = catalog.end().filter(|_| target == Target::Latest) {
             say(&format!("the archive has every write up to {}", Utc(end.time_ms)));
         }
-        let url = format!("{}?revision={revision}&history={history}", self.url);
+        if restored.uncertainty_ms > 0 {
+            let earliest = Utc(restored.time_ms.saturating_sub(restored.uncertainty_ms));
+            say(&format!("the time is not exact: the last write may be as old as {earliest}"));
+        }
+        let mut url = format!("{}?revision={revision}&history={history}", self.url);
+        if let Target::Time(_) = target {
+            // Users and leases may have changed later, within the same revision.
+            url = format!("{url}&time={target}");
+        }
         say(&format!(
             "Start the members of a new cluster with the file in RAFT_RESTORE, and with\n  \
              RAFT_RESTORE_BUMP_REVISION={}\nInstead of the file, they can read the archive:\n  \

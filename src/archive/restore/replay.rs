@@ -47,6 +47,8 @@ pub struct Restored {
     pub end: Point,
     /// The time of the last entry applied, or of the base.
     pub time_ms: u64,
+    /// How much earlier that entry may have been committed.
+    pub uncertainty_ms: u64,
     /// The revision at which the state was known to equal the cluster's, by its hash.
     pub compared_at: i64,
     /// Unreadable objects that the replay could do without.
@@ -62,6 +64,9 @@ pub async fn restore<B: Bucket>(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Restored, Failure> {
     let ranges = catalog.ranges();
+    if ranges.is_empty() {
+        return Err(Error::NoBase(catalog.history.to_string()).into());
+    }
     let is_covered = match target {
         Target::Latest => catalog.restores_its_end(),
         _ => ranges.iter().any(|range| target.is_within(range)),
@@ -87,7 +92,14 @@ pub async fn restore<B: Bucket>(
         match replay.load(base).await {
             Ok(machine) => {
                 let (end, time_ms) = (base.label.end, base.label.time_ms);
-                let state = Restored { machine, end, time_ms, compared_at: end.revision, warnings };
+                let state = Restored {
+                    machine,
+                    end,
+                    time_ms,
+                    uncertainty_ms: 0,
+                    compared_at: end.revision,
+                    warnings,
+                };
                 return replay.finish(base, state, after).await;
             }
             Err(error) if error.is_unreadable_object() => warnings.push(error),
@@ -214,7 +226,7 @@ impl<B: Bucket> Replay<'_, B> {
                 let at = LogPosition { term: end.term, index: end.index };
                 // A refusal is an outcome like any other.
                 let _ = state.machine.apply(at, command);
-                state.time_ms = record.applied_ms;
+                (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
             }
             if state.machine.store().revision() != end.revision {
                 return Err(Error::Mismatch(path()));

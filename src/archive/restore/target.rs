@@ -123,11 +123,11 @@ pub(crate) fn select<'a>(
     let mut meant = all.clone();
     meant.retain(|(Catalog { history, .. }, span)| match (named, target) {
         (Some(name), _) => name == history.to_string() || name == history.number.to_string(),
-        // A cluster that lost its disks and started empty is the newest, but has fewer revisions.
+        // A history that begins below the end of another may be an accident: lost or old disks.
         (None, Target::Latest) => {
             let is_concurrent = span.to.time_ms >= newest.from.time_ms.min(newest.to.time_ms)
                 && newest.to.time_ms - span.to.time_ms < CONCURRENT_MS;
-            is_concurrent || span.to.revision > newest.to.revision
+            is_concurrent || span.to.revision > newest.from.revision
         }
         (None, _) => target.is_within(span),
     });
@@ -143,10 +143,14 @@ pub(crate) fn select<'a>(
         }
         _ => {
             let line = |(catalog, span): &(&Catalog, Range)| {
-                format!("\n  {}, which ends at {}", catalog.history, span.to)
+                format!("\n  {}: from {} to {}", catalog.history, span.from, span.to)
             };
-            let choices = if meant.is_empty() { all } else { meant };
-            Err(Error::Ambiguous(choices.iter().map(line).collect()).into())
+            let (why, choices) = if meant.is_empty() {
+                ("no history has this name", all)
+            } else {
+                ("several histories fit", meant)
+            };
+            Err(Error::Ambiguous(why, choices.iter().map(line).collect()).into())
         }
     }
 }

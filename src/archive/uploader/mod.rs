@@ -28,6 +28,7 @@ use super::format::name::{History, Label, Writer};
 use super::objects::Archive;
 
 use observe::{Health, Job};
+use resume::Inspection;
 
 /// The time between the linearizable reads that bound the times of entries.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
@@ -84,6 +85,7 @@ pub struct Uploader<B, M> {
     tip: watch::Sender<Option<Tip>>,
     /// The term in which this member, as leader, has proven that `tip` is part of its own log.
     shipping_term: Cell<Option<u64>>,
+    inspection: RefCell<Inspection>,
     base_needed: Notify,
     verify_due: Cell<Option<Instant>>,
     health: RefCell<Health>,
@@ -109,6 +111,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             metrics,
             tip: watch::Sender::new(None),
             shipping_term: Cell::new(None),
+            inspection: RefCell::default(),
             base_needed: Notify::new(),
             verify_due: Cell::new(None),
         }
@@ -147,17 +150,18 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             return self.observe().await;
         };
         self.shipping_term.set(None);
-        let history = loop {
-            match self.note(Job::Upload, self.resume().await) {
-                Some(history) => break history,
-                None => sleep(self.retry_pause()).await,
+        let mut may_continue = true;
+        loop {
+            let Some(history) = self.note(Job::Upload, self.resume(may_continue).await) else {
+                sleep(self.retry_pause()).await;
+                continue;
+            };
+            self.shipping_term.set(Some(term));
+            tokio::select! {
+                biased;
+                () = self.ship() => may_continue = false,
+                never = self.keep_up(history) => match never {},
             }
-        };
-        self.shipping_term.set(Some(term));
-        tokio::select! {
-            biased;
-            never = self.ship() => never,
-            never = self.keep_up(history) => never,
         }
     }
 

@@ -2,13 +2,15 @@
 //!
 //! Neither the cluster id nor an index and a term identify a history: emptied or rolled-back
 //! directories use them all again. So a history is continued only if a known data directory wrote
-//! its last segments, and if their entries equal this member's.
+//! its last segments, and if their entries equal this member's. A copy of an idle cluster passes
+//! that test, so a leader also inspects the segments that others add later.
 
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use crate::archive::bucket::Bucket;
 use crate::archive::error::Error;
-use crate::archive::format::name::{History, LOG, Name};
+use crate::archive::format::name::{History, LOG, Label, Name};
 use crate::testpoints::mutate;
 
 use super::{Member, Tip, Uploader};
@@ -17,21 +19,32 @@ use super::{Member, Tip, Uploader};
 const TAIL_ENTRIES: u64 = 512;
 /// Maximum segments whose entries are compared.
 const COMPARED_MAX: usize = 4;
+/// A leader spends at most about a twentieth of its time on inspections.
+const PAUSE_PER_INSPECTION: u32 = 20;
+
+/// The search for segments of other writers.
+#[derive(Debug, Default)]
+pub(super) struct Inspection {
+    /// The segments up to this index have been inspected.
+    index: u64,
+    /// This member's segments since then.
+    pub(super) uploaded: Vec<Label>,
+    due: Option<Instant>,
+}
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
     /// Sets the tip, and returns its history.
-    pub(super) async fn resume(&self) -> Result<History, Error> {
+    pub(super) async fn resume(&self, may_continue: bool) -> Result<History, Error> {
         let histories = self.archive.histories().await?;
-        for &history in histories.iter().rev() {
+        for &history in histories.iter().rev().filter(|_| may_continue) {
             let tail = self.own_tail(history).await?;
             let Some(last) = tail.last() else { continue };
             // After this, the feed has every entry of this cluster that the listing can have shown.
             self.confirm().await?;
-            let agrees = self.agrees(history, &tail).await?;
-            mutate!(RollbackArchivedOver => let agrees = true);
-            if agrees {
+            if self.agrees(history, &tail).await? {
                 debug!(%history, index = last.label.end.index, "continuing the archive");
                 self.tip.send_replace(Some(Tip { history, label: last.label }));
+                self.inspected_up_to(last.label.end.index, None);
                 return Ok(history);
             }
             warn!(
@@ -49,9 +62,44 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             founder: self.settings.writer,
         };
         self.confirm().await?;
+        self.inspected_up_to(0, None);
         self.skip_to_head(history).await?;
-        info!(%history, "archiving into a new history");
+        if histories.iter().any(|other| other.cluster_id == history.cluster_id) {
+            warn!(
+                %history,
+                "archiving into a new history, beside another with the same cluster id. If this \
+                 cluster has lost data, `raft-node archive list` shows what can be restored"
+            );
+        } else {
+            info!(%history, "archiving into a new history");
+        }
         Ok(history)
+    }
+
+    /// Whether a writer with other entries has added segments to the history of `tip`.
+    pub(super) async fn is_taken_over(&self, Tip { history, label }: Tip) -> Result<bool, Error> {
+        let began = Instant::now();
+        let Inspection { index, due, .. } = *self.inspection.borrow();
+        if due > Some(began) {
+            return Ok(false);
+        }
+        let mut foreign = self.archive.list(history, LOG, index + 1).await?;
+        let due = began + began.elapsed() * PAUSE_PER_INSPECTION;
+        foreign.retain(|name| !self.inspection.borrow().uploaded.contains(&name.label));
+        if let Some(last) = foreign.last() {
+            if last.label.end.index > self.feed.head().0.index {
+                self.confirm().await?;
+            }
+            if !self.agrees(history, &foreign).await? {
+                return Ok(true);
+            }
+        }
+        self.inspected_up_to(label.end.index, Some(due));
+        Ok(false)
+    }
+
+    fn inspected_up_to(&self, index: u64, due: Option<Instant>) {
+        self.inspection.replace(Inspection { index, uploaded: Vec::new(), due });
     }
 
     /// The last segments of `history`. Empty if the history is another cluster's.
@@ -77,6 +125,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
 
     /// Whether `tail` is part of this member's log, as far as the feed shows.
     async fn agrees(&self, history: History, tail: &[Name]) -> Result<bool, Error> {
+        mutate!(RollbackArchivedOver => return Ok(true));
         let end = tail[tail.len() - 1].label.end;
         let Some(own) = self.feed.read(end.index) else {
             let start = self.feed.start();

@@ -1,7 +1,5 @@
 //! Uploads the feed as segments (log shipping).
 
-use std::convert::Infallible;
-
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
@@ -22,10 +20,12 @@ const HEARTBEAT_MS: u64 = 60_000;
 const EXACT_MS: u64 = 1000;
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn ship(&self) -> Infallible {
+    /// Returns if a copy of the cluster has taken the history over.
+    pub(super) async fn ship(&self) {
         loop {
             let next = Instant::now() + self.settings.interval;
             match self.note(Job::Upload, self.flush().await) {
+                Some(()) if self.shipping_term.get().is_none() => return,
                 Some(()) => drop(timeout_at(next, self.feed.upload_due.notified()).await),
                 None => sleep(self.retry_pause()).await,
             }
@@ -40,6 +40,16 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         {
             let is_heartbeat_due = confirmed_ms.saturating_sub(tip.time_ms) >= HEARTBEAT_MS;
             if tip.end.index > head.index || (tip.end == head && !is_heartbeat_due) {
+                break;
+            }
+            if self.is_taken_over(Tip { history, label: tip }).await? {
+                warn!(
+                    %history,
+                    "a copy of this cluster writes to the same archive, so this cluster leaves the \
+                     history to the copy. Give the copy another RAFT_ARCHIVE_URL"
+                );
+                self.metrics.verification_failures.inc();
+                self.shipping_term.set(None);
                 break;
             }
             let Some(mut segment) = self.feed.read(tip.end.index) else {
@@ -80,6 +90,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let written = self.archive.write(history, label, content).await;
         mutate!(FailedSegmentSkipped => let written = Ok(()));
         written?;
+        self.inspection.borrow_mut().uploaded.push(label);
         self.tip.send_replace(Some(Tip { history, label }));
         Ok(())
     }

@@ -53,7 +53,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     async fn round(&self, history: History) -> Result<(), Error> {
+        let had_base = self.health.borrow().has_base;
         let catalog = self.look(history).await?;
+        if had_base && !self.health.borrow().has_base {
+            warn!(%history, "objects are missing from the archive. A new base follows");
+            self.metrics.verification_failures.inc();
+        }
         if self.is_base_due(&catalog) {
             self.write_base(history).await?;
             self.look(history).await?;
@@ -136,7 +141,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 Err(failure) => return Err(failure.error),
             }
         }
-        let base = catalog.bases.last().ok_or(Error::Empty)?;
+        let base =
+            catalog.bases.last().ok_or_else(|| Error::NoBase(catalog.history.to_string()))?;
         if !catalog.restores_its_end() {
             return Err(Error::Gap(catalog.reach(base).end.index.saturating_add(1)));
         }

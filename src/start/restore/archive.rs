@@ -1,16 +1,18 @@
 //! `RAFT_RESTORE` with the URL of an archive. The archived state becomes a backup in the data
 //! directory, and the restore continues as with any file. All members compute the same bytes.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target};
 use crate::config::{ArchivedState, Config, FullConfig};
 use crate::start::error::StartError;
 use crate::storage::{self, RealDisk};
 
-/// Stays until the directory has the data, so that an interrupted start can continue.
+/// Stays until the directory has the data, so that an interrupted start can continue. Empty during
+/// the replay.
 const STAGED: &str = "restore-from-archive.db";
 
 /// The backup that `RAFT_RESTORE` stands for.
@@ -24,36 +26,98 @@ pub(super) fn remove_staged(config: &Config) {
     drop(std::fs::remove_file(config.data_dir.join(STAGED)));
 }
 
+/// The directory of an initial member, before it is opened.
+#[derive(Clone, Copy, Debug)]
+struct Facts {
+    is_formed: bool,
+    /// Whether `RAFT_RESTORE` is set.
+    is_asked: bool,
+    /// Whether an earlier start began a replay.
+    is_begun: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    /// Replay the archive, if the variable names one.
+    Stage,
+    /// The member would begin empty after an interrupted restore.
+    Refuse,
+    Skip,
+}
+
+fn decide(Facts { is_formed, is_asked, is_begun }: Facts) -> Decision {
+    match (is_formed, is_asked, is_begun) {
+        (false, true, _) => Decision::Stage,
+        (false, false, true) => Decision::Refuse,
+        _ => Decision::Skip,
+    }
+}
+
 /// Writes the backup, unless the directory belongs to a cluster already.
 pub(crate) async fn stage(config: &FullConfig, disk: &RealDisk) -> Result<(), StartError> {
-    let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
-        return Ok(());
+    let (path, is_formed) = (config.data_dir.join(STAGED), storage::identity(disk)?.is_some());
+    let facts = Facts { is_formed, is_asked: config.restore.is_some(), is_begun: path.exists() };
+    let staged = match (decide(facts), config.restore.as_deref().and_then(ArchivedState::parse)) {
+        (Decision::Stage, Some(Ok(state))) => {
+            replay(config, state, &path).await.inspect_err(|_| remove_staged(config))
+        }
+        (Decision::Stage, Some(Err(expected))) => Err(format!("expected {expected}")),
+        (Decision::Refuse, _) => Err(
+            "a restore from the archive was interrupted: set the variable again, or empty the data \
+             directory"
+                .to_owned(),
+        ),
+        (Decision::Stage | Decision::Skip, _) => Ok(()),
     };
-    if storage::identity(disk)?.is_some() {
-        return Ok(());
-    }
-    let refusal = |why| StartError::File { variable: "RAFT_RESTORE", why };
-    let ArchivedState { url, revision, history } = state.map_err(refusal)?;
-    let archive = Archive::open(&url, &config.archive_access).map_err(refusal)?;
+    staged.map_err(|why| StartError::File { variable: "RAFT_RESTORE", why })
+}
+
+async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Result<(), String> {
+    let ArchivedState { url, revision, history, time_ms } = state;
+    let unwritten = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
+    let archive = Archive::open(&url, &config.archive_access)?;
+    File::create(path).map_err(unwritten)?;
     info!(%url, revision, "replaying the archive");
-    let (target, limits) =
-        (Target::Revision(revision), Limits::offline(config.memory_limit.bytes()));
+    let target = time_ms.map_or(Target::Revision(revision), Target::Time);
+    let limits = Limits::offline(config.memory_limit.bytes());
     let replay = async {
         let catalogs = archive.catalogs().await?;
         let catalog = archive::select(&catalogs, target, history.as_deref())?;
         archive::restore(&archive, catalog, target, limits, &mut |_, _| {}).await
     };
     let restored = replay.await.map_err(|failure: Failure| match failure.error {
-        Error::Ambiguous(_) => refusal(failure.to_string()),
-        _ => refusal(format!(
+        Error::Ambiguous(..) => failure.to_string(),
+        _ => format!(
             "{failure}. If the cluster has been restored already, unset the variable: the other \
              members rebuild this one"
-        )),
+        ),
     })?;
-    for warning in &restored.warnings {
-        tracing::warn!("{warning}; the revision was restored without this object");
+    if restored.end.revision != revision {
+        let found = restored.end.revision;
+        return Err(format!("the revision at {target} is {found}, not {revision}: correct either"));
     }
-    let path = config.data_dir.join(STAGED);
-    let written = BackupFile::at(&path).and_then(|file| file.write(&restored));
-    written.map_err(|error| refusal(format!("cannot write {}: {error}", path.display())))
+    for warning in &restored.warnings {
+        warn!("{warning}; the revision was restored without this object");
+    }
+    BackupFile::at(path).and_then(|file| file.write(&restored)).map_err(unwritten)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_replay_needs_the_variable_again() {
+        for (is_formed, is_asked, is_begun, expected) in [
+            (false, true, false, Decision::Stage),
+            (false, true, true, Decision::Stage),
+            (false, false, true, Decision::Refuse),
+            (false, false, false, Decision::Skip),
+            (true, true, false, Decision::Skip),
+            (true, false, true, Decision::Skip),
+        ] {
+            let facts = Facts { is_formed, is_asked, is_begun };
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
+    }
 }

@@ -6,6 +6,7 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
@@ -29,6 +30,7 @@ pub fn trials() -> Vec<Trial> {
         late_entries_refuse_a_restore_by_time,
         rolled_back_cluster_begins_another_history,
         emptied_cluster_begins_another_history,
+        cluster_leaves_a_history_that_its_copy_continues,
         verification_replaces_a_damaged_chain,
         replay_is_compared_with_the_leaders_store,
         retention_keeps_its_period_and_the_newest_chain,
@@ -207,6 +209,24 @@ fn emptied_cluster_begins_another_history() -> Outcome {
         world.check_complete().await;
         assert_eq!(world.catalogs().await.len(), 2);
         assert!(world.server.paths("").starts_with(&old), "the old history has changed");
+    })
+}
+
+fn cluster_leaves_a_history_that_its_copy_continues() -> Outcome {
+    simulate(1, async |mut world| {
+        let mut copy = World::new(1);
+        world.start_at(0).await;
+        world.write(10).await;
+        world.idle(2).await;
+        (copy.server, copy.log) = (Rc::clone(&world.server), world.log.clone());
+        copy.start_at(world.head().index).await;
+        copy.write(10).await;
+        world.write(30).await;
+        world.idle(3).await;
+        world.check_complete().await;
+        let catalogs = world.catalogs().await;
+        assert_eq!(catalogs.len(), 2);
+        assert_eq!(copy.restore(&catalogs[0], Target::Latest).await, Ok(copy.log.len() - 1));
     })
 }
 

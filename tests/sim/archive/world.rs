@@ -26,6 +26,7 @@ use super::bucket::{Client, Server};
 
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
+#[derive(Clone)]
 pub struct Committed {
     pub at: Point,
     pub time_ms: u64,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
 use crate::common::http;
 use crate::common::{Client, Cluster, Options, PATIENCE, eventually};
@@ -60,6 +61,8 @@ async fn delete_a_prefix(cluster: &mut Cluster) -> (String, i64) {
     archived(cluster, revision).await;
     let before = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     tokio::time::sleep(Duration::from_secs(1)).await;
+    let grant = pb::LeaseGrantRequest { ttl: 600, id: 0 };
+    LeaseClient::new(cluster.client(1).channel()).lease_grant(grant).await.expect("a lease");
     let prefix =
         pb::DeleteRangeRequest { key: "app/".into(), range_end: "app0".into(), prev_kv: false };
     cluster.client(1).kv().delete_range(prefix).await.expect("a deletion");
@@ -68,11 +71,11 @@ async fn delete_a_prefix(cluster: &mut Cluster) -> (String, i64) {
 }
 
 /// Deletes all disks, and starts the members from the archive.
-async fn restore_cluster(cluster: &mut Cluster, url: &str, revision: i64) {
+async fn restore_cluster(cluster: &mut Cluster, state: &str) {
     for id in cluster.ids() {
         let member = cluster.member(id);
         fs::remove_dir_all(&member.data_dir).expect("remove the data");
-        member.set("RAFT_RESTORE", &format!("{url}?revision={revision}"));
+        member.set("RAFT_RESTORE", state);
         member.set("RAFT_RESTORE_BUMP_REVISION", "1000000000");
         cluster.restart(id);
     }
@@ -106,9 +109,14 @@ async fn cluster_restarts_from_the_second_before_a_deletion() {
     assert_eq!(restore(&mut cluster, &before).1, revision);
     let (code, text) = command(&mut cluster, &["restore", "--to", "2020-01-01 12:00", "old.db"]);
     assert!(code == 1 && text.contains("local time") && text.contains("is revision 1 ("), "{text}");
+    assert_eq!(command(&mut cluster, &["restore", "14:02"]).0, 78, "--to is missing");
     assert!(!cluster.root().join("old.db").exists());
 
-    restore_cluster(&mut cluster, &url, revision).await;
+    let (_, text) = command(&mut cluster, &["restore", "--to", &before, "restored.db"]);
+    restore_cluster(&mut cluster, text.split('\'').nth(1).expect("the printed RAFT_RESTORE")).await;
+    let leases =
+        LeaseClient::new(cluster.client(1).channel()).lease_leases(pb::LeaseLeasesRequest {}).await;
+    assert!(leases.expect("the leases").get_ref().leases.is_empty(), "granted after that time");
     assert_eq!(keys(cluster.client(2), 0).await, expected);
     let listing = archived(&mut cluster, 1_000_000_000).await;
     assert_eq!(listing.matches("restorable").count(), 2, "{listing}");

@@ -131,7 +131,7 @@ async fn loss_of_all_disks_costs_at_most_two_intervals() {
         if restore(&mut cluster, "latest").1 < revision {
             return Err(format!("revision {revision} is lost: {listing}"));
         }
-        restore_cluster(&mut cluster, URL, revision).await;
+        restore_cluster(&mut cluster, &format!("{URL}?revision={revision}")).await;
         assert_eq!(keys(cluster.client(1), 0).await, expected);
         Ok(())
     })
