@@ -56,7 +56,10 @@ fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
 async fn access(State(server): State<Server>, headers: HeaderMap) -> Answer {
     let known = server.known_permissions(&caller_of(&headers, None)).await.map_err(Refusal)?;
     let except = |excluded: PermissionKind| -> Vec<Value> {
-        let range = |Permission { key, range_end, .. }: &Permission| json!({"key": STANDARD.encode(key), "range_end": STANDARD.encode(range_end)});
+        let range = |one: &Permission| {
+            let (key, range_end) = (STANDARD.encode(&one.key), STANDARD.encode(&one.range_end));
+            json!({"key": key, "range_end": range_end})
+        };
         known.iter().flatten().filter(|one| one.kind != excluded).map(range).collect()
     };
     Ok(Json(json!({

@@ -37,8 +37,13 @@ pub fn doctor(arguments: &[&str]) -> ExitCode {
     }
 }
 
-const ADDRESS_HINT: &str = "`raft-node doctor HOST:PORT` asks a client port without TLS. With TLS, \
-                            run `raft-node doctor` on a member's machine, with its variables";
+const ADDRESS_HINT: &str = "Run `raft-node doctor` on a member's machine with that member's RAFT_* \
+                            variables, which give its address (RAFT_CLIENT_LISTEN) and its TLS. \
+                            Without TLS, `raft-node doctor HOST:PORT` asks any member.";
+
+const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and only a quorum of the other \
+                            members can rebuild it. If a majority has lost its data, see \"Loss of \
+                            a majority\" in docs/recovery.md.";
 
 fn complain(code: u8, why: &str) -> ExitCode {
     log::print(&mut io::stderr(), why);
@@ -57,6 +62,9 @@ fn explain_fence(config: &Config) -> Option<String> {
     let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
     let found = Fence::read(&disk).ok()??;
     let why = fence::explain(config, storage::identity(&disk).ok()??.node_id, &found);
+    if found.reason.is_rebuilt() {
+        return Some(format!("{REBUILD_HINT}\n  {why}"));
+    }
     Some(format!("CRITICAL  This member is fenced: {why}"))
 }
 
@@ -66,8 +74,8 @@ fn ask(dialer: &Dialer, address: &HostPort) -> Result<Diagnosis, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let body = runtime.and_then(|runtime| runtime.block_on(fetch)).map_err(|error| {
         format!(
-            "{address} does not answer: {}. If the member has exited, the end of its log says \
-             why. `raft-node doctor HOST:PORT` asks another member",
+            "{address} does not answer: {}. If a member should be there, the end of its log says \
+             why it is not.\n{ADDRESS_HINT}",
             dial::describe(&error)
         )
     })?;

@@ -19,10 +19,10 @@ pub(super) const NO_QUORUM: Card = Card {
     title: "This member reaches no quorum",
     effect: "Writes and linearizable reads fail at this member. If the others run and reach each \
              other, they still serve their own clients.",
-    remedy: "Start the members that are down, with their own data directories. If they run, \
-             repair the network to this member. Only if their disks are gone for good, force a \
-             new cluster.",
-    command: "curl OTHER_MEMBER:2379/readyz",
+    remedy: "Start the members that are down, with their own data directories. If they run, read \
+             their logs, and check the network. Only if a majority has lost its data for good, \
+             force a new cluster or restore a backup.",
+    command: "etcdctl endpoint status -w table",
     manual: "docs/recovery.md#loss-of-a-majority",
 };
 
@@ -34,16 +34,28 @@ pub(super) const NO_LEADER: Card = Card {
     remedy: "An election takes less than a second at the default timeouts. If this lasts, read \
              the members' logs: usual causes are slow disks, a one-way network, and empty data \
              directories.",
-    command: "etcdctl endpoint status --cluster -w table",
+    command: "etcdctl endpoint status -w table",
     manual: "docs/runbooks.md#raftmemberwithoutleader",
+};
+
+pub(super) const WAITING: Card = Card {
+    kind: "waiting",
+    severity: Severity::Critical,
+    title: "This member waits for its cluster",
+    effect: "This member refuses all requests for data.",
+    remedy: "Start the other members: with RAFT_BOOTSTRAP=all, a new or restored cluster waits \
+             for every one. All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore \
+             the same file and bump. The log says what this member waits for.",
+    command: "raft-node inspect",
+    manual: "docs/recovery.md",
 };
 
 pub(super) const NOSPACE: Card = Card {
     kind: "nospace",
     severity: Severity::Critical,
     title: "The store is full (NOSPACE)",
-    effect: "Writes that add data fail with \"database space exceeded\". Reads, deletions and \
-             compactions work.",
+    effect: "Writes that add data fail with \"database space exceeded\". The alarm does not \
+             affect reads, deletions and compactions.",
     remedy: "Find what fills the store, delete what is not needed, and compact; or raise \
              RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free.",
     command: "etcdctl compact $REVISION",
@@ -130,7 +142,8 @@ pub(super) const MEMBER_DOWN: Card = Card {
     kind: "member-down",
     severity: Severity::Warning,
     title: "A member is away",
-    effect: "Clients of a member that is down have to use another one. The cluster serves.",
+    effect: "Clients of a member that is down have to use another one. The others are still a \
+             quorum.",
     remedy: "Start that member, or repair the network to it. If its machine is lost, replace the \
              member.",
     command: "etcdctl endpoint health --cluster",

@@ -109,7 +109,11 @@ impl Advisor<'_> {
         let is_led = facts
             .reports()
             .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
+        let lacks_data = facts
+            .reports()
+            .any(|(view, report)| report.conditions.lacks_data && view.member.id == facts.view.by);
         let card = match (facts.has_leader, present >= needed || is_led) {
+            (false, _) if lacks_data => &cards::WAITING,
             (true, true) => &cards::MEMBER_DOWN,
             (false, true) => &cards::NO_LEADER,
             (_, false) => &cards::NO_QUORUM,
@@ -127,7 +131,7 @@ impl Advisor<'_> {
                 let seconds = view.silent.as_ref().map_or(0, |(time, _)| time.as_secs());
                 let time = humantime::format_duration(Duration::from_secs(seconds));
                 let predicate = if view.has_stopped {
-                    format!("stopped cleanly {time} ago")
+                    format!("stopped cleanly {time} ago, and has not rejoined")
                 } else {
                     format!("has not answered for {time}")
                 };

@@ -54,7 +54,7 @@ function promote(cluster, learner) {
   confirmChange({
     title: `Promote ${nameOf(learner)}?`,
     effects: [`${voters.length} members vote, and writes need ${majority(voters.length)} of them.`],
-    refusal: quorumLoss(cluster, voters),
+    warning: quorumLoss(cluster, voters),
     verb: "Promote",
     run: () => call("cluster/member/promote", { ID: learner.id }),
   });
@@ -66,16 +66,17 @@ function promote(cluster, learner) {
  */
 function remove(cluster, member) {
   const voters = cluster.members.filter((one) => !one.learner && one !== member);
-  const refusal = quorumLoss(cluster, voters);
+  const warning = quorumLoss(cluster, voters);
   confirmChange({
     title: `Remove ${nameOf(member)}?`,
-    refusal,
-    effects: refusal ? [] : [
+    warning,
+    effects: [
       `${nameOf(member)} leaves for good. Its data directory cannot be used again.`,
       !member.learner && `${counted(voters.length, "member votes", "members vote")}, and writes `
         + `need ${majority(voters.length)} of them. `
         + `${counted(voters.filter(isReachable).length, "answers", "answer")} now.`,
-      member === leaderOf(cluster) && "Another member is elected. Writes wait for that.",
+      !warning && member === leaderOf(cluster)
+        && "Another member is elected. Writes wait for that.",
     ],
     verb: "Remove",
     destroys: true,

@@ -140,8 +140,8 @@ async function load(may, params, old) {
     .flatMap(({ id, keys }) => keys.flatMap((key) => queueOf(key, id)))
     // The first key of a part of a queue need not be the holder's.
     .filter((name) => covers(may.reads, prefixed(name))));
-  const queues = isIdle ? old.queues
-    : await Promise.all([...names].sort().map(loadQueue));
+  const queues = await Promise.all([...names].sort().map((name) =>
+    (isIdle && old.queues.find((queue) => queue.name === name)) || loadQueue(name)));
   return { ids, leases, queues, revision: at };
 }
 

@@ -48,7 +48,6 @@ async fn default_cluster_offers_every_action() {
     browser.press("Actions").await;
     browser.press(&format!("Remove: node{heir}")).await;
     browser.shows("dialog", "This would lose the quorum").await;
-    browser.counts("dialog .danger:disabled", 1).await;
     browser.press("Cancel").await;
     browser.press(&format!("Remove: node{}", first.id)).await;
     browser.press("Remove").await;

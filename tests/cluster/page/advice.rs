@@ -31,9 +31,9 @@ async fn doctor_says(member: &Member, code: i32, text: &str) {
 
 /// Waits until both the card and the doctor have `text`.
 async fn advised(browser: &Browser, member: &Member, kind: &str, text: &str) {
+    doctor_says(member, 1, text).await;
     browser.open(&member.client_addr, "cluster").await;
     browser.shows(&format!("#advice-{kind}"), text).await;
-    doctor_says(member, 1, text).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,7 +41,9 @@ async fn doctor_needs_no_client_certificate_and_exits_by_its_findings() {
     let files = tls::Files::new();
     let mut cluster = files.cluster(Options::default()).await;
     doctor_says(cluster.member(1), 1, "does not answer").await;
-    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
     cluster.settled().await;
     doctor_says(cluster.member(1), 0, "node1 sees nothing that needs attention").await;
     cluster.kill(3);
@@ -92,7 +94,9 @@ async fn diverged_member_is_named() {
     let (browser, (mut cluster, cluster_id)) = tokio::join!(Browser::start(), killed(options));
     let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
     Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
-    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
     cluster.member(2).logged("differs from the majority").await;
     advised(&browser, cluster.member(1), "diverged", "etcdctl member remove 2").await;
 }
@@ -104,7 +108,9 @@ async fn fenced_member_is_named_until_it_is_rebuilt() {
     cluster.client(3).surely_put("key", "value").await;
     let file = backup(&cluster).await;
     cluster.stop(3).await;
-    cluster.others(3).into_iter().for_each(|id| cluster.kill(id));
+    for id in cluster.others(3) {
+        cluster.kill(id);
+    }
     for id in [1, 2] {
         empty(&mut cluster, id);
         cluster.member(id).set("RAFT_RESTORE", &file);
@@ -177,7 +183,9 @@ async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
     let mount = Mount::tmpfs(cluster.root().join("disk"), "24m");
     let data_dir = mount.path.join("data");
     cluster.member(3).set("RAFT_DATA_DIR", &data_dir.display().to_string());
-    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
     cluster.lead_with(1, &[1, 2, 3]).await;
     advised(&browser, cluster.member(1), "disk-fills", "node3 has").await;
     for number in 0..48 {
@@ -194,13 +202,24 @@ async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn directory_emptied_under_a_member_is_advised() {
+async fn damaged_halted_and_waiting_members_are_advised() {
     let (browser, mut cluster, _) =
         start(Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500")).await;
     for file in fs::read_dir(&cluster.member(1).data_dir).expect("a directory").flatten() {
         fs::remove_file(file.path()).expect("remove");
     }
     advised(&browser, cluster.member(1), "disk-damaged", "node1 has found damage").await;
+
+    let (mut cluster, cluster_id) = killed(Options::single()).await;
+    Directory::open(&cluster.member(1).data_dir, cluster_id, 1).append_unknown();
+    cluster.restart(1);
+    advised(&browser, cluster.member(1), "halted", "does not understand entry").await;
+
+    let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "all")).await;
+    for id in cluster.others(3) {
+        cluster.restart(id);
+    }
+    advised(&browser, cluster.member(1), "waiting", "This member waits for its cluster").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -209,7 +228,9 @@ async fn member_of_the_earlier_release_is_advised() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();
-    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
     cluster.settled().await;
     advised(&browser, cluster.member(1), "versions", "node3 runs 0.1.0").await;
 }

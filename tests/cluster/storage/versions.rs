@@ -55,7 +55,7 @@ impl Directory {
     }
 
     /// Appends a command of a later release as the last entry of the log.
-    fn append_unknown(self) {
+    pub(crate) fn append_unknown(self) {
         let origin = NodeId::new(1).expect("positive");
         let id = RequestId { origin, sequence: u64::MAX >> 1 };
         let proposal = Proposal { id, data: Bytes::from_static(&[200, 1, 2, 3]) };

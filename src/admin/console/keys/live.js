@@ -11,20 +11,21 @@ import { problem } from "../lib/widgets.js";
 /** @import { Bytes } from "../lib/bytes.js" */
 /** @import { Params } from "../lib/router.js" */
 /** @typedef {{key: Bytes, revision: bigint, bytes: number | null, at: number}} Row */
+/**
+ * @typedef {object} State
+ * @property {string} subject
+ * @property {Row[]} rows the oldest first; a deletion has no `bytes`
+ * @property {number} count
+ * @property {bigint | null} since the revision at which the watch began
+ * @property {string} error
+ * @property {AbortController} watch
+ */
 
 const ROWS_MAX = 100;
 
-/** @param {string} subject */
-const stateFor = (subject) => ({
-  subject,
-  /** @type {Row[]} The oldest first. A deletion has no `bytes`. */
-  rows: [],
-  count: 0,
-  /** @type {bigint | null} The revision at which the watch began. */
-  since: null,
-  error: "",
-  watch: new AbortController(),
-});
+/** @type {(subject: string) => State} */
+const stateFor = (subject) =>
+  ({ subject, rows: [], count: 0, since: null, error: "", watch: new AbortController() });
 let state = stateFor("");
 
 function reset() {
@@ -37,7 +38,7 @@ document.addEventListener("visibilitychange", () => state.watch.abort());
 
 /**
  * Events of the cluster redraw the page several times a second, so changes need not.
- * @param {ReturnType<typeof stateFor>} own
+ * @param {State} own
  * @param {Bytes} prefix
  */
 async function follow(own, prefix) {

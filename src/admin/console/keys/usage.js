@@ -62,7 +62,7 @@ export async function measure(readable, span, grouping) {
  */
 export function bar(usage, whole) {
   const width = (/** @type {number} */ bytes) => `${Math.min(100 * bytes / (whole || 1), 100)}%`;
-  return h("svg.share", { "aria-hidden": "true" },
+  return bytesOf(usage) >= whole / 100 && h("svg.share", { "aria-hidden": "true" },
     h("rect.past", { width: width(bytesOf(usage)), height: "100%" }),
     h("rect.first", { width: width(usage.live), height: "100%" }));
 }

@@ -65,6 +65,10 @@ export const SAMPLES_MAX = 180;
 const PROBE_MS = 1000;
 const SILENCE_MS = 2000;
 
+/** After a drawing, events draw nothing for this many times as long, so that none queue up. */
+const REST_FACTOR = 4;
+let restsUntil = 0;
+
 export const feed = {
   /** @type {Cluster | null} */
   cluster: null,
@@ -152,7 +156,13 @@ function accept(cluster) {
     member.samples = [...kept, ...member.samples].slice(-SAMPLES_MAX);
   }
   Object.assign(feed, { cluster, isLost: false, fallback: null });
+  if (performance.now() < restsUntil) return;
+  const began = performance.now();
   redraw();
+  queueMicrotask(() => {
+    const now = performance.now();
+    restsUntil = now + Math.min(REST_FACTOR * (now - began), SILENCE_MS);
+  });
 }
 
 /**

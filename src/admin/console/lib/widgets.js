@@ -40,10 +40,10 @@ export const choice = (name, options, chosen, choose) =>
  * @param {Child[]} change.effects one paragraph each
  * @param {string} change.verb the text of the button
  * @param {boolean} [change.destroys]
- * @param {string} [change.refusal] why the change cannot be made
+ * @param {string} [change.warning] why the change is likely to fail or to do harm
  * @param {() => Promise<unknown>} change.run
  */
-export function confirmChange({ title, effects, verb, destroys = false, refusal = "", run }) {
+export function confirmChange({ title, effects, verb, destroys = false, warning = "", run }) {
   const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("dialog"));
   const confirm = async () => {
     draw("", true);
@@ -59,6 +59,6 @@ export function confirmChange({ title, effects, verb, destroys = false, refusal 
       h("button", { class: destroys ? "danger" : "primary", disabled: isRunning, onclick: confirm },
         verb)),
   ]);
-  draw(refusal, refusal !== "");
+  draw(warning, false);
   dialog.showModal();
 }
