@@ -14,6 +14,7 @@ use crate::node::workers::staging::Staging;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
+use crate::start::capacity::quota;
 use crate::start::listeners::Listeners;
 use crate::start::security::Security;
 use crate::telemetry::metrics::Metrics;
@@ -22,7 +23,7 @@ use super::advice::Advice;
 use super::host::Host;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
-    REQUESTS_MAX, first_status, limits, members, new_metrics, quota, replica_config, tick,
+    REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
 };
 use super::unused;

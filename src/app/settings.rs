@@ -8,7 +8,6 @@ use crate::admin;
 use crate::api;
 use crate::config::Config;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
-use crate::node::client::quota::Quota;
 use crate::node::{
     LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
 };
@@ -157,15 +156,6 @@ pub(super) fn replica_config(
 /// The limit of this member's writes in progress.
 pub(super) fn write_memory_bytes(config: &Config) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
-}
-
-pub(super) fn quota(config: &Config) -> Quota {
-    let four_requests = 4 * config.max_request_bytes as u64;
-    Quota {
-        bytes_min: config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests),
-        bytes_max: config.quota_bytes,
-        fitting_bytes: config.memory_limit.data_bytes_max(),
-    }
 }
 
 pub(super) fn limits(config: &Config) -> Limits {

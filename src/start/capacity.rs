@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
 use crate::config::{Config, MemoryLimit};
+use crate::node::client::quota::Quota;
 
 /// The memory of a member without data.
 const IDLE_BYTES: u64 = 16 << 20;
@@ -15,11 +16,13 @@ const LOADING_BYTES_PER_VERSION: u64 = 128;
 const ROUNDING_PART: u64 = 4;
 /// Four times what measuring needs for each key.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
+/// The [surcharge](crate::kv::Store::surcharge_bytes) of a short key with a small value.
+const SURCHARGE_BYTES_PER_KEY: u64 = 160;
 
 /// The limits of a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
-    quota_bytes: u64,
+    quota: Quota,
     memory_bytes: Option<u64>,
 }
 
@@ -43,24 +46,25 @@ pub(crate) enum TooLarge {
 
 impl Capacity {
     pub(crate) fn of(config: &Config) -> Self {
-        Self { quota_bytes: config.quota_bytes, memory_bytes: config.memory_limit.bytes() }
+        Self { quota: quota(config), memory_bytes: config.memory_limit.bytes() }
     }
 
     /// How many keys a [`Footprint`] may track at once.
     pub(super) fn keys_max(self) -> usize {
         let memory_bytes =
-            self.memory_bytes.unwrap_or(MemoryLimit::planned_bytes(self.quota_bytes));
+            self.memory_bytes.unwrap_or(MemoryLimit::planned_bytes(self.quota.bytes_max));
         (memory_bytes / MEASURING_BYTES_PER_KEY) as usize
     }
 
     /// How much history fits. etcd keeps it on disk; here it must leave room for writes.
     pub(crate) fn decide(self, footprint: &Footprint) -> Result<History, TooLarge> {
         let Footprint { history, live, .. } = *footprint;
-        if live.bytes > self.quota_bytes {
-            let (data, quota) = (ByteSize(live.bytes), ByteSize(self.quota_bytes));
+        let quota_bytes = self.quota.bytes(surcharge_bytes(live));
+        if live.bytes > quota_bytes {
+            let (data, quota) = (ByteSize(live.bytes), ByteSize(quota_bytes));
             return Err(TooLarge::Quota { data, quota, planned: planned(footprint) });
         }
-        let leaves_room = history.bytes <= live.bytes.max(self.quota_bytes / 2);
+        let leaves_room = history.bytes <= live.bytes.max(quota_bytes / 2);
         if leaves_room && self.exceeded_limit(history).is_none() {
             return Ok(History::Kept);
         }
@@ -83,6 +87,19 @@ impl Capacity {
     }
 }
 
+pub(crate) fn quota(config: &Config) -> Quota {
+    let four_requests = 4 * config.max_request_bytes as u64;
+    Quota {
+        bytes_min: config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests),
+        bytes_max: config.quota_bytes,
+        fitting_bytes: config.memory_limit.data_bytes_max(),
+    }
+}
+
+fn surcharge_bytes(live: Size) -> u64 {
+    SURCHARGE_BYTES_PER_KEY * live.versions
+}
+
 fn planned(footprint: &Footprint) -> ByteSize {
     ByteSize(planned_bytes(footprint.live).max(loading_bytes(footprint.peak)))
 }
@@ -94,7 +111,7 @@ pub(crate) fn loading_bytes(size: Size) -> u64 {
 
 /// The memory to plan for serving data of this size.
 pub(crate) fn planned_bytes(size: Size) -> u64 {
-    loading_bytes(size).max(MemoryLimit::planned_bytes(size.bytes))
+    loading_bytes(size).max(MemoryLimit::planned_bytes(size.bytes + surcharge_bytes(size)))
 }
 
 #[cfg(test)]
@@ -106,7 +123,8 @@ mod tests {
     /// All sizes are in MiB, with one version for each.
     fn decide(quota: u64, memory: Option<u64>, sizes: [u64; 3]) -> Result<History, TooLarge> {
         let [live, peak, history] = sizes.map(|mib| Size { versions: mib, bytes: mib * MIB });
-        let capacity = Capacity { quota_bytes: quota * MIB, memory_bytes: memory.map(|m| m * MIB) };
+        let capacity =
+            Capacity { quota: Quota::fixed(quota * MIB), memory_bytes: memory.map(|m| m * MIB) };
         capacity.decide(&Footprint { history, live, peak, ..Footprint::default() })
     }
 
@@ -136,6 +154,17 @@ mod tests {
             let footprint = Footprint { peak, ..Footprint::default() };
             assert_eq!(Capacity::of(&config).check_memory(&footprint), Ok(()), "{limit}");
         }
+    }
+
+    #[test]
+    fn tiny_keys_are_refused_at_a_size_that_large_values_may_have() {
+        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let fits = |mib: u64, version_bytes: u64| {
+            let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB };
+            let footprint = Footprint { history: live, live, peak: live, ..Footprint::default() };
+            Capacity::of(&config).decide(&footprint).is_ok()
+        };
+        assert_eq!([fits(200, 2200), fits(200, 140), fits(128, 140)], [true, false, true]);
     }
 
     #[test]

@@ -86,7 +86,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
         &[
             &["raft", "kv", "storage", "node::replay", "node::survey", "backup", "archive"],
             &["api", "transport", "net", "proto", "telemetry::log_detail", "telemetry::metrics"],
-            &["config", "platform", "process::exit"],
+            &["config", "node::client::quota", "platform", "process::exit"],
         ],
     ),
     (

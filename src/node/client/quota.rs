@@ -17,12 +17,12 @@ pub(crate) struct Quota {
 }
 
 impl Quota {
-    pub(super) fn fixed(bytes: u64) -> Self {
+    pub(crate) fn fixed(bytes: u64) -> Self {
         Self { bytes_min: bytes, bytes_max: bytes, fitting_bytes: bytes }
     }
 
     /// The quota for a store with this [surcharge](crate::kv::Store::surcharge_bytes).
-    pub(super) fn bytes(self, surcharge_bytes: u64) -> u64 {
+    pub(crate) fn bytes(self, surcharge_bytes: u64) -> u64 {
         let excess_bytes = surcharge_bytes.saturating_sub(self.fitting_bytes / FREE_SURCHARGE_PART);
         self.fitting_bytes.saturating_sub(excess_bytes).clamp(self.bytes_min, self.bytes_max)
     }
