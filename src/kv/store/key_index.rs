@@ -43,8 +43,9 @@ impl Record {
         Self { head, older: None }
     }
 
-    fn push(&mut self, version: Version) {
+    fn push(&mut self, mut version: Version) {
         assert!(self.head.revision() < version.revision());
+        version.share_key_with(&self.head);
         let old = std::mem::replace(&mut self.head, version);
         let older = self.older.get_or_insert_with(|| Box::new(Older(VecDeque::with_capacity(1))));
         older.0.push_back(old);

@@ -59,7 +59,15 @@ impl Version {
 
     /// The value. A tombstone has none.
     pub(crate) fn value(&self) -> &[u8] {
-        self.blob.key_and_value(self.key_bytes()).1
+        if self.is_tombstone() { &[] } else { self.blob.key_and_value(self.key_bytes()).1 }
+    }
+
+    /// Lets a tombstone use the key of the version `before` it, unless that would keep a larger
+    /// value in memory. Otherwise deleting long keys would add half to their memory.
+    pub(super) fn share_key_with(&mut self, before: &Self) {
+        if self.is_tombstone() && before.value().len() <= before.key_bytes() {
+            self.blob = before.blob.clone();
+        }
     }
 
     fn key_bytes(&self) -> usize {
@@ -83,7 +91,10 @@ impl Version {
 
     /// Converts to the type that clients receive, and shares the bytes.
     pub(crate) fn to_key_value(&self) -> KeyValue {
-        let (key, value) = self.blob.share(self.key_bytes());
+        let (key, mut value) = self.blob.share(self.key_bytes());
+        if self.is_tombstone() {
+            value.clear();
+        }
         KeyValue {
             key,
             create_revision: self.create,
