@@ -18,25 +18,31 @@ use tokio::sync::oneshot;
 
 use crate::attacks::{self, AT_CLIENT_PORT, OF_BUFFERS};
 use crate::common::http::gauge;
-use crate::common::{Client, Cluster, Member, Options, PATIENCE, bulk, eventually};
+use crate::common::{Client, Cluster, Member, Options, bulk, within};
 
 const SHED: &str = "raft_node_client_connections_shed_total";
 
+/// A debug build on a busy machine takes long to load a million keys.
+const PATIENCE: Duration = Duration::from_mins(4);
+
+/// The writes in progress when the store becomes full.
+const SLACK_BYTES: i64 = 2 << 20;
+
 /// How long the floods go on after they have filled the memory.
-const FLOODED_FOR: Duration = Duration::from_secs(3);
+const FLOODED_FOR: Duration = Duration::from_secs(5);
 
 /// The lengths of the keys and values in a store.
 #[derive(Clone, Copy)]
 pub struct Shape {
     key_bytes: usize,
     value_bytes: usize,
-    /// The part of an empty store's quota that such data must reach.
-    quota_percent: i64,
+    /// Whether such data take much more memory than their size, so that the quota must shrink.
+    is_costly: bool,
 }
 
-pub const LARGE_VALUES: Shape = Shape { key_bytes: 16, value_bytes: 2048, quota_percent: 99 };
-pub const TINY_KEYS: Shape = Shape { key_bytes: 8, value_bytes: 1, quota_percent: 50 };
-pub const LONG_KEYS: Shape = Shape { key_bytes: 1030, value_bytes: 0, quota_percent: 37 };
+pub const LARGE_VALUES: Shape = Shape { key_bytes: 16, value_bytes: 2048, is_costly: false };
+pub const TINY_KEYS: Shape = Shape { key_bytes: 8, value_bytes: 1, is_costly: true };
+pub const LONG_KEYS: Shape = Shape { key_bytes: 1030, value_bytes: 0, is_costly: true };
 
 pub async fn stays_within_limit(shape: Shape) {
     let mut limit = Limit::from_environment();
@@ -49,15 +55,17 @@ pub async fn stays_within_limit(shape: Shape) {
 
     // The follower misses more than the leader's log in memory holds.
     let written = fill(&client, shape, 0, 92).await;
-    cluster.caught_up(follower, leader).await;
+    catch_up(&mut cluster, follower, &client).await;
     cluster.kill(follower);
     let written = fill(&client, shape, written, 100).await;
     let size = client.status().await.expect("a status").db_size;
     println!("{written} keys, {} MiB", size >> 20);
-    assert!(size * 100 >= quota * shape.quota_percent, "full at {size} of {quota}");
+    let quarter = limit.bytes.cast_signed() / 4;
+    let (least, most) = if shape.is_costly { (quarter, quota * 4 / 5) } else { (quota, quota) };
+    assert!((least - SLACK_BYTES..most + SLACK_BYTES).contains(&size), "full at {size}");
     limit.check("filling", &mut cluster);
     limit.start(cluster.member(follower));
-    cluster.caught_up(follower, leader).await;
+    catch_up(&mut cluster, follower, &client).await;
     limit.check("a snapshot over old data", &mut cluster);
 
     let addr = cluster.member(leader).client_addr.clone();
@@ -67,7 +75,7 @@ pub async fn stays_within_limit(shape: Shape) {
     fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
     beside_floods(&addr, async {
         limit.start(cluster.member(follower));
-        tokio::join!(save(&client, &backup), cluster.caught_up(follower, leader));
+        tokio::join!(save(&client, &backup), catch_up(&mut cluster, follower, &client));
         assert_eq!(count(&client).await, written + 1);
     })
     .await;
@@ -75,12 +83,15 @@ pub async fn stays_within_limit(shape: Shape) {
 
     cluster.kill(follower);
     limit.start(cluster.member(follower));
-    cluster.caught_up(follower, leader).await;
+    catch_up(&mut cluster, follower, &client).await;
     let all = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
     client.timely(client.kv().delete_range(all)).await.expect("a deletion");
-    cluster.caught_up(follower, leader).await;
+    catch_up(&mut cluster, follower, &client).await;
     limit.check("a restart, and deleting all keys", &mut cluster);
 
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
     let restore = Options::single().env("RAFT_RESTORE", backup.display().to_string());
     let mut restored = limit.cluster(restore).await;
     assert_eq!(count(restored.client(1)).await, written + 1);
@@ -116,6 +127,17 @@ async fn fill(client: &Client, shape: Shape, mut written: u32, percent: i64) -> 
     }
 }
 
+/// Waits until `follower` has applied everything that the member of `client` has.
+async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
+    let goal = client.status().await.expect("a status").raft_applied_index;
+    within(PATIENCE, "the follower to catch up", async || {
+        cluster.member(follower).assert_runs();
+        let status = cluster.client(follower).status().await.map_err(|why| why.to_string())?;
+        if status.raft_applied_index >= goal { Ok(()) } else { Err(format!("{status:?}")) }
+    })
+    .await;
+}
+
 async fn count(client: &Client) -> u32 {
     let all = pb::RangeRequest { count_only: true, ..bulk::everything() };
     let counted = client.timely(client.kv().range(all)).await.expect("a count");
@@ -131,7 +153,7 @@ async fn save(client: &Client, path: &Path) {
     }
 }
 
-/// Sends all floods that take memory at once, and runs `work` when they have filled it.
+/// Sends all floods that take memory at once, and begins `work` when they have filled it.
 async fn beside_floods(addr: &str, work: impl Future<Output = ()>) {
     let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
     let (mut ends, mut floods) = (Vec::new(), Vec::new());
@@ -141,12 +163,15 @@ async fn beside_floods(addr: &str, work: impl Future<Output = ()>) {
         floods.push(attack.flood(addr.to_owned(), Arc::default(), ended));
     }
     let meanwhile = async {
-        eventually("the floods to fill the memory", async || {
+        within(PATIENCE, "the floods to fill the memory", async || {
             if gauge(addr, SHED).await > 0 { Ok(()) } else { Err("none is shed".to_owned()) }
         })
         .await;
-        tokio::join!(work, tokio::time::sleep(FLOODED_FOR));
-        drop(ends);
+        let end = async move {
+            tokio::time::sleep(FLOODED_FOR).await;
+            drop(ends);
+        };
+        tokio::join!(work, end);
     };
     tokio::join!(join_all(floods), meanwhile);
 }
@@ -168,6 +193,11 @@ impl Limit {
         for id in cluster.ids() {
             self.start(cluster.member(id));
         }
+        within(PATIENCE, "the data to be loaded", async || {
+            cluster.member(1).assert_runs();
+            cluster.lead_by(1).await
+        })
+        .await;
         cluster.settled().await;
         cluster
     }
