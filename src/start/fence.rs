@@ -24,41 +24,43 @@ pub(crate) fn explain(config: &Config, id: NodeId, fence: &Fence) -> String {
             "{witness} shows that the cluster knows node {id} with another data directory than \
              {directory}: this one began empty or from a backup, or is out of date, so there are \
              two histories. {newer}, and each side may have writes that the other lacks. Nothing \
-             was deleted. To keep the other history, move {directory} away and start the member \
-             again. To keep this one, stop the members of the other for good, and delete {file}. \
-             See \"Two histories\" in docs/recovery.md"
+             was deleted. To keep the other history, move the contents of {directory} away and \
+             start the member again. To keep this one, stop the members of the other for good, and \
+             delete {file}. See \"Two histories\" in docs/recovery.md"
         ),
         FenceReason::Contradicted => format!(
-            "the leader's log contradicts entries that are committed in {directory}: the volume \
-             of another member was rolled back. The leader is {witness}. {newer}, but this \
-             directory may be the only copy of acknowledged writes. Move it away and start the \
+            "the leader's log contradicts entries that are committed in {directory}: the volume of \
+             another member was rolled back. The leader is {witness}. {newer}, but this directory \
+             may be the only copy of acknowledged writes. Move its contents away and start the \
              member again, which rebuilds it. See \"A rolled-back volume\" in docs/recovery.md for \
              how to read those writes"
         ),
         FenceReason::Cloned => format!(
             "{directory} is a clone: {witness} shows that another process of node {id} runs with \
-             the same data directory at the member's address, or that the cluster has removed \
-             the original. {newer}. For a new member, move {directory} away, and give the node an \
-             id of its own. To use this copy, stop the original for good or cut the copy off from \
-             the cluster, and delete {file}. See \"A cloned directory\" in docs/recovery.md"
+             the same data directory at the member's address, or that the cluster has removed the \
+             original. {newer}. For a new member, move the contents of {directory} away, and give \
+             the node an id of its own. To use this copy, stop the original for good or cut the \
+             copy off from the cluster, and delete {file}. See \"A cloned directory\" in \
+             docs/recovery.md"
         ),
         FenceReason::ClusterLeft => format!(
             "{witness} has declared the majority of this cluster lost, and continues alone as a \
-             new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds \
-             are not part of the new cluster. To join it, move {directory} away and start node \
-             {id} as it was. To keep the old cluster, stop the new one for good, and delete \
-             {file}. See \"Loss of a majority\" in docs/recovery.md"
+             new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds are \
+             not part of the new cluster. To join it, move the contents of {directory} away and \
+             start node {id} as it was. To keep the old cluster, stop the new one for good, and \
+             delete {file}. See \"Loss of a majority\" in docs/recovery.md"
         ),
         FenceReason::Replaced => format!(
             "{witness} is in a cluster that was restored from a backup, and has replaced the one \
              of {directory}. {newer}, but this directory may be the only copy of the writes after \
-             the backup. To join the restored cluster, move {directory} away and start the member \
-             again. To undo the restore, stop that cluster for good, and delete {file}. See \"An \
-             old machine after a restore\" in docs/recovery.md"
+             the backup. To join the restored cluster, move the contents of {directory} away and \
+             start the member again. To undo the restore, stop that cluster for good, and delete \
+             {file}. See \"An old machine after a restore\" in docs/recovery.md"
         ),
         FenceReason::Unknown => format!(
             "{file} keeps this member from serving {directory}, and is damaged or of a later \
-             release. Move the directory away and start the member again, which rebuilds it"
+             release. Move the directory's contents away and start the member again, which \
+             rebuilds it"
         ),
     }
 }

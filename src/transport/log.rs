@@ -77,8 +77,9 @@ impl Log {
 }
 
 /// A hint for operators whose members do not agree on the id of their cluster.
-pub const CLUSTER_HINT: &str =
-    "a cluster id is made of RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS: compare both members'";
+pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the ids in \
+     RAFT_PEERS, and the file and the bump of a restore: compare both members'. If one began with \
+     a wrong value, correct it, and move the contents of that member's data directory away";
 
 /// A hint for operators of a member that cannot be reached, although calls in its name arrive.
 pub const ADDRESS_HINT: &str = "calls in its name are refused until it is reached: check \
