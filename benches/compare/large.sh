@@ -32,7 +32,9 @@ settle() {
   sync
 }
 
-save_backup() { etcdctl --endpoints "${ENDPOINTS%%,*}" snapshot save "$work/data/backup" &>/dev/null; }
+save_backup() {
+  etcdctl --endpoints "${ENDPOINTS%%,*}" snapshot save "$work/data/backup" &>/dev/null
+}
 
 # serves NUMBER: whether the member answers a linearizable read.
 serves() {
@@ -104,8 +106,8 @@ measure_large() {
   settle
   timed "snapshot save" save_backup
   largest_memory "a member's memory" VmRSS
-  timed "a synced copy" dd "if=$work/data/backup" "of=$work/data/copy" bs=1M conv=fsync status=none \
-    iflag=count_bytes "count=$((large_keys * LARGE_VALUE_BYTES))"
+  timed "a synced copy" dd "if=$work/data/backup" "of=$work/data/copy" bs=1M conv=fsync \
+    status=none iflag=count_bytes "count=$((large_keys * LARGE_VALUE_BYTES))"
   rm "$work/data/backup" "$work/data/copy"
   follower=$((($(leader) + 1) % 3))
   empty_member "$follower"
