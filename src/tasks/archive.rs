@@ -57,7 +57,8 @@ impl Prepared {
         let Some(archiving) = config.archiving.clone() else { return Ok(None) };
         let archive = Archive::open(&archiving.url, &config.archive_access)
             .map_err(|why| StartError::File { variable: "RAFT_ARCHIVE_URL", why })?;
-        if matches!(&archiving.url, ArchiveUrl::Directory(path) if path.starts_with(&config.data_dir))
+        if let ArchiveUrl::Directory(path) = &archiving.url
+            && path.starts_with(&config.data_dir)
         {
             warn!("RAFT_ARCHIVE_URL is inside RAFT_DATA_DIR: the archive is lost with the data");
         }

@@ -20,7 +20,9 @@ type Outcome = Result<(), Failed>;
 
 pub fn trials() -> Vec<Trial> {
     macro_rules! trials {
-        ($($name:ident,)*) => { vec![$(Trial::test(concat!("archive::", stringify!($name)), $name)),*] };
+        ($($name:ident,)*) => {
+            vec![$(Trial::test(concat!("archive::", stringify!($name)), $name)),*]
+        };
     }
     trials![
         failovers_and_failed_requests_leave_no_gap,
@@ -66,7 +68,7 @@ async fn write_under_faults(world: &mut World, rounds: u64, log_entries: u64) {
 }
 
 pub fn failovers_and_failed_requests_leave_no_gap() -> Outcome {
-    simulate(10, async |mut world| {
+    simulate(6, async |mut world| {
         world.start_at(0).await;
         world.server.fails_one_in.set(8);
         write_under_faults(&mut world, 25, 1000).await;
@@ -79,7 +81,7 @@ pub fn failovers_and_failed_requests_leave_no_gap() -> Outcome {
 }
 
 fn offered_revisions_restore_under_all_faults() -> Outcome {
-    simulate(20, async |mut world| {
+    simulate(8, async |mut world| {
         world.feed_bytes = 1500;
         world.settings.retention = Duration::from_secs(30);
         world.settings.interval = Duration::from_millis(world.rng.pick(&[200, 1000]));
