@@ -286,8 +286,8 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         let left = self.pages_left.get().checked_sub(1 + further);
         self.pages_left.set(left.ok_or_else(|| damaged("pages are used twice"))?);
         if further > 0 {
-            page.resize(bytes as usize, 0);
-            self.source.read_at(&mut page[page_bytes as usize..], offset_bytes + page_bytes)?;
+            page = vec![0; bytes as usize];
+            self.source.read_at(&mut page, offset_bytes)?;
         }
         Ok(page.into())
     }
