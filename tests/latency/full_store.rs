@@ -53,10 +53,10 @@ pub async fn stays_within_limit(shape: Shape) {
     attacks::prepare(&client).await;
     let quota = client.status().await.expect("a status").db_size_quota;
 
-    // The follower misses more than the leader's log in memory holds.
     let written = fill(&client, shape, 0, 92).await;
     catch_up(&mut cluster, follower, &client).await;
     cluster.kill(follower);
+    overflow_log(&client, limit.bytes / 12).await;
     let written = fill(&client, shape, written, 100).await;
     let size = client.status().await.expect("a status").db_size;
     println!("{written} keys, {} MiB", size >> 20);
@@ -66,6 +66,7 @@ pub async fn stays_within_limit(shape: Shape) {
     limit.check("filling", &mut cluster);
     limit.start(cluster.member(follower));
     catch_up(&mut cluster, follower, &client).await;
+    cluster.member(follower).logged("in place of the old data").await;
     limit.check("a snapshot over old data", &mut cluster);
 
     let addr = cluster.member(leader).client_addr.clone();
@@ -73,7 +74,8 @@ pub async fn stays_within_limit(shape: Shape) {
     let backup = cluster.root().join("backup.db");
     cluster.kill(follower);
     fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
-    beside_floods(&addr, async {
+    let log = cluster.root().join(format!("node{leader}.log"));
+    beside_floods(&addr, &log, async {
         limit.start(cluster.member(follower));
         tokio::join!(save(&client, &backup), catch_up(&mut cluster, follower, &client));
         assert_eq!(count(&client).await, written + 1);
@@ -127,6 +129,14 @@ async fn fill(client: &Client, shape: Shape, mut written: u32, percent: i64) -> 
     }
 }
 
+/// Adds `bytes` to the log and nothing to the store, so that an absent follower needs a snapshot.
+async fn overflow_log(client: &Client, bytes: u64) {
+    let missing = pb::DeleteRangeRequest { key: vec![1; 1 << 20].into(), ..Default::default() };
+    for _ in 0..bytes >> 20 {
+        client.timely(client.kv().delete_range(missing.clone())).await.expect("a deletion");
+    }
+}
+
 /// Waits until `follower` has applied everything that the member of `client` has.
 async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
     let goal = client.status().await.expect("a status").raft_applied_index;
@@ -154,7 +164,7 @@ async fn save(client: &Client, path: &Path) {
 }
 
 /// Sends all floods that take memory at once, and begins `work` when they have filled it.
-async fn beside_floods(addr: &str, work: impl Future<Output = ()>) {
+async fn beside_floods(addr: &str, log: &Path, work: impl Future<Output = ()>) {
     let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
     let (mut ends, mut floods) = (Vec::new(), Vec::new());
     for attack in of_budgets.chain(&OF_BUFFERS) {
@@ -163,8 +173,10 @@ async fn beside_floods(addr: &str, work: impl Future<Output = ()>) {
         floods.push(attack.flood(addr.to_owned(), Arc::default(), ended));
     }
     let meanwhile = async {
+        // The log is readable however busy the client port is.
         within(PATIENCE, "the floods to fill the memory", async || {
-            if gauge(addr, SHED).await > 0 { Ok(()) } else { Err("none is shed".to_owned()) }
+            let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
+            log.contains("near its memory limit").then_some(()).ok_or(log)
         })
         .await;
         let end = async move {
