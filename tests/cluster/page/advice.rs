@@ -210,8 +210,12 @@ async fn damaged_halted_and_waiting_members_are_advised() {
     }
     advised(&browser, cluster.member(1), "disk-damaged", "node1 has found damage").await;
 
-    let (mut cluster, cluster_id) = killed(Options::single()).await;
+    let (mut cluster, cluster_id) = killed(Options::default()).await;
     Directory::open(&cluster.member(1).data_dir, cluster_id, 1).append_unknown();
+    for id in cluster.others(1) {
+        Directory::open(&cluster.member(id).data_dir, cluster_id, id).save_as_understood();
+        cluster.restart(id);
+    }
     cluster.restart(1);
     advised(&browser, cluster.member(1), "halted", "does not understand entry").await;
 

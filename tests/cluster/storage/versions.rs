@@ -67,7 +67,7 @@ impl Directory {
     }
 
     /// Saves the state of a member that understood and applied that command, as a snapshot.
-    fn save_as_understood(mut self) {
+    pub(crate) fn save_as_understood(mut self) {
         self.apply_whole_log();
         let last = self.unknown;
         self.save(last);
