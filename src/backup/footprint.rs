@@ -13,16 +13,19 @@ use super::{check, schema};
 pub(crate) struct Size {
     pub(crate) versions: u64,
     pub(crate) bytes: u64,
+    /// The part of `bytes` that is keys, which the index holds a second time.
+    pub(crate) key_bytes: u64,
 }
 
 impl Size {
     fn of_one(bytes: u64) -> Self {
-        Self { versions: 1, bytes }
+        Self { versions: 1, bytes, key_bytes: 0 }
     }
 
     fn add(&mut self, other: Self) {
         self.versions += other.versions;
         self.bytes += other.bytes;
+        self.key_bytes += other.key_bytes;
     }
 }
 
@@ -88,7 +91,8 @@ impl Footprint {
             found.revision = found.revision.max(main);
             let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
             let bytes = Store::version_bytes(&kv.key, &kv.value, kv.lease != 0);
-            found.history.add(Size::of_one(bytes));
+            let key_bytes = kv.key.len() as u64;
+            found.history.add(Size { key_bytes, ..Size::of_one(bytes) });
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&kv.key);
             is_whole &= sizes.len() <= keys_max;
             if is_whole && hash % shares == number {
@@ -99,6 +103,9 @@ impl Footprint {
                 };
                 found.live.bytes = found.live.bytes + added - replaced.unwrap_or(0);
                 found.live.versions = sizes.len() as u64;
+                found.live.key_bytes = (found.live.key_bytes + key_bytes * u64::from(!is_deletion))
+                    .saturating_sub(replaced.map_or(0, |_| key_bytes));
+                found.peak.key_bytes = found.peak.key_bytes.max(found.live.key_bytes);
                 found.peak.bytes = found.peak.bytes.max(found.live.bytes);
                 found.peak.versions = found.peak.versions.max(found.live.versions);
             }
@@ -141,6 +148,7 @@ mod tests {
         let whole = Footprint::of(DATABASE, usize::MAX).expect("reads");
         assert_eq!((whole.keys, whole.leases, whole.users, whole.revision), (5, 1, 3, 15));
         assert!(whole.live.bytes < whole.peak.bytes && whole.peak.bytes < whole.history.bytes);
+        assert!((1..whole.history.key_bytes).contains(&whole.live.key_bytes));
         for keys_max in 1..8 {
             let shared = Footprint::of(DATABASE, keys_max).expect("reads");
             assert_eq!(Footprint { peak: whole.peak, ..shared }, whole, "{keys_max}");

@@ -97,7 +97,7 @@ pub(crate) fn quota(config: &Config) -> Quota {
 }
 
 fn surcharge_bytes(live: Size) -> u64 {
-    SURCHARGE_BYTES_PER_KEY * live.versions
+    SURCHARGE_BYTES_PER_KEY * live.versions + live.key_bytes
 }
 
 fn planned(footprint: &Footprint) -> ByteSize {
@@ -106,7 +106,8 @@ fn planned(footprint: &Footprint) -> ByteSize {
 
 /// The memory that a member needs while it loads data of this size.
 pub(crate) fn loading_bytes(size: Size) -> u64 {
-    IDLE_BYTES + size.bytes + size.bytes / ROUNDING_PART + LOADING_BYTES_PER_VERSION * size.versions
+    let bytes = size.bytes + size.key_bytes;
+    IDLE_BYTES + bytes + bytes / ROUNDING_PART + LOADING_BYTES_PER_VERSION * size.versions
 }
 
 /// The memory to plan for serving data of this size.
@@ -122,7 +123,8 @@ mod tests {
 
     /// All sizes are in MiB, with one version for each.
     fn decide(quota: u64, memory: Option<u64>, sizes: [u64; 3]) -> Result<History, TooLarge> {
-        let [live, peak, history] = sizes.map(|mib| Size { versions: mib, bytes: mib * MIB });
+        let [live, peak, history] =
+            sizes.map(|mib| Size { versions: mib, bytes: mib * MIB, key_bytes: 0 });
         let capacity =
             Capacity { quota: Quota::fixed(quota * MIB), memory_bytes: memory.map(|m| m * MIB) };
         capacity.decide(&Footprint { history, live, peak, ..Footprint::default() })
@@ -150,7 +152,11 @@ mod tests {
     fn backup_of_a_full_store_fits_the_same_limit() {
         for limit in ["32Mi", "128Mi", "384Mi", "512Mi", "3200Mi", "8Gi"] {
             let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
-            let peak = Size { versions: config.quota_bytes / 1024, bytes: config.quota_bytes };
+            let peak = Size {
+                versions: config.quota_bytes / 1024,
+                bytes: config.quota_bytes,
+                key_bytes: 0,
+            };
             let footprint = Footprint { peak, ..Footprint::default() };
             assert_eq!(Capacity::of(&config).check_memory(&footprint), Ok(()), "{limit}");
         }
@@ -160,11 +166,21 @@ mod tests {
     fn tiny_keys_are_refused_at_a_size_that_large_values_may_have() {
         let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |mib: u64, version_bytes: u64| {
-            let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB };
+            let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB, key_bytes: 0 };
             let footprint = Footprint { history: live, live, peak: live, ..Footprint::default() };
             Capacity::of(&config).decide(&footprint).is_ok()
         };
         assert_eq!([fits(200, 2200), fits(200, 140), fits(128, 140)], [true, false, true]);
+    }
+
+    #[test]
+    fn long_keys_count_twice_for_loading() {
+        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let fits = |key_mib: u64| {
+            let peak = Size { versions: 250_000, bytes: 256 * MIB, key_bytes: key_mib * MIB };
+            Capacity::of(&config).check_memory(&Footprint { peak, ..Footprint::default() }).is_ok()
+        };
+        assert_eq!([fits(20), fits(220)], [true, false]);
     }
 
     #[test]
