@@ -155,17 +155,17 @@ impl Advisor<'_> {
             match (kind, is_automatic) {
                 (AlarmKind::NoSpace, true) => quota_card = Some(&cards::NOSPACE),
                 (AlarmKind::NoSpace, false) => {
-                    self.find(&cards::NOSPACE_RAISED, member, "is named in the alarm")
+                    self.find(&cards::NOSPACE_RAISED, member, "is named in the alarm");
                 }
                 (AlarmKind::Corrupt, false) => {
-                    self.find(&cards::CORRUPT, member, "is named in an alarm that a client raised")
+                    self.find(&cards::CORRUPT, member, "is named in an alarm that a client raised");
                 }
                 (AlarmKind::Corrupt, true) if member == 0 => {
                     let text = "No majority of the members has the same hash.".to_owned();
                     self.add(&cards::CORRUPT, member, Finding { text, percent: None });
                 }
                 (AlarmKind::Corrupt, true) => {
-                    self.find(&cards::DIVERGED, member, "has another hash than the majority")
+                    self.find(&cards::DIVERGED, member, "has another hash than the majority");
                 }
             }
         }

@@ -62,7 +62,7 @@ fn conditions_begin_at_their_thresholds() {
     assert_eq!([256, 255].map(free), ["", "disk-fills"]);
     let expiry = |days: i64| {
         with_report(|report| {
-            report.conditions.certificates = [("peer".to_owned(), days * 86_400)].into()
+            report.conditions.certificates = [("peer".to_owned(), days * 86_400)].into();
         })
     };
     assert_eq!([14, 13, -1].map(expiry), ["", "certificate", "certificate"]);

@@ -131,8 +131,8 @@ impl Record {
         }
     }
 
-    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns their
-    /// cost, and whether no version is left.
+    /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns
+    /// their cost, and whether no version is left.
     fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
         assert!(self.head.revision() >= at, "a change outlives its record: {at:?}");
         let goes = |version: &Version| {

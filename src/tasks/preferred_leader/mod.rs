@@ -57,7 +57,7 @@ pub(crate) fn run(
                 let leader = leader.get();
                 match outcome {
                     Ok(Ok(())) => {
-                        detail!(leader, "the leader handed over to this preferred leader")
+                        detail!(leader, "the leader handed over to this preferred leader");
                     }
                     Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
                     Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
