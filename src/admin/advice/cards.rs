@@ -57,7 +57,8 @@ pub(super) const NOSPACE: Card = Card {
     effect: "Writes that add data fail with \"database space exceeded\". The alarm does not \
              affect reads, deletions and compactions.",
     remedy: "Find what fills the store, delete what is not needed, and compact; or raise \
-             RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free.",
+             RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free. A \
+             compaction drops the history that an undo needs.",
     command: "etcdctl compact $REVISION",
     manual: "docs/operations.md#full-quota",
 };
@@ -155,7 +156,8 @@ pub(super) const REBUILDING: Card = Card {
     severity: Severity::Warning,
     title: "A member is being rebuilt",
     effect: "That member refuses clients until it has the cluster's data.",
-    remedy: "Wait, and restart no other member meanwhile.",
+    remedy: "Start any member that is down, because the rebuild needs a leader. Then wait, and \
+             stop no member meanwhile.",
     command: "etcdctl endpoint status --cluster -w table",
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
@@ -198,7 +200,7 @@ pub(super) const NEAR_QUOTA: Card = Card {
     severity: Severity::Warning,
     title: "The data is near the quota",
     effect: "Nothing yet. At the quota, writes that add data fail.",
-    remedy: "Compact the history, delete keys, or raise RAFT_QUOTA_BYTES. \
+    remedy: "Delete what is not needed and then compact, or raise RAFT_QUOTA_BYTES. \
              RAFT_AUTO_COMPACTION_RETENTION compacts regularly.",
     command: "etcdctl compact $REVISION",
     manual: "docs/runbooks.md#raftdatanearquota",

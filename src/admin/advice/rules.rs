@@ -102,8 +102,13 @@ impl Advisor<'_> {
         let facts = self.facts;
         let (own, members) = (facts.view.by.get(), &facts.view.members);
         let voters = || members.iter().filter(|view| !view.member.learner);
-        let (all, present) =
-            (voters().count(), voters().filter(|view| !facts.is_away(view)).count());
+        let is_empty = |view: &MemberView| {
+            view.report.as_ref().is_some_and(|report| report.conditions.lacks_data)
+        };
+        // A member that is being rebuilt elects no leader.
+        let counts =
+            |view: &&MemberView| !facts.is_away(view) && (facts.has_leader || !is_empty(view));
+        let (all, present) = (voters().count(), voters().filter(counts).count());
         let needed = all / 2 + 1;
         // A follower needs to reach only its leader.
         let is_led = facts
@@ -139,7 +144,9 @@ impl Advisor<'_> {
                 needs_count = true;
             }
         }
-        if needs_count {
+        if lacks_data && !facts.has_leader {
+            self.find(card, own, "has no data yet");
+        } else if needs_count {
             self.find(
                 card,
                 own,

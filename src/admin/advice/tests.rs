@@ -42,7 +42,7 @@ fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
     let facts = Facts {
         view: &view,
         reached,
-        has_leader: true,
+        has_leader: view.members[0].report.as_ref().is_some_and(|own| own.leader_confirmed),
         alarms: Vec::new(),
         revision: 1,
         now_ms: 0,
@@ -92,4 +92,16 @@ fn member_with_a_late_report_is_not_away() {
         })
     };
     assert_eq!([&[2, 3][..], &[2], &[]].map(with_silent_peers), ["", "member-down", "no-quorum"]);
+}
+
+#[test]
+fn member_without_data_makes_no_quorum() {
+    let advice = [false, true].map(|lacks_data| {
+        kinds(&[2], |members| {
+            Arc::make_mut(members[0].report.as_mut().unwrap()).leader_confirmed = false;
+            Arc::make_mut(members[1].report.as_mut().unwrap()).conditions.lacks_data = lacks_data;
+            members[2].silent = Some((Duration::ZERO, String::new()));
+        })
+    });
+    assert!(advice[0] == "no-leader" && advice[1].starts_with("no-quorum"), "{advice:?}");
 }
