@@ -67,13 +67,19 @@ async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
     browser.shows(".version", "Deleted").await;
     browser.press("Undo the deletion").await;
     browser.press("Write 1 key").await;
+    client.surely_put("key", "theirs").await;
+    client.delete("key").await.expect("a deletion");
+    browser.press("Confirm").await;
+    browser.shows("#undo", "Returned 0 keys to revision 2. Skipped 1 key.").await;
+    browser.reload().await;
+    browser.press("Write 1 key").await;
     browser.press("Confirm").await;
     browser.shows("#undo", "Returned 1 key to revision 2.").await;
 
     let is_noted = "window.time = new Date().toLocaleString('sv').replace(' ', 'T'); \
         return import('./console/lib/gateway.js') \
         .then((gateway) => gateway.consoleCall('revision', {at_ms: Date.parse(time)})) \
-        .then(({revision}) => revision === '4')";
+        .then(({revision}) => revision === '6')";
     browser.until(is_noted, &[]).await;
     let time = browser.run("return time").await;
     for key in ["key", "later"] {
@@ -92,11 +98,11 @@ async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
     }
     browser.press("Write 2 keys").await;
     browser.press("Confirm").await;
-    browser.shows("#undo", "Returned 2 keys to revision 4.").await;
+    browser.shows("#undo", "Returned 2 keys to revision 6.").await;
     assert_eq!(client.sure_value("key").await.expect("a value"), b"old");
     assert_eq!(client.sure_value("later").await, None);
 
-    call(&addr, "kv/compaction", json!({"revision": 5})).await;
+    call(&addr, "kv/compaction", json!({"revision": 7})).await;
     browser.reload().await;
-    browser.shows("#undo", "raft-node archive restore --to 4 FILE").await;
+    browser.shows("#undo", "raft-node archive restore --to 6 FILE").await;
 }

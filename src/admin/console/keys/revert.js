@@ -4,8 +4,9 @@
 // A key that has its earlier value and lease is left alone, so a second plan for the same revision
 // contains only what an interrupted one did not do.
 
+import { covers, only } from "../lib/bytes.js";
 import { reason } from "../lib/format.js";
-import { call, isAt } from "../lib/gateway.js";
+import { call, consoleCall, isAt } from "../lib/gateway.js";
 import { currentRevision, scan } from "./scan.js";
 
 /** @import { Bytes, Span } from "../lib/bytes.js" */
@@ -18,12 +19,15 @@ import { currentRevision, scan } from "./scan.js";
  * @property {string} [skipped] why it is not written
  * @property {boolean} [isDone]
  */
-/** @typedef {{changes: Change[], isPartial: boolean}} Plan */
+/** @typedef {{changes: Change[], isPartial: boolean, readAt: bigint}} Plan */
 
 /** What one plan holds in the browser's memory. */
 const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
 const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
 const LEASE_ENDED = "its lease has ended";
+const CHANGED = "it was changed meanwhile";
+/** These refusals have no effect, and may be due to one key or to the size of the batch. */
+const REFUSAL = /lease not found|permission denied|too many operations|too large|larger than/;
 
 /** @param {Change} change */
 const bytesOf = ({ key, earlier }) => 2 * key.length + (earlier?.value.length ?? 0);
@@ -31,11 +35,12 @@ const bytesOf = ({ key, earlier }) => 2 * key.length + (earlier?.value.length ??
 /**
  * @param {Span} span
  * @param {bigint} revision
+ * @param {bigint} readAt the current revision
  * @param {() => boolean} isWanted
  * @returns {AsyncGenerator<Change>}
  */
-async function* differences(span, revision, isWanted) {
-  const [olds, news] = [scan(span, revision), scan(span, await currentRevision(span))];
+async function* differences(span, revision, readAt, isWanted) {
+  const [olds, news] = [scan(span, revision), scan(span, readAt)];
   let [old, fresh] = [(await olds.next()).value, (await news.next()).value];
   for (let first; (first = !old || (fresh && fresh.key < old.key) ? fresh : old) && isWanted();) {
     const { key } = first;
@@ -52,28 +57,33 @@ async function* differences(span, revision, isWanted) {
  * @param {Span} span
  * @param {bigint} revision
  * @param {boolean} deletes whether keys that were created since are to be deleted
+ * @param {Span[]} writes the ranges that the user may write
  * @param {() => boolean} isWanted false once nothing waits for the result
  * @returns {Promise<Plan>}
  */
-export async function plan(span, revision, deletes, isWanted) {
+export async function plan(span, revision, deletes, writes, isWanted) {
+  const readAt = await currentRevision(span);
   /** @type {Change[]} */
   const changes = [];
   const isAlive = new Map([[0n, true]]);
   let [keys, bytes] = [0, 0];
-  for await (const change of differences(span, revision, isWanted)) {
+  for await (const change of differences(span, revision, readAt, isWanted)) {
     if (!change.earlier && !deletes) continue;
-    if (keys === PLAN_KEYS_MAX || bytes > PLAN_BYTES_MAX) return { changes, isPartial: true };
+    if (keys === PLAN_KEYS_MAX || bytes > PLAN_BYTES_MAX) {
+      return { changes, isPartial: true, readAt };
+    }
     const lease = change.earlier?.lease ?? 0n;
     if (!isAlive.has(lease)) {
       isAlive.set(lease, (await call("lease/timetolive", { ID: lease })).TTL !== "-1");
     }
     if (isAlive.get(lease)) {
+      if (!covers(writes, only(change.key))) change.skipped = "you may not write it";
       changes.push(change);
       keys += 1;
       bytes += bytesOf(change) + (change.current?.value.length ?? 0);
     } else changes.push({ key: change.key, skipped: LEASE_ENDED });
   }
-  return { changes, isPartial: false };
+  return { changes, isPartial: false, readAt };
 }
 
 /**
@@ -94,12 +104,11 @@ async function write(batch) {
     const { responses } = await call("kv/txn", { success });
     for (const [at, change] of batch.entries()) {
       if (responses[at].response_txn.succeeded) change.isDone = true;
-      else change.skipped = "it was changed meanwhile";
+      else change.skipped = CHANGED;
     }
   } catch (error) {
-    // These refusals have no effect, and may be due to one key or to the size of the batch.
     const why = reason(error);
-    if (!/lease not found|too many operations|too large|larger than/.test(why)) throw error;
+    if (!REFUSAL.test(why)) throw error;
     if (batch.length === 1) batch[0].skipped = why.includes("lease") ? LEASE_ENDED : why;
     else {
       await write(batch.slice(0, batch.length >> 1));
@@ -109,16 +118,36 @@ async function write(batch) {
 }
 
 /**
- * Marks each change as done or skipped.
- * @param {Change[]} changes
+ * Skips the absent keys that were written since `readAt`. If they were deleted again, no
+ * comparison of a transaction can see that.
+ * @param {Change[]} batch in the order of the keys
+ * @param {bigint} readAt
  */
-export async function apply(changes) {
+async function skipRewritten(batch, readAt) {
+  const absent = batch.filter(({ current }) => !current);
+  if (absent.length === 0) return;
+  const [start, { end }] = [absent[0].key, only(absent[absent.length - 1].key)];
+  const { total } = await consoleCall("usage", { key: btoa(start), range_end: btoa(end) });
+  if (BigInt(total.modified) <= readAt) return;
+  for (const change of absent) {
+    const [last] = await consoleCall("changes", { key: btoa(change.key), limit: 1 });
+    if (last && BigInt(last.revision) > readAt) change.skipped = CHANGED;
+  }
+}
+
+/**
+ * Marks each change as done or skipped.
+ * @param {Plan} plan
+ */
+export async function apply({ changes, readAt }) {
   const due = changes.filter(({ skipped }) => !skipped);
   for (let [start, end] = [0, 0]; start < due.length; start = end) {
     const limit = Math.min(start + BATCH_KEYS_MAX, due.length);
     for (let bytes = 0; end < limit && bytes < BATCH_BYTES_MAX; end += 1) {
       bytes += bytesOf(due[end]);
     }
-    await write(due.slice(start, end));
+    const batch = due.slice(start, end);
+    await skipRewritten(batch, readAt);
+    await write(batch.filter(({ skipped }) => !skipped));
   }
 }

@@ -14,6 +14,7 @@ import { preview } from "./value.js";
 
 /** @import { Tree } from "../lib/dom.js" */
 /** @import { Params } from "../lib/router.js" */
+/** @import { Access } from "../lib/session.js" */
 /** @import { Change, Plan } from "./revert.js" */
 
 const ROWS_STEP = 20;
@@ -80,12 +81,12 @@ function rows(changes) {
 
 /**
  * @param {typeof state} own
- * @param {Change[]} changes
+ * @param {Plan} known
  */
-async function run(own, changes) {
+async function run(own, known) {
   own.stage = "running";
   redraw();
-  own.error = await apply(changes).then(() => "", (error) =>
+  own.error = await apply(known).then(() => "", (error) =>
     `The undo was interrupted: ${reason(error)}. Preview again to see what is left.`);
   own.stage = "ended";
   redraw();
@@ -95,7 +96,8 @@ async function run(own, changes) {
  * @param {Plan} known
  * @param {bigint} to
  */
-function body({ changes, isPartial }, to) {
+function body(known, to) {
+  const { changes, isPartial } = known;
   const own = state;
   const skipped = changes.filter((change) => change.skipped);
   const due = changes.length - skipped.length;
@@ -118,7 +120,7 @@ function body({ changes, isPartial }, to) {
       due > 1 && "The keys are written in batches, so clients can see a part of the undo."],
     verb: "Confirm",
     destroys: changes.some((change) => verbOf(change) === "delete"),
-    run: async () => { void run(own, changes); },
+    run: async () => { void run(own, known); },
   });
   return [rest, h("div.buttons", {}, h("p.what", {}, `This will ${tally(changes)}.`),
     due > 0 && h("button.primary", { onclick, disabled: !hasLeader() },
@@ -150,8 +152,11 @@ async function choose({ target }, params) {
   }
 }
 
-/** @param {Params} params `to` is the revision, and `keep` spares the keys created since */
-export function undoPanel(params) {
+/**
+ * @param {Access} may
+ * @param {Params} params `to` is the revision, and `keep` spares the keys created since
+ */
+export function undoPanel(may, params) {
   const { prefix = "", key = "", to: text = "", keep = "" } = params;
   const to = /^\d{1,18}$/.test(text) ? BigInt(text) : 0n;
   const subject = JSON.stringify([login.name, prefix, key, text, keep]);
@@ -161,7 +166,8 @@ export function undoPanel(params) {
     state = own;
     if (to === 0n) own.error = "Give a revision, such as 120, or a time.";
     else if (!isCompacted) {
-      plan(key ? only(key) : prefixed(prefix), to, !keep, () => state === own).then((made) => {
+      const span = key ? only(key) : prefixed(prefix);
+      plan(span, to, !keep, may.writes, () => state === own).then((made) => {
         own.plan = made;
         if (state === own && made.changes.length === 1) unfold(made.changes[0]);
       }, (error) => { own.error = reason(error); }).finally(redraw);

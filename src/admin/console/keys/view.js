@@ -222,7 +222,7 @@ function browser(may, params) {
  */
 export function keysView(may, params) {
   const { prefix = "", key = "", flat, sort } = params;
-  const panel = params.panel === "undo" ? undoPanel(params)
+  const panel = params.panel === "undo" ? undoPanel(may, params)
     : params.panel === "live" && livePanel(params);
   const form = key === "" && editor("", (created) => {
     listing.expire();
