@@ -5,4 +5,6 @@
 #[path = "../../tests/parsers/targets.rs"]
 mod targets;
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = targets::archive_segment(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    targets::archive_segment(bytes);
+});

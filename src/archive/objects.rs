@@ -27,7 +27,7 @@ impl Archive<ObjectStorage> {
                 .map_err(|why| format!("RAFT_ARCHIVE_KEY_FILE={}: {why}", path.display()))
         });
         let keys = keys.transpose()?.unwrap_or_default();
-        Ok(Self::new(ObjectStorage::open(url, access.uses_metadata)?, keys))
+        ObjectStorage::open(url, access.uses_metadata).map(|bucket| Self::new(bucket, keys))
     }
 }
 
