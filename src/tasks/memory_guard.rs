@@ -41,10 +41,10 @@ pub(crate) fn start(
     let Some(limit_bytes) = limit.bytes() else { return Ok(()) };
     let read = |path: &Path| fs::read_to_string(path).ok();
     let sockets = SocketMemory::find(read);
-    let used_bytes = move || resident_bytes().unwrap_or(0) + sockets.bytes(read);
+    let socket_bytes = move || sockets.bytes(read);
     let guard = move || {
         while let Some(pause_ms) =
-            port.upgrade().map(|port| check(limit_bytes, &used_bytes, &port, &server))
+            port.upgrade().map(|port| check(limit_bytes, &socket_bytes, &port, &server))
         {
             std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
         }
@@ -55,11 +55,12 @@ pub(crate) fn start(
 /// Frees memory if it is short. Returns the milliseconds until the next check.
 fn check(
     limit_bytes: u64,
-    used_bytes: impl Fn() -> u64,
+    socket_bytes: impl Fn() -> u64,
     port: &Connections,
     server: &Server,
 ) -> u64 {
     let usable_bytes = limit_bytes - limit_bytes / RESERVE_PART;
+    let used_bytes = || resident_bytes().unwrap_or(0) + socket_bytes();
     if let Some(free_bytes) = usable_bytes.checked_sub(used_bytes()) {
         return free_bytes / GROWTH_BYTES_PER_MS;
     }
@@ -71,6 +72,6 @@ fn check(
     let granted_bytes = (limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
     let of_watches =
         |client: &ClientConnection| server.watches().held_bytes(ConnectionId(client.id()));
-    let has_shed = port.shed(Shortage { missing_bytes, granted_bytes }, of_watches);
-    if has_shed { PAUSE_MS_MIN } else { LASTING_SHORTAGE_PAUSE_MS }
+    let shortage = Shortage { missing_bytes, granted_bytes, counts_sockets: socket_bytes() > 0 };
+    if port.shed(shortage, of_watches) { PAUSE_MS_MIN } else { LASTING_SHORTAGE_PAUSE_MS }
 }

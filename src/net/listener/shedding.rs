@@ -15,6 +15,9 @@ pub(crate) struct Shortage {
     /// What all connections together may hold in any case. If they hold less, they are not the
     /// cause, and closing them would not help.
     pub(crate) granted_bytes: u64,
+    /// Whether socket buffers count against the limit. If they do not, closing a connection for
+    /// its full socket would free nothing, and spare the connections that cause the shortage.
+    pub(crate) counts_sockets: bool,
 }
 
 impl Connections {
@@ -26,12 +29,17 @@ impl Connections {
         more_bytes: impl Fn(&ClientConnection) -> u64,
     ) -> bool {
         let holders = self.all().into_iter().map(|state| {
-            let bytes = state.client.held_bytes() + more_bytes(&state.client);
+            let client = &state.client;
+            let socket_bytes =
+                if shortage.counts_sockets { client.traffic.socket_bytes() } else { 0 };
+            let bytes = client.held_bytes() + socket_bytes + more_bytes(client);
             (state, bytes)
         });
         let chosen = choose(holders.collect(), shortage);
         for state in &chosen {
-            state.shed();
+            if state.shed() {
+                self.begin_backpressure();
+            }
         }
         !chosen.is_empty()
     }
@@ -60,7 +68,9 @@ mod tests {
 
     fn chosen(missing_bytes: u64, granted_bytes: u64) -> String {
         let holders = vec![('a', 1), ('b', 50), ('c', 9), ('d', 40)];
-        choose(holders, Shortage { missing_bytes, granted_bytes }).into_iter().collect()
+        choose(holders, Shortage { missing_bytes, granted_bytes, counts_sockets: false })
+            .into_iter()
+            .collect()
     }
 
     #[test]

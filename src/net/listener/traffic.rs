@@ -92,14 +92,18 @@ impl Traffic {
         shared.body_taken_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// The bytes that wait in the socket, and up to `unread_bytes_max` that wait for their
-    /// requests. That bound is needed because the body of a refused request is never read.
-    pub(super) fn buffered_bytes(&self, unread_bytes_max: u64) -> u64 {
+    /// The bytes that wait for their requests, up to `bytes_max`. That bound is needed because the
+    /// body of a refused request is never read.
+    pub(super) fn unread_bytes(&self, bytes_max: u64) -> u64 {
         let Some(shared) = &self.0 else { return 0 };
         let arrived_bytes = shared.body_arrived_bytes.load(Ordering::Relaxed);
         let taken_bytes = shared.body_taken_bytes.load(Ordering::Relaxed);
-        let queued_bytes = shared.kernel().map_or(0, |kernel| kernel.queued);
-        queued_bytes + arrived_bytes.saturating_sub(taken_bytes).min(unread_bytes_max)
+        arrived_bytes.saturating_sub(taken_bytes).min(bytes_max)
+    }
+
+    /// The bytes that wait in the socket, in both directions.
+    pub(super) fn socket_bytes(&self) -> u64 {
+        self.0.as_ref().and_then(|shared| shared.kernel()).map_or(0, |kernel| kernel.queued)
     }
 
     pub(crate) fn progress(&self, direction: Direction) -> Progress {

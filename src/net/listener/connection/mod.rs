@@ -395,6 +395,10 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.slot.check()?;
+        if self.slot.is_under_backpressure() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let polled = self.poll_filtered(cx, buffer);
         self.or_end(polled, cx)
     }

@@ -52,6 +52,10 @@ const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 /// How long the slot limit stays lowered after the system ran out of file descriptors.
 const SHRUNK_FOR: Duration = Duration::from_mins(1);
 
+/// How long connections with a backlog read nothing after one was shed. A shed connection frees its
+/// memory only when its tasks run, and until then the others could read a hundred megabytes.
+const BACKPRESSURE_MS: u64 = 50;
+
 /// The connections of a port.
 #[derive(Debug)]
 pub struct Connections {
@@ -69,6 +73,8 @@ pub struct Connections {
     frames: Mutex<TokenBucket>,
     /// The number of connections with an unfinished header block.
     unfinished_headers: AtomicUsize,
+    /// The end of the backpressure, in milliseconds since the port was made.
+    backpressure_until_ms: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -124,6 +130,7 @@ impl Connections {
             table: Mutex::default(),
             frames: TokenBucket::new(PEER_FRAMES, Instant::now()).into(),
             unfinished_headers: AtomicUsize::new(0),
+            backpressure_until_ms: AtomicU64::new(0),
         }
     }
 
@@ -156,6 +163,10 @@ impl Connections {
 
     pub(super) fn all(&self) -> Vec<Arc<ConnectionState>> {
         self.lock().slots.iter().flatten().cloned().collect()
+    }
+
+    pub(super) fn begin_backpressure(&self) {
+        self.backpressure_until_ms.store(self.now_ms() + BACKPRESSURE_MS, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -346,12 +357,15 @@ impl Table {
 }
 
 impl ConnectionState {
-    pub(super) fn shed(&self) {
-        if !self.is_shed.swap(true, Ordering::Relaxed) {
+    /// False if the connection was shed before.
+    pub(super) fn shed(&self) -> bool {
+        let is_new = !self.is_shed.swap(true, Ordering::Relaxed);
+        if is_new {
             let why = "the member is near its memory limit, and this connection holds the most";
             self.client.traffic.report_close(Close::Shed, &why);
         }
         self.close();
+        is_new
     }
 
     fn close(&self) {
@@ -431,6 +445,13 @@ impl ConnectionSlot {
         self.state.is_shed.load(Ordering::Relaxed)
     }
 
+    /// Whether the connection has to leave its input in the socket for now.
+    pub(super) fn is_under_backpressure(&self) -> bool {
+        let until_ms = &self.connections.backpressure_until_ms;
+        self.state.client.has_backlog()
+            && self.connections.now_ms() < until_ms.load(Ordering::Relaxed)
+    }
+
     /// An error if this connection has to close.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state.closing.load(Ordering::Relaxed) {
@@ -470,111 +491,4 @@ impl Drop for UnfinishedHeaders {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn port(max: usize) -> Arc<Connections> {
-        Arc::new(Connections::new("clients", max, PortMetrics::default()))
-    }
-
-    fn slot(port: &Arc<Connections>) -> Poll<Option<ConnectionSlot>> {
-        slot_of(port, None)
-    }
-
-    fn slot_of(port: &Arc<Connections>, sender: Option<IpAddr>) -> Poll<Option<ConnectionSlot>> {
-        port.poll_slot(sender, &mut Context::from_waker(Waker::noop()))
-    }
-
-    fn free_slot(port: &Arc<Connections>) -> ConnectionSlot {
-        match slot(port) {
-            Poll::Ready(Some(slot)) => slot,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn silent_connections_are_evicted_before_idle_ones() {
-        let port = port(2);
-        let idle = free_slot(&port);
-        idle.set_protocol_known();
-        let silent = free_slot(&port);
-        assert!(slot(&port).is_pending());
-        assert!(silent.check().is_err() && idle.check().is_ok());
-        assert!(slot(&port).is_pending(), "one at a time has to close");
-        assert!(idle.check().is_ok());
-        drop(silent);
-        let _third = free_slot(&port);
-        assert_eq!(port.counts().open.get(), 2);
-        assert_eq!(port.counts().evicted.get(), 1);
-    }
-
-    #[test]
-    fn busy_connection_is_not_evicted() {
-        let port = port(1);
-        let served = free_slot(&port);
-        let request = served.client_connection().begin_request();
-        assert!(matches!(slot(&port), Poll::Ready(None)), "the new one is closed");
-        assert_eq!(port.counts().refused.get(), 1);
-        drop(request);
-        let member = served.member_streams().begin();
-        assert!(matches!(slot(&port), Poll::Ready(None)), "a member's connection stays");
-        drop(member);
-        assert!(slot(&port).is_pending());
-        assert!(served.check_and_wait(&Context::from_waker(Waker::noop())).is_err());
-    }
-
-    #[test]
-    fn spare_slots_serve_probes_and_evict_the_oldest() {
-        let all = Connections::new("clients", 1, PortMetrics::default());
-        let port = Arc::new(Connections { spare_max: 2, ..all });
-        let served = free_slot(&port);
-        let _request = served.client_connection().begin_request();
-        let (oldest, newer) = (free_slot(&port), free_slot(&port));
-        let _held = oldest.client_connection().begin_request();
-        let grpc = free_slot(&port);
-        assert!(oldest.check().is_err() && newer.check().is_ok());
-        newer.set_http2(true);
-        assert!(newer.check().is_ok(), "it comes from this host");
-        served.set_http2(false);
-        grpc.set_http2(false);
-        assert!(grpc.check().is_err() && served.check().is_ok());
-        assert_eq!(port.counts().refused.get(), 2);
-        let _last = free_slot(&port);
-        assert!(matches!(slot(&port), Poll::Ready(None)), "those that do not close are bounded");
-        drop(served);
-        assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
-    }
-
-    #[test]
-    fn slots_are_limited_per_address() {
-        let all = Connections::new("clients", 9, PortMetrics::default());
-        let port = Arc::new(Connections { per_address_max: 2, ..all });
-        let slot = |address: &str| match slot_of(&port, address.parse().ok()) {
-            Poll::Ready(slot) => slot,
-            Poll::Pending => panic!("the port has room"),
-        };
-        let held = [slot("10.0.0.1"), slot("::ffff:10.0.0.1"), slot("fd00::1"), slot("fd00::2")];
-        assert!(held.iter().all(Option::is_some));
-        assert!(slot("10.0.0.1").is_none() && slot("fd00::3").is_none());
-        assert_eq!((port.counts().refused_per_address.get(), port.counts().refused.get()), (2, 0));
-        assert!(slot("10.0.0.2").is_some() && slot("fd00:0:0:1::1").is_some());
-        drop(held);
-        assert!(slot("10.0.0.1").is_some());
-        assert!(port.lock().addresses.is_empty(), "addresses without connections are forgotten");
-    }
-
-    #[test]
-    fn longest_idle_connection_is_evicted() {
-        let port = port(3);
-        let all = [free_slot(&port), free_slot(&port), free_slot(&port)];
-        for (active_ms, slot) in [(3, &all[0]), (1, &all[1]), (2, &all[2])] {
-            slot.set_protocol_known();
-            slot.state.active_ms.store(active_ms, Ordering::Relaxed);
-        }
-        port.shrink();
-        assert!(all[1].check().is_err() && all[0].check().is_ok() && all[2].check().is_ok());
-        drop(all);
-        let _two = [free_slot(&port), free_slot(&port)];
-        assert!(slot(&port).is_pending(), "the system does not bear three");
-    }
-}
+mod tests;

@@ -1,0 +1,126 @@
+//! Slots, eviction and shedding at one port.
+
+use super::*;
+use crate::net::listener::Shortage;
+
+fn port(max: usize) -> Arc<Connections> {
+    Arc::new(Connections::new("clients", max, PortMetrics::default()))
+}
+
+fn slot(port: &Arc<Connections>) -> Poll<Option<ConnectionSlot>> {
+    slot_of(port, None)
+}
+
+fn slot_of(port: &Arc<Connections>, sender: Option<IpAddr>) -> Poll<Option<ConnectionSlot>> {
+    port.poll_slot(sender, &mut Context::from_waker(Waker::noop()))
+}
+
+fn free_slot(port: &Arc<Connections>) -> ConnectionSlot {
+    match slot(port) {
+        Poll::Ready(Some(slot)) => slot,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn silent_connections_are_evicted_before_idle_ones() {
+    let port = port(2);
+    let idle = free_slot(&port);
+    idle.set_protocol_known();
+    let silent = free_slot(&port);
+    assert!(slot(&port).is_pending());
+    assert!(silent.check().is_err() && idle.check().is_ok());
+    assert!(slot(&port).is_pending(), "one at a time has to close");
+    assert!(idle.check().is_ok());
+    drop(silent);
+    let _third = free_slot(&port);
+    assert_eq!(port.counts().open.get(), 2);
+    assert_eq!(port.counts().evicted.get(), 1);
+}
+
+#[test]
+fn busy_connection_is_not_evicted() {
+    let port = port(1);
+    let served = free_slot(&port);
+    let request = served.client_connection().begin_request();
+    assert!(matches!(slot(&port), Poll::Ready(None)), "the new one is closed");
+    assert_eq!(port.counts().refused.get(), 1);
+    drop(request);
+    let member = served.member_streams().begin();
+    assert!(matches!(slot(&port), Poll::Ready(None)), "a member's connection stays");
+    drop(member);
+    assert!(slot(&port).is_pending());
+    assert!(served.check_and_wait(&Context::from_waker(Waker::noop())).is_err());
+}
+
+#[test]
+fn spare_slots_serve_probes_and_evict_the_oldest() {
+    let all = Connections::new("clients", 1, PortMetrics::default());
+    let port = Arc::new(Connections { spare_max: 2, ..all });
+    let served = free_slot(&port);
+    let _request = served.client_connection().begin_request();
+    let (oldest, newer) = (free_slot(&port), free_slot(&port));
+    let _held = oldest.client_connection().begin_request();
+    let grpc = free_slot(&port);
+    assert!(oldest.check().is_err() && newer.check().is_ok());
+    newer.set_http2(true);
+    assert!(newer.check().is_ok(), "it comes from this host");
+    served.set_http2(false);
+    grpc.set_http2(false);
+    assert!(grpc.check().is_err() && served.check().is_ok());
+    assert_eq!(port.counts().refused.get(), 2);
+    let _last = free_slot(&port);
+    assert!(matches!(slot(&port), Poll::Ready(None)), "those that do not close are bounded");
+    drop(served);
+    assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
+}
+
+#[test]
+fn slots_are_limited_per_address() {
+    let all = Connections::new("clients", 9, PortMetrics::default());
+    let port = Arc::new(Connections { per_address_max: 2, ..all });
+    let slot = |address: &str| match slot_of(&port, address.parse().ok()) {
+        Poll::Ready(slot) => slot,
+        Poll::Pending => panic!("the port has room"),
+    };
+    let held = [slot("10.0.0.1"), slot("::ffff:10.0.0.1"), slot("fd00::1"), slot("fd00::2")];
+    assert!(held.iter().all(Option::is_some));
+    assert!(slot("10.0.0.1").is_none() && slot("fd00::3").is_none());
+    assert_eq!((port.counts().refused_per_address.get(), port.counts().refused.get()), (2, 0));
+    assert!(slot("10.0.0.2").is_some() && slot("fd00:0:0:1::1").is_some());
+    drop(held);
+    assert!(slot("10.0.0.1").is_some());
+    assert!(port.lock().addresses.is_empty(), "addresses without connections are forgotten");
+}
+
+#[test]
+fn longest_idle_connection_is_evicted() {
+    let port = port(3);
+    let all = [free_slot(&port), free_slot(&port), free_slot(&port)];
+    for (active_ms, slot) in [(3, &all[0]), (1, &all[1]), (2, &all[2])] {
+        slot.set_protocol_known();
+        slot.state.active_ms.store(active_ms, Ordering::Relaxed);
+    }
+    port.shrink();
+    assert!(all[1].check().is_err() && all[0].check().is_ok() && all[2].check().is_ok());
+    drop(all);
+    let _two = [free_slot(&port), free_slot(&port)];
+    assert!(slot(&port).is_pending(), "the system does not bear three");
+}
+
+#[test]
+fn shedding_holds_back_only_connections_with_a_backlog() {
+    let port = port(3);
+    let [largest, backlogged, ordinary] = [3 << 20, 1 << 20, 1000].map(|unread_bytes| {
+        let slot = free_slot(&port);
+        slot.traffic().set_body_arrived(unread_bytes);
+        let requests: Vec<_> = (0..16).map(|_| slot.client_connection().begin_request()).collect();
+        (slot, requests)
+    });
+    assert!(!backlogged.0.is_under_backpressure());
+    let shortage = Shortage { missing_bytes: 1, granted_bytes: 0, counts_sockets: false };
+    assert!(port.shed(shortage, |_| 0));
+    assert!(largest.0.is_shed() && !backlogged.0.is_shed());
+    assert!(port.backpressure_until_ms.swap(u64::MAX, Ordering::Relaxed) >= BACKPRESSURE_MS);
+    assert!(backlogged.0.is_under_backpressure() && !ordinary.0.is_under_backpressure());
+}
