@@ -116,6 +116,7 @@ pub const NONE: Attack = Attack {
     at_peer_port: false,
     connections: 0,
     greeting: frames::preface,
+    awaits_window: false,
     opening: nothing,
     burst: silence,
     reads: true,
@@ -170,6 +171,7 @@ pub const OF_BUFFERS: [Attack; 2] = [
     Attack {
         name: "unread requests",
         connections: 40,
+        awaits_window: true,
         opening: closed_window,
         burst: unread_requests,
         ..NONE

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use prost::Message;
-use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -103,6 +103,19 @@ pub fn stream(number: u32) -> u32 {
     2 * number + 1
 }
 
+async fn skip_to_window_update(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<()> {
+    loop {
+        let mut head = [0; 9];
+        from.read_exact(&mut head).await?;
+        let [high, middle, low, kind, ..] = head;
+        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+        from.read_exact(&mut payload).await?;
+        if kind == WINDOW_UPDATE {
+            return Ok(());
+        }
+    }
+}
+
 /// A flood: the bytes that a hostile client writes on each of its connections.
 #[derive(Clone, Copy)]
 pub struct Attack {
@@ -112,6 +125,9 @@ pub struct Attack {
     pub connections: usize,
     /// The preface of the protocol.
     pub greeting: fn() -> Vec<u8>,
+    /// Whether to wait after the greeting until the server widens the connection's window. A flood
+    /// that exceeds the initial window needs that, or a busy server closes it for the violation.
+    pub awaits_window: bool,
     /// Written once, after the greeting.
     pub opening: fn() -> Vec<u8>,
     /// Written again and again, given the number of the round. An empty burst ends the writing.
@@ -146,9 +162,14 @@ impl Attack {
 
     async fn connect(self, addr: &str, begun: &AtomicUsize) -> std::io::Result<()> {
         let (mut from, mut to) = TcpStream::connect(addr).await?.into_split();
+        let mut unsent = (self.greeting)();
+        if self.awaits_window {
+            to.write_all(&std::mem::take(&mut unsent)).await?;
+            skip_to_window_update(&mut from).await?;
+        }
+        unsent.extend((self.opening)());
         let write = async {
-            let opening = [(self.greeting)(), (self.opening)()].concat();
-            to.write_all(&opening).await?;
+            to.write_all(&unsent).await?;
             begun.fetch_add(1, Ordering::Relaxed);
             for round in 0.. {
                 let burst = (self.burst)(round);

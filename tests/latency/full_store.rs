@@ -19,6 +19,8 @@ use tokio::sync::oneshot;
 use crate::attacks::{self, AT_CLIENT_PORT, OF_BUFFERS};
 use crate::common::http::gauge;
 use crate::common::{Client, Cluster, Member, Options, bulk, within};
+use crate::frames::Attack;
+use crate::loads::use_shipped_binary;
 
 const SHED: &str = "raft_node_client_connections_shed_total";
 
@@ -75,7 +77,7 @@ pub async fn stays_within_limit(shape: Shape) {
     cluster.kill(follower);
     fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
     let log = cluster.root().join(format!("node{leader}.log"));
-    beside_floods(&addr, &log, async {
+    beside_floods(shape, &addr, &log, async {
         limit.start(cluster.member(follower));
         tokio::join!(save(&client, &backup), catch_up(&mut cluster, follower, &client));
         assert_eq!(count(&client).await, written + 1);
@@ -163,29 +165,48 @@ async fn save(client: &Client, path: &Path) {
     }
 }
 
-/// Sends all floods that take memory at once, and begins `work` when they have filled it.
-async fn beside_floods(addr: &str, log: &Path, work: impl Future<Output = ()>) {
+/// Begins `work` under all floods that take memory. The floods of buffers begin first, because they
+/// need streams, and the other floods use up the budget for streams.
+async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<Output = ()>) {
     let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
+    let (filled, is_filled) = oneshot::channel();
+    let floods = beside(&OF_BUFFERS, addr, async {
+        if shape.is_costly {
+            // The shrunken quota may leave more room than the budgets let floods take.
+            tokio::time::sleep(FLOODED_FOR).await;
+        } else {
+            // The log is readable however busy the client port is.
+            within(PATIENCE, "the floods to fill the memory", async || {
+                let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
+                log.contains("near its memory limit").then_some(()).ok_or(log)
+            })
+            .await;
+        }
+        filled.send(()).expect("the work waits");
+        beside(of_budgets, addr, tokio::time::sleep(FLOODED_FOR)).await;
+    });
+    tokio::join!(floods, async {
+        is_filled.await.expect("the floods go on");
+        work.await;
+    });
+}
+
+/// Sends `attacks` until `meanwhile` has ended.
+async fn beside(
+    attacks: impl IntoIterator<Item = &Attack>,
+    addr: &str,
+    meanwhile: impl Future<Output = ()>,
+) {
     let (mut ends, mut floods) = (Vec::new(), Vec::new());
-    for attack in of_budgets.chain(&OF_BUFFERS) {
+    for attack in attacks {
         let (end, ended) = oneshot::channel();
         ends.push(end);
         floods.push(attack.flood(addr.to_owned(), Arc::default(), ended));
     }
-    let meanwhile = async {
-        // The log is readable however busy the client port is.
-        within(PATIENCE, "the floods to fill the memory", async || {
-            let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
-            log.contains("near its memory limit").then_some(()).ok_or(log)
-        })
-        .await;
-        let end = async move {
-            tokio::time::sleep(FLOODED_FOR).await;
-            drop(ends);
-        };
-        tokio::join!(work, end);
-    };
-    tokio::join!(join_all(floods), meanwhile);
+    tokio::join!(join_all(floods), async move {
+        meanwhile.await;
+        drop(ends);
+    });
 }
 
 /// The memory limit of each member.
@@ -215,6 +236,7 @@ impl Limit {
     }
 
     fn start(&mut self, member: &mut Member) {
+        use_shipped_binary(member);
         let bytes = self.bytes.to_string();
         let Some(parent) = std::env::var_os("MEMORY_CGROUP") else {
             member.set("RAFT_MEMORY_LIMIT_BYTES", &bytes);

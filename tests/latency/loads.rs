@@ -8,7 +8,7 @@ use raft_node::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::common::latency::{self, Asks, LatencyProbe};
-use crate::common::{Client, Cluster, Options, bulk, despite_stalls, silent};
+use crate::common::{Client, Cluster, Member, Options, bulk, despite_stalls, silent};
 
 /// Enough for 90 MB in flight, more than a leader admits at once.
 const WRITERS: usize = 64;
@@ -53,13 +53,18 @@ pub async fn cluster_that_ships(options: Options) -> Cluster {
 /// Starts a prepared cluster with the release binary, if `SHIPPED_NODE` names it.
 pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
     for id in cluster.ids() {
-        if let Some(shipped) = std::env::var_os("SHIPPED_NODE") {
-            cluster.member(id).program = shipped.into();
-        }
+        use_shipped_binary(cluster.member(id));
         cluster.member(id).start();
     }
     cluster.settled().await;
     cluster
+}
+
+/// Has no effect without `SHIPPED_NODE`.
+pub fn use_shipped_binary(member: &mut Member) {
+    if let Some(shipped) = std::env::var_os("SHIPPED_NODE") {
+        member.program = shipped.into();
+    }
 }
 
 /// Runs [`large_puts`] at these members, and checks that the load causes no election.
