@@ -35,8 +35,8 @@ positive ROUNDS "$rounds"
 duration_s=${DURATION_S:-10}
 connections=${CONNECTIONS:-3}
 systems=${SYSTEMS:-etcd raft-node}
-parts=${PARTS:-clientv3 kubernetes lists requests memory watches watchers leases expiry keys
-  large churn members floors failover}
+parts=${PARTS:-clientv3 kubernetes lists requests memory watches watchers resume leases expiry
+  keys large churn members floors failover}
 keys=${KEYS:-10000000}
 leases=${LEASES:-100000}
 results=${RESULTS:-$(mktemp)}
@@ -163,6 +163,27 @@ measure_watchers() {
   beside "a watch over 1,000,000 revisions" --revision 1
   beside "100 watchers that never read" --streams 100 --unread
   beside "10,000 open streams" --streams 10000 --prefix other/
+}
+
+# resume: 8,000 watches without events, from the first revision on, as after a member's restart.
+resume() {
+  "$drill" watchers --endpoints "${ENDPOINTS%%,*}" --duration-s "$duration_s" --streams 8000 \
+    --prefix other/ --revision 1 >&2
+}
+
+# What watches that resume together cost the members, and a live watch.
+measure_resume() {
+  start_cluster "$system"
+  while (($(revision) < 300000)); do
+    "$drill" load put --endpoints "$ENDPOINTS" --clients 256 --duration-s 1 >/dev/null
+  done
+  resume &
+  run idle --after "8,000 watches began to resume"
+  wait $!
+  resume &
+  run watch --endpoints "$ENDPOINTS" --watchers 1 --streams 1 --window 1 \
+    --note "beside 8,000 watches that resume"
+  wait $!
 }
 
 measure_leases() {
