@@ -81,11 +81,11 @@ archive:
 # The data with which a new cluster starts.
 restore:
   # An archive and a revision in it, as `raft-node archive restore` prints them. The history and
-  # the time are optional.
+  # the index are optional.
   url: ""
   revision: 0
   history: ""
-  time: ""
+  index: 0
   # Or a backup: a volume that all members mount, and the path of the file in it.
   volume: {}
   file: ""

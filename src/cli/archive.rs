@@ -207,11 +207,9 @@ impl Listed<'_> {
             let earliest = Utc(restored.time_ms.saturating_sub(restored.uncertainty_ms));
             say(&format!("the time is not exact: the last write may be as old as {earliest}"));
         }
-        let mut url = format!("{}?revision={revision}&history={history}", self.url);
-        if let Target::Time(_) = target {
-            // Users and leases may have changed later, within the same revision.
-            url = format!("{url}&time={target}");
-        }
+        // Users and leases may change later, within the same revision.
+        let index = restored.end.index;
+        let url = format!("{}?revision={revision}&history={history}&index={index}", self.url);
         say(&format!(
             "Start the members of a new cluster with the file in RAFT_RESTORE, and with\n  \
              RAFT_RESTORE_BUMP_REVISION={}\nInstead of the file, they can read the archive:\n  \

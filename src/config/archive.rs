@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::{Fault, Reader, value};
 
@@ -92,14 +92,14 @@ impl fmt::Display for ArchiveUrl {
     }
 }
 
-/// A state in an archive, as `RAFT_RESTORE` names it: `URL?revision=N&history=NAME&time=TIME`.
+/// A state in an archive, as `RAFT_RESTORE` names it: `URL?revision=N&history=NAME&index=N`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ArchivedState {
     pub(crate) url: ArchiveUrl,
     pub(crate) revision: i64,
     pub(crate) history: Option<String>,
     /// Selects one of the states with that revision.
-    pub(crate) time_ms: Option<u64>,
+    pub(crate) index: Option<u64>,
 }
 
 impl ArchivedState {
@@ -115,16 +115,13 @@ impl ArchivedState {
                             &history=NAME. A revision makes all members begin alike: `raft-node \
                             archive list` shows the revisions";
         let (url, mut revision, mut history) = (ArchiveUrl::parse(url)?, None, None);
-        let mut time_ms = None;
+        let mut index = None;
         for pair in query.split('&') {
             match pair.split_once('=') {
                 Some(("revision", number)) => revision = number.parse().ok(),
                 Some(("history", name)) => history = Some(name.to_owned()),
-                Some(("time", raw)) => {
-                    let time = humantime::parse_rfc3339(raw).ok();
-                    let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-                    time_ms =
-                        Some(since.ok_or("a time like 2026-12-27T14:02:00Z")?.as_millis() as u64);
+                Some(("index", number)) => {
+                    index = Some(number.parse().map_err(|_| "a number after &index=")?);
                 }
                 _ => return Err(FORM.to_owned()),
             }
@@ -133,7 +130,7 @@ impl ArchivedState {
             url,
             revision: revision.filter(|number| *number > 0).ok_or(FORM)?,
             history,
-            time_ms,
+            index,
         })
     }
 }
@@ -232,8 +229,7 @@ mod tests {
             fault(&[(URL, "/a"), (RESTORE, raw)], RESTORE);
         }
         let url = ArchiveUrl::Directory("/a".into());
-        let state =
-            ArchivedState { url, revision: 5, history: Some("2".to_owned()), time_ms: None };
+        let state = ArchivedState { url, revision: 5, history: Some("2".to_owned()), index: None };
         assert_eq!(ArchivedState::parse("/a?history=2&revision=5".as_ref()), Some(Ok(state)));
         assert_eq!(ArchivedState::parse("/a/which?.db".as_ref()), None);
     }

@@ -63,8 +63,8 @@ RAFT_ARCHIVE_METADATA_CREDENTIALS: "true"
 {{- fail "restore.url and restore.revision need each other, and exclude restore.file" }}
 {{- end }}
 {{- $history := empty .history | ternary "" (printf "&history=%v" .history) }}
-{{- $time := empty .time | ternary "" (printf "&time=%v" .time) }}
-RAFT_RESTORE: {{ printf "%s?revision=%d%s%s" .url (int64 .revision) $history $time | quote }}
+{{- $index := empty .index | ternary "" (printf "&index=%d" (int64 .index)) }}
+RAFT_RESTORE: {{ printf "%s?revision=%d%s%s" .url (int64 .revision) $history $index | quote }}
 {{- else if .file }}
 RAFT_RESTORE: {{ printf "/restore/%s" .file | quote }}
 {{- end }}

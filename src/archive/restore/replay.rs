@@ -72,7 +72,7 @@ pub async fn restore<B: Bucket>(
         _ => ranges.iter().any(|range| target.is_within(range)),
     };
     let (earlier, later): (Vec<&Base>, Vec<&Base>) =
-        catalog.bases.iter().partition(|base| target.compare(base.label.moment()).is_ge());
+        catalog.bases.iter().partition(|base| target.includes(base.label));
     if !is_covered {
         let mut failure = target.outside(&ranges);
         if let Some(reached) = earlier.last().map(|base| catalog.reach(base).end)
@@ -216,7 +216,7 @@ impl<B: Bucket> Replay<'_, B> {
         let path = || name.path(self.catalog.history);
         let applied = state.end.index - segment.previous.point.index;
         for record in &segment.records[applied as usize..] {
-            if self.is_beyond_target(record)? {
+            if self.is_beyond_target(record, state.end.index + 1)? {
                 break;
             }
             let end = record.point(state.end.index + 1);
@@ -242,8 +242,9 @@ impl<B: Bucket> Replay<'_, B> {
         Ok(())
     }
 
-    fn is_beyond_target(&self, record: &Record) -> Result<bool, Error> {
+    fn is_beyond_target(&self, record: &Record, at: u64) -> Result<bool, Error> {
         match self.target {
+            Target::Entry { index, .. } => Ok(at > index),
             Target::Revision(revision) => Ok(record.revision > revision),
             Target::Time(time_ms) if time_ms < record.applied_ms => {
                 let is_beyond = time_ms <= record.earliest_ms();
@@ -261,6 +262,7 @@ impl<B: Bucket> Replay<'_, B> {
         match self.target {
             Target::Latest => self.catalog.end().is_some_and(|last| last.end == state.end),
             Target::Revision(revision) => state.end.revision == revision,
+            Target::Entry { index, .. } => state.end.index == index,
             Target::Time(time_ms) => {
                 let mut names = self.catalog.segments.iter().chain(&self.catalog.states);
                 names.any(|name| name.label.end == state.end && name.label.time_ms >= time_ms)
@@ -288,7 +290,7 @@ impl<B: Bucket> Replay<'_, B> {
     }
 
     fn includes(&self, name: &Name) -> bool {
-        self.target.compare(name.label.moment()).is_ge()
+        self.target.includes(name.label)
     }
 
     fn account(&mut self, name: &Name, store_bytes: u64) -> Result<(), Error> {

@@ -7,6 +7,7 @@ use chrono::{DateTime, FixedOffset, NaiveDateTime, NaiveTime, Offset, TimeZone};
 
 use crate::archive::catalog::{Catalog, Range};
 use crate::archive::error::{Error, Failure};
+use crate::archive::format::name::Label;
 use crate::archive::time::{Moment, Utc};
 
 /// More revisions than any cluster makes between its last upload and its end.
@@ -21,6 +22,14 @@ pub enum Target {
     Latest,
     /// The last state with this revision. Changes of leases and users do not raise the revision.
     Revision(i64),
+    /// The state after the log entry `index`. Unlike the last state with a revision, it does not
+    /// change while the cluster goes on.
+    Entry {
+        /// The revision of that state.
+        revision: i64,
+        /// The index of the entry.
+        index: u64,
+    },
     /// The state at this time, in milliseconds since 1970.
     Time(u64),
 }
@@ -69,8 +78,18 @@ impl Target {
     pub(super) fn compare(self, moment: Moment) -> Ordering {
         match self {
             Self::Latest => Ordering::Greater,
-            Self::Revision(revision) => revision.cmp(&moment.revision),
+            Self::Revision(revision) | Self::Entry { revision, .. } => {
+                revision.cmp(&moment.revision)
+            }
             Self::Time(time_ms) => time_ms.cmp(&moment.time_ms),
+        }
+    }
+
+    /// Whether the state that an object ends with is at or before the target.
+    pub(super) fn includes(self, label: Label) -> bool {
+        match self {
+            Self::Entry { index, .. } => label.end.index <= index,
+            _ => self.compare(label.moment()).is_ge(),
         }
     }
 
@@ -84,7 +103,7 @@ impl Target {
             return Error::Empty.into();
         }
         let position = |moment: &Moment| match self {
-            Self::Revision(_) => moment.revision.cast_unsigned(),
+            Self::Revision(_) | Self::Entry { .. } => moment.revision.cast_unsigned(),
             Self::Latest | Self::Time(_) => moment.time_ms,
         };
         let ends = ranges.iter().flat_map(|range| [range.from, range.to]);
@@ -101,6 +120,9 @@ impl fmt::Display for Target {
         match self {
             Self::Latest => f.write_str("the latest state"),
             Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Entry { revision, index } => {
+                write!(f, "revision {revision} at log entry {index}")
+            }
             Self::Time(time_ms) => Utc(*time_ms).fmt(f),
         }
     }
@@ -133,7 +155,7 @@ pub(crate) fn select<'a>(
     });
     // A cluster that was restored without a bump begins at the target, perhaps before its last
     // member has read the archive.
-    if let (None, Target::Revision(revision)) = (named, target) {
+    if let (None, Target::Revision(revision) | Target::Entry { revision, .. }) = (named, target) {
         meant.dedup_by(|(_, later), _| later.from.revision == revision);
     }
     match meant[..] {

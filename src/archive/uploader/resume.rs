@@ -10,6 +10,7 @@ use tracing::{debug, info, warn};
 
 use crate::archive::bucket::Bucket;
 use crate::archive::error::Error;
+use crate::archive::format::keys::NO_KEY;
 use crate::archive::format::name::{History, LOG, Label, Name};
 use crate::testpoints::mutate;
 
@@ -39,6 +40,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         for &history in histories.iter().rev().filter(|_| may_continue) {
             let tail = self.own_tail(history).await?;
             let Some(last) = tail.last() else { continue };
+            self.check_encryption(history, *last)?;
             // After this, the feed has every entry of this cluster that the listing can have shown.
             self.confirm().await?;
             if self.agrees(history, &tail).await? {
@@ -74,6 +76,15 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             info!(%history, "archiving into a new history");
         }
         Ok(history)
+    }
+
+    /// A member that lacks the key file would upload the whole store unencrypted. Whoever turns
+    /// encryption off on purpose keeps the old key in the file for a while.
+    fn check_encryption(&self, history: History, last: Name) -> Result<(), Error> {
+        if self.archive.keys.current().0 == NO_KEY && !self.archive.has_key(last.key_id) {
+            return Err(Error::UnknownKey(last.path(history), last.key_id));
+        }
+        Ok(())
     }
 
     /// Whether a writer with other entries has added segments to the history of `tip`.

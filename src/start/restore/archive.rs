@@ -73,12 +73,13 @@ pub(crate) async fn stage(config: &FullConfig, disk: &RealDisk) -> Result<(), St
 }
 
 async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Result<(), String> {
-    let ArchivedState { url, revision, history, time_ms } = state;
+    let ArchivedState { url, revision, history, index } = state;
     let unwritten = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
     let archive = Archive::open(&url, &config.archive_access)?;
     File::create(path).map_err(unwritten)?;
     info!(%url, revision, "replaying the archive");
-    let target = time_ms.map_or(Target::Revision(revision), Target::Time);
+    let target =
+        index.map_or(Target::Revision(revision), |index| Target::Entry { revision, index });
     let limits = Limits::offline(config.memory_limit.bytes());
     let replay = async {
         let catalogs = archive.catalogs().await?;
@@ -94,7 +95,9 @@ async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Resul
     })?;
     if restored.end.revision != revision {
         let found = restored.end.revision;
-        return Err(format!("the revision at {target} is {found}, not {revision}: correct either"));
+        return Err(format!(
+            "the revision at that index is {found}, not {revision}: correct either"
+        ));
     }
     for warning in &restored.warnings {
         warn!("{warning}; the revision was restored without this object");

@@ -163,3 +163,51 @@ async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
     fs::remove_file(&obstacle).expect("remove the file");
     archived(&mut cluster, 2).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn printed_url_restores_the_state_of_the_file_although_the_cluster_went_on() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    let mut cluster = Cluster::start(options.env(INTERVAL, "200")).await;
+    let revision = cluster.client(1).put("key", "v").await.expect("a write");
+    archived(&mut cluster, revision).await;
+    let (_, text) = command(&mut cluster, &["restore", "restored.db"]);
+    let grant = pb::LeaseGrantRequest { ttl: 600, id: 0 };
+    LeaseClient::new(cluster.client(1).channel()).lease_grant(grant).await.expect("a lease");
+    cluster.client(1).surely_put("later", "v").await;
+    archived(&mut cluster, revision + 1).await;
+    cluster.kill(1);
+
+    restore_cluster(&mut cluster, text.split('\'').nth(1).expect("the printed RAFT_RESTORE")).await;
+    let leases =
+        LeaseClient::new(cluster.client(1).channel()).lease_leases(pb::LeaseLeasesRequest {}).await;
+    assert_eq!(leases.expect("the leases").get_ref().leases, []);
+    assert_eq!(keys(cluster.client(1), 0).await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn encryption_ends_by_a_rotation_but_not_by_a_missing_key_file() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [url, key] = ["archive", "key"].map(|name| folder.path().join(name).display().to_string());
+    fs::write(&key, "1".repeat(64)).expect("a key");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", &url).env(INTERVAL, "200");
+    let mut cluster = Cluster::prepare(options).await;
+    cluster.member(1).set("RAFT_ARCHIVE_KEY_FILE", &key);
+    cluster.member(1).start();
+    archived(&mut cluster, 1).await;
+
+    cluster.kill(1);
+    cluster.member(1).unset("RAFT_ARCHIVE_KEY_FILE");
+    cluster.restart(1);
+    cluster.client(1).surely_put("secret", "v").await;
+    cluster.member(1).logged("set RAFT_ARCHIVE_KEY_FILE").await;
+    cluster.stop(1).await;
+    let (_, listing) = command(&mut cluster, &["list"]);
+    assert!(!listing.contains("not encrypted"), "{listing}");
+
+    fs::write(&key, format!("none\n{}", "1".repeat(64))).expect("keys");
+    cluster.member(1).set("RAFT_ARCHIVE_KEY_FILE", &key);
+    cluster.restart(1);
+    let listing = archived(&mut cluster, 2).await;
+    assert!(listing.contains("not encrypted"), "{listing}");
+}
