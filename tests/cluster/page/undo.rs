@@ -106,3 +106,30 @@ async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
     browser.reload().await;
     browser.shows("#undo", "raft-node archive restore --to 6 FILE").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn undo_follows_an_edited_revision_and_returns_no_released_lock() {
+    let (browser, cluster, addr) = single().await;
+    let client = cluster.client(1);
+    call(&addr, "lease/grant", json!({"ID": 26, "TTL": 600})).await;
+    for key in ["/job/lock/1a", "/job/owner"] {
+        call(&addr, "kv/put", json!({"key": base64(key), "lease": 26})).await;
+    }
+    for value in ["first", "second"] {
+        client.surely_put("/job/setting", value).await;
+    }
+    for key in ["/job/lock/1a", "/job/owner", "/job/setting"] {
+        client.delete(key).await.expect("a deletion");
+    }
+    browser.open(&addr, "keys?prefix=/job/&panel=undo&to=7").await;
+    browser.shows("#undo", "This will recreate 1 key.").await;
+    browser.fill("[name=to]", "4").await;
+    browser.press("Write 1 key").await;
+    browser.shows(".changes", "/job/lock/1a\nit is a released lock").await;
+    browser.press("Write 2 keys").await;
+    browser.press("Confirm").await;
+    browser.shows("#undo", "Returned 2 keys to revision 4. Skipped 1 key.").await;
+    assert_eq!(client.sure_value("/job/setting").await.expect("a value"), b"first");
+    assert_eq!(client.sure_value("/job/lock/1a").await, None);
+}

@@ -25,6 +25,7 @@ import { currentRevision, scan } from "./scan.js";
 const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
 const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
 const LEASE_ENDED = "its lease has ended";
+const LOCK_RELEASED = "it is a released lock";
 const CHANGED = "it was changed meanwhile";
 /** These refusals have no effect, and may be due to one key or to the size of the batch. */
 const REFUSAL = /lease not found|permission denied|too many operations|too large|larger than/;
@@ -77,7 +78,10 @@ export async function plan(span, revision, deletes, writes, isWanted) {
       isAlive.set(lease, (await call("lease/timetolive", { ID: lease })).TTL !== "-1");
     }
     if (isAlive.get(lease)) {
-      if (!covers(writes, only(change.key))) change.skipped = "you may not write it";
+      // The owner of a released lock or election would not know that it holds the lock again.
+      const isLock = lease !== 0n && change.key.endsWith(`/${lease.toString(16)}`);
+      if (isLock && !change.current) change.skipped = LOCK_RELEASED;
+      else if (!covers(writes, only(change.key))) change.skipped = "you may not write it";
       changes.push(change);
       keys += 1;
       bytes += bytesOf(change) + (change.current?.value.length ?? 0);

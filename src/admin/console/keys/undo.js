@@ -92,6 +92,22 @@ async function run(own, known) {
   redraw();
 }
 
+/** @param {FormData} data */
+const typedRevision = (data) => String(data.get("to")).replace(/[\s,]/g, "");
+
+/**
+ * Previews again if the form names another target than the plan that is shown.
+ * @param {bigint} to the plan's revision
+ * @returns {boolean} whether it did
+ */
+function previewIfEdited(to) {
+  const form = /** @type {HTMLFormElement} */ (document.querySelector("#undo form"));
+  const data = new FormData(form);
+  const isEdited = Boolean(data.get("time")) || Number(typedRevision(data)) !== Number(to);
+  if (isEdited) form.requestSubmit();
+  return isEdited;
+}
+
 /**
  * @param {Plan} known
  * @param {bigint} to
@@ -109,11 +125,12 @@ function body(known, to) {
     return [problem(own.error), own.stage === "running"
       ? h("p", {}, h("progress", { max: due, value: done }), ` ${counted(done, "key")} written`)
       : h("p.notice", { class: isWhole ? "good" : "warn", role: "status" },
-        `Returned ${counted(done, "key")} to revision ${grouped(to)}.`,
+        `Returned ${own.error ? "at least " : ""}${counted(done, "key")} to revision `
+          + `${grouped(to)}.`,
         skipped.length > 0 && ` Skipped ${counted(skipped.length, "key")}.`), rest, rows(skipped)];
   }
   if (changes.length === 0) return [h("p.empty", {}, "This undo would change nothing.")];
-  const onclick = () => confirmChange({
+  const onclick = () => previewIfEdited(to) || confirmChange({
     title: `Return ${counted(due, "key")} to revision ${grouped(to)}?`,
     effects: [`This will ${tally(changes)}.`,
       "A key that has changed since the preview is skipped.",
@@ -134,7 +151,7 @@ function body(known, to) {
 async function choose({ target }, params) {
   const form = /** @type {HTMLFormElement} */ (target);
   const data = new FormData(form);
-  let to = String(data.get("to")).replace(/[\s,]/g, "");
+  let to = typedRevision(data);
   try {
     if (data.get("time")) {
       const atMs = Math.max(new Date(String(data.get("time"))).getTime(), 0);
