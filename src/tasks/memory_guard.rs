@@ -29,6 +29,9 @@ const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 1000;
 
+/// A shortage that grows by this much slows the reading of all connections.
+const GROWTH_BYTES_MIN: u64 = 1 << 20;
+
 /// The pause in a shortage that connections have not caused. That may last for days.
 const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
 
@@ -43,8 +46,10 @@ pub(crate) fn start(
     let sockets = SocketMemory::find(read);
     let socket_bytes = move || sockets.bytes(read);
     let guard = move || {
-        while let Some(pause_ms) =
-            port.upgrade().map(|port| check(limit_bytes, &socket_bytes, &port, &server))
+        let mut calm_bytes = 0;
+        while let Some(pause_ms) = port
+            .upgrade()
+            .map(|port| check(limit_bytes, &socket_bytes, &mut calm_bytes, &port, &server))
         {
             std::thread::sleep(Duration::from_millis(pause_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)));
         }
@@ -52,17 +57,26 @@ pub(crate) fn start(
     start_thread("memory", guard).map(drop)
 }
 
-/// Frees memory if it is short. Returns the milliseconds until the next check.
+/// Frees memory if it is short. Returns the milliseconds until the next check. `calm_bytes` is the
+/// use of memory from which growth is measured.
 fn check(
     limit_bytes: u64,
     socket_bytes: impl Fn() -> u64,
+    calm_bytes: &mut u64,
     port: &Connections,
     server: &Server,
 ) -> u64 {
     let usable_bytes = limit_bytes - limit_bytes / RESERVE_PART;
     let used_bytes = || resident_bytes().unwrap_or(0) + socket_bytes();
-    if let Some(free_bytes) = usable_bytes.checked_sub(used_bytes()) {
+    let now_bytes = used_bytes();
+    *calm_bytes = now_bytes.min(*calm_bytes);
+    if let Some(free_bytes) = usable_bytes.checked_sub(now_bytes) {
         return free_bytes / GROWTH_BYTES_PER_MS;
+    }
+    // Input that no request has taken yet belongs to no budget, so shedding alone misses it.
+    if now_bytes - *calm_bytes >= GROWTH_BYTES_MIN {
+        *calm_bytes = now_bytes;
+        port.begin_backpressure();
     }
     mimalloc::collect(true);
     let Some(missing_bytes) = used_bytes().checked_sub(usable_bytes) else { return PAUSE_MS_MIN };

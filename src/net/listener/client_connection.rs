@@ -96,17 +96,9 @@ impl ClientConnection {
 
     /// The memory of its requests, and of what they have not read yet.
     pub(super) fn held_bytes(&self) -> u64 {
-        self.calls.bytes() + self.streams.bytes() + self.unread_bytes()
-    }
-
-    /// Whether more input waits than one request can leave unread.
-    pub(super) fn has_backlog(&self) -> bool {
-        self.unread_bytes() > STREAM_WINDOW_BYTES.into()
-    }
-
-    fn unread_bytes(&self) -> u64 {
         let windows_bytes = self.requests() as u64 * u64::from(STREAM_WINDOW_BYTES);
-        self.traffic.unread_bytes(windows_bytes.min(CONNECTION_WINDOW_BYTES.into()))
+        let unread_bytes_max = windows_bytes.min(CONNECTION_WINDOW_BYTES.into());
+        self.calls.bytes() + self.streams.bytes() + self.traffic.unread_bytes(unread_bytes_max)
     }
 
     /// Whether a request was refused for lack of memory since the last call.

@@ -37,9 +37,7 @@ impl Connections {
         });
         let chosen = choose(holders.collect(), shortage);
         for state in &chosen {
-            if state.shed() {
-                self.begin_backpressure();
-            }
+            state.shed();
         }
         !chosen.is_empty()
     }

@@ -65,6 +65,10 @@ impl Timeouts {
     };
 }
 
+// The pace of reads under backpressure.
+const SLOW_READ_BYTES: usize = 1 << 10;
+const SLOW_READ_PAUSE: Duration = Duration::from_millis(1);
+
 // TCP keepalive.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -83,6 +87,8 @@ pub struct Connection<I> {
     flood_control: FloodControl,
     /// Bytes read from the socket, but not filtered yet because the credit ran out.
     held: Bytes,
+    /// The pause after the last read under backpressure.
+    read_pause: Option<Pin<Box<Sleep>>>,
     /// The time limit for a client that does not read.
     unread: Option<StallTimer>,
     /// Whether a flush waits for the socket, which happens only with TLS.
@@ -150,6 +156,7 @@ impl<I> Connection<I> {
             filtered: Bytes::new(),
             flood_control: FloodControl::default(),
             held: Bytes::new(),
+            read_pause: None,
             unread: None,
             is_flushing: false,
             ping: None,
@@ -242,6 +249,24 @@ impl<I> Connection<I> {
         } else {
             buffer.put_slice(&self.filtered.split_to(buffer.remaining()));
         }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Reads a little, with a pause in between. At full speed, all connections would take their
+    /// turns before the tasks that refuse requests and free memory.
+    fn poll_slowly(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(pause) = &mut self.read_pause {
+            ready!(pause.as_mut().poll(cx));
+        }
+        let mut bytes = [0; SLOW_READ_BYTES];
+        let mut little = ReadBuf::new(&mut bytes[..SLOW_READ_BYTES.min(buffer.remaining())]);
+        ready!(self.poll_filtered(cx, &mut little))?;
+        buffer.put_slice(little.filled());
+        self.read_pause = Some(Box::pin(tokio::time::sleep(SLOW_READ_PAUSE)));
         Poll::Ready(Ok(()))
     }
 
@@ -395,11 +420,11 @@ impl<I: Unpin> AsyncRead for Connection<I> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.slot.check()?;
-        if self.slot.is_under_backpressure() {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let polled = self.poll_filtered(cx, buffer);
+        let polled = if self.slot.is_under_backpressure() {
+            self.poll_slowly(cx, buffer)
+        } else {
+            self.poll_filtered(cx, buffer)
+        };
         self.or_end(polled, cx)
     }
 }

@@ -230,3 +230,20 @@ impl ByteStream for tokio::io::BufWriter<tokio::io::DuplexStream> {
         None
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn backpressure_paces_reads_and_loses_no_byte() {
+    let (mut connection, mut client) = connected().await;
+    let sent: Vec<u8> = (0..=255).cycle().take(8 * SLOW_READ_BYTES).collect();
+    client.write_all(&sent).await.expect("written");
+    let (start, mut bytes) = (Instant::now(), vec![0; sent.len()]);
+    let mut buffer = ReadBuf::new(&mut bytes);
+    for _ in 0..3 {
+        std::future::poll_fn(|cx| connection.poll_slowly(cx, &mut buffer)).await.expect("read");
+    }
+    let slow_bytes = buffer.filled().len();
+    assert!(slow_bytes <= 3 * SLOW_READ_BYTES && start.elapsed() >= 2 * SLOW_READ_PAUSE);
+    let fast_bytes = connection.read(&mut bytes[slow_bytes..]).await.expect("read");
+    assert!(fast_bytes > SLOW_READ_BYTES, "there is no shortage");
+    assert_eq!(bytes[..slow_bytes + fast_bytes], sent[..slow_bytes + fast_bytes]);
+}

@@ -52,8 +52,7 @@ const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 /// How long the slot limit stays lowered after the system ran out of file descriptors.
 const SHRUNK_FOR: Duration = Duration::from_mins(1);
 
-/// How long connections with a backlog read nothing after one was shed. A shed connection frees its
-/// memory only when its tasks run, and until then the others could read a hundred megabytes.
+/// How long connections are read slowly after a shortage of memory has grown.
 const BACKPRESSURE_MS: u64 = 50;
 
 /// The connections of a port.
@@ -165,7 +164,8 @@ impl Connections {
         self.lock().slots.iter().flatten().cloned().collect()
     }
 
-    pub(super) fn begin_backpressure(&self) {
+    /// Has all connections read slowly for a moment.
+    pub(crate) fn begin_backpressure(&self) {
         self.backpressure_until_ms.store(self.now_ms() + BACKPRESSURE_MS, Ordering::Relaxed);
     }
 
@@ -357,15 +357,12 @@ impl Table {
 }
 
 impl ConnectionState {
-    /// False if the connection was shed before.
-    pub(super) fn shed(&self) -> bool {
-        let is_new = !self.is_shed.swap(true, Ordering::Relaxed);
-        if is_new {
+    pub(super) fn shed(&self) {
+        if !self.is_shed.swap(true, Ordering::Relaxed) {
             let why = "the member is near its memory limit, and this connection holds the most";
             self.client.traffic.report_close(Close::Shed, &why);
         }
         self.close();
-        is_new
     }
 
     fn close(&self) {
@@ -445,11 +442,9 @@ impl ConnectionSlot {
         self.state.is_shed.load(Ordering::Relaxed)
     }
 
-    /// Whether the connection has to leave its input in the socket for now.
     pub(super) fn is_under_backpressure(&self) -> bool {
-        let until_ms = &self.connections.backpressure_until_ms;
-        self.state.client.has_backlog()
-            && self.connections.now_ms() < until_ms.load(Ordering::Relaxed)
+        let until_ms = self.connections.backpressure_until_ms.load(Ordering::Relaxed);
+        until_ms > 0 && self.connections.now_ms() < until_ms
     }
 
     /// An error if this connection has to close.

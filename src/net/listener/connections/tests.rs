@@ -1,7 +1,6 @@
-//! Slots, eviction and shedding at one port.
+//! Slots and eviction at one port.
 
 use super::*;
-use crate::net::listener::Shortage;
 
 fn port(max: usize) -> Arc<Connections> {
     Arc::new(Connections::new("clients", max, PortMetrics::default()))
@@ -106,21 +105,4 @@ fn longest_idle_connection_is_evicted() {
     drop(all);
     let _two = [free_slot(&port), free_slot(&port)];
     assert!(slot(&port).is_pending(), "the system does not bear three");
-}
-
-#[test]
-fn shedding_holds_back_only_connections_with_a_backlog() {
-    let port = port(3);
-    let [largest, backlogged, ordinary] = [3 << 20, 1 << 20, 1000].map(|unread_bytes| {
-        let slot = free_slot(&port);
-        slot.traffic().set_body_arrived(unread_bytes);
-        let requests: Vec<_> = (0..16).map(|_| slot.client_connection().begin_request()).collect();
-        (slot, requests)
-    });
-    assert!(!backlogged.0.is_under_backpressure());
-    let shortage = Shortage { missing_bytes: 1, granted_bytes: 0, counts_sockets: false };
-    assert!(port.shed(shortage, |_| 0));
-    assert!(largest.0.is_shed() && !backlogged.0.is_shed());
-    assert!(port.backpressure_until_ms.swap(u64::MAX, Ordering::Relaxed) >= BACKPRESSURE_MS);
-    assert!(backlogged.0.is_under_backpressure() && !ordinary.0.is_under_backpressure());
 }
