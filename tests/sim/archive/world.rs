@@ -280,6 +280,7 @@ impl World {
         match target {
             Target::Latest => {}
             Target::Revision(revision) => assert_eq!(restored.end.revision, revision),
+            Target::Entry { index, .. } => assert_eq!(restored.end.index, index),
             Target::Time(time_ms) => {
                 let is_command = |entry: &&Committed| entry.command.is_some();
                 let last = self.log[..=index].iter().rfind(is_command);
@@ -302,6 +303,15 @@ impl World {
                 let index = self.restore(&catalog, Target::Revision(revision)).await;
                 let index = index.unwrap_or_else(|why| panic!("revision {revision}: {why}"));
                 assert!(revision == to.revision || self.log[index + 1].at.revision > revision);
+            }
+            // The states that a revision alone does not reach.
+            for pair in self.log.windows(2) {
+                let Point { index, revision, .. } = pair[0].at;
+                let is_inside = from.revision < revision && revision < to.revision;
+                if is_inside && pair[1].at.revision == revision {
+                    let restored = self.restore(&catalog, Target::Entry { revision, index }).await;
+                    restored.unwrap_or_else(|why| panic!("entry {index}: {why}"));
+                }
             }
             for time_ms in (from.time_ms..=to.time_ms).step_by(1000).chain([to.time_ms]) {
                 if let Err(why) = self.restore(&catalog, Target::Time(time_ms)).await {
