@@ -77,14 +77,21 @@ class Namespace:
 
         until(f"{replicas} ready pods", is_settled)
 
-    def etcdctl(self, command: str, text: str = "") -> str:
+    def etcdctl(self, command: str, text: str = "", repeated: str = "") -> str:
+        """Retries until the command succeeds.
+
+        An attempt can take effect and still fail, as when its member stops. `repeated` is the
+        error that the next attempt then gets.
+        """
+
         def attempt() -> list[str]:
             ready = until("a ready pod", lambda: [pod for pod in self.pods() if pod.is_ready])
             endpoints = ",".join(f"{pod.ip}:2379" for pod in ready)
             flags = [f"--endpoints={endpoints}", "--dial-timeout=30s", "--command-timeout=30s"]
             words = ["etcdctl", *flags, *self.login, *command.split()]
             done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
-            return [] if done.returncode else [done.stdout.strip()]
+            is_done = done.returncode == 0 or (repeated and repeated in done.stderr)
+            return [done.stdout.strip()] if is_done else []
 
         return until(command, attempt)[0]
 
@@ -131,10 +138,11 @@ class Namespace:
         if removed is not None:
             listed = self.etcdctl("member list").splitlines()
             [line] = [line for line in listed if f" {names[removed]}," in line]
-            self.etcdctl(f"member remove {line.split(',')[0]}")
-        for command in ["put key value", "user add root:old", "user grant-role root root"]:
-            self.etcdctl(command)
-        self.etcdctl("auth enable")
+            self.etcdctl(f"member remove {line.split(',')[0]}", repeated="member not found")
+        self.etcdctl("put key value")
+        self.etcdctl("user add root:old", repeated="user name already exists")
+        self.etcdctl("user grant-role root root")
+        self.etcdctl("auth enable", repeated="user name is empty")
         self.login = ["--user=root:old"]
         self.kubectl("create secret generic store-root --from-literal=etcd-root-password=old")
         self.remove(manifest)
@@ -152,7 +160,8 @@ def update_keeps_the_quorum(space: Namespace) -> None:
     assert "no secret" in space.outsider()
 
     # The new password makes old and new pods differ in the secret of the peer port.
-    space.etcdctl("user passwd root --interactive=false", "second\n")
+    change = "user passwd root --interactive=false"
+    space.etcdctl(change, "second\n", repeated="authentication failed")
     space.login = ["--user=root:second"]
     before = space.pods()
     space.node.broken.add(space.key(1))
