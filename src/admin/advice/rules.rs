@@ -9,6 +9,7 @@ use crate::kv::{Alarm, AlarmKind};
 use crate::node::MemberReport;
 use crate::raft::NodeId;
 use crate::server::{ClusterView, MemberView};
+use crate::telemetry::metrics::ArchiveReport;
 
 use super::cards::{self, Card};
 use super::{Advice, Finding};
@@ -63,6 +64,7 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
         advisor.progress(view, report);
         advisor.disk(view, report);
         advisor.upkeep(view.member.id.get(), report);
+        advisor.archive(view, report);
     }
     advisor.advice.sort_by_key(|advice| advice.severity);
     advisor.advice
@@ -260,19 +262,35 @@ impl Advisor<'_> {
         if let Some(error) = &report.conditions.backup_error {
             self.find(&cards::BACKUP, id, &format!("reports: {error}"));
         }
-        if let Some(archive) = &report.conditions.archive {
-            let lag_max_ms = archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS);
-            if let Some(error) = &archive.error {
-                self.find(&cards::ARCHIVE, id, &format!("reports: {error}"));
-            } else if report.leader_confirmed && archive.lag_ms > lag_max_ms {
-                let predicate = format!("has archived no write for {} s", archive.lag_ms / 1000);
-                self.find(&cards::ARCHIVE, id, &predicate);
-            }
-        }
         if self.facts.reports().any(|(_, other)| other.version != report.version) {
             self.find(&cards::VERSIONS, id, &format!("runs {}", report.version));
         }
     }
+
+    fn archive(&mut self, view: &MemberView, report: &MemberReport) {
+        let Some(archive) = &report.conditions.archive else { return };
+        let (id, lag_s) = (view.member.id.get(), archive.lag_ms / 1000);
+        // Only the leader uploads, so a follower's lag is news only if the leader sees no trouble.
+        let is_leader_unaware = self.facts.reports().any(|(_, leader)| {
+            let is_sound = |own: &ArchiveReport| own.error.is_none() && !is_overdue(own);
+            leader.leader_confirmed && leader.conditions.archive.as_ref().is_none_or(is_sound)
+        });
+        let predicate = match &archive.error {
+            Some(error) => format!("reports: {error}"),
+            None if !is_overdue(archive) => return,
+            None if report.leader_confirmed => format!("has archived no write for {lag_s} s"),
+            None if is_leader_unaware && report.ready && !view.lags => format!(
+                "has seen no upload for {lag_s} s: the leader's RAFT_ARCHIVE_URL is unset, or \
+                 names another place"
+            ),
+            None => return,
+        };
+        self.find(&cards::ARCHIVE, id, &predicate);
+    }
+}
+
+fn is_overdue(archive: &ArchiveReport) -> bool {
+    archive.lag_ms > archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS)
 }
 
 /// 0 if `whole` is.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::server::{ClusterView, MemberView};
+use crate::telemetry::metrics::ArchiveReport;
 
 use super::rules::{Facts, advise};
 
@@ -68,6 +69,19 @@ fn conditions_begin_at_their_thresholds() {
     assert_eq!([14, 13, -1].map(expiry), ["", "certificate", "certificate"]);
     assert_eq!(with_report(|report| report.conditions.halted_before = Some(3)), "halted");
     assert_eq!(with_report(|report| report.version = "0.0.1".to_owned()), "versions");
+}
+
+#[test]
+fn follower_reports_a_leader_that_does_not_archive() {
+    let with_lag = |lag_ms, ready| {
+        with_report(|report| {
+            report.ready = ready;
+            let archive = ArchiveReport { lag_ms, interval_ms: 1000, ..ArchiveReport::default() };
+            report.conditions.archive = Some(archive);
+        })
+    };
+    assert_eq!([24_000, 24_001].map(|lag_ms| with_lag(lag_ms, true)), ["", "archive"]);
+    assert_eq!(with_lag(24_001, false), "", "a member that catches up cannot judge the archive");
 }
 
 #[test]
