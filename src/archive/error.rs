@@ -19,7 +19,10 @@ pub enum Error {
     #[error("the object {0} is damaged: {1}")]
     Damaged(String, &'static str),
     /// No segment holds the entry with this index.
-    #[error("the segment with log entry {0} is missing")]
+    #[error(
+        "the segment with log entry {0} is missing: it was deleted, or never uploaded during an \
+         outage"
+    )]
     Gap(u64),
     /// The key with this id is not in the key file.
     #[error(

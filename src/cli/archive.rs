@@ -99,7 +99,14 @@ async fn run(config: &FullConfig, arguments: &[&str]) -> Result<(), Refusal> {
     let unset = || wrong("RAFT_ARCHIVE_URL is unset: set the variables that the members have");
     let url = &config.archiving.as_ref().ok_or_else(unset)?.url;
     let archive = Archive::open(url, &config.archive_access).map_err(|why| wrong(&why))?;
-    let catalogs = archive.catalogs().await.map_err(Failure::from)?;
+    let catalogs = archive.catalogs().await.map_err(|error| {
+        let remedy = "Check RAFT_ARCHIVE_URL, and a bucket's endpoint and credentials";
+        Refusal(exit::DISK, format!("cannot list the archive at {url}: {error}. {remedy}"))
+    })?;
+    if catalogs.is_empty() {
+        let why = format!("{}. No folder of a history is directly below {url}", Error::Empty);
+        return Err(Refusal(exit::NEEDS_ATTENTION, why));
+    }
     let limits = Limits::offline(config.memory_limit.bytes());
     let listed = Listed { url, archive, catalogs, limits };
     match command {
@@ -209,7 +216,8 @@ impl Listed<'_> {
         }
         // Users and leases may change later, within the same revision.
         let index = restored.end.index;
-        let url = format!("{}?revision={revision}&history={history}&index={index}", self.url);
+        let url = self.url.absolute();
+        let url = format!("{url}?revision={revision}&history={history}&index={index}");
         say(&format!(
             "Start the members of a new cluster with the file in RAFT_RESTORE, and with\n  \
              RAFT_RESTORE_BUMP_REVISION={}\nInstead of the file, they can read the archive:\n  \

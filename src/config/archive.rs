@@ -79,6 +79,16 @@ impl ArchiveUrl {
         };
         url.ok_or_else(|| FORMS.to_owned())
     }
+
+    /// The same place, for a process with another working directory.
+    pub(crate) fn absolute(&self) -> Self {
+        match self {
+            Self::Directory(path) => {
+                Self::Directory(std::path::absolute(path).unwrap_or_else(|_| path.clone()))
+            }
+            Self::Bucket { .. } => self.clone(),
+        }
+    }
 }
 
 impl fmt::Display for ArchiveUrl {

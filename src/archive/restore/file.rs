@@ -38,7 +38,8 @@ impl BackupFile {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is a directory or a device; name a file"));
         }
-        let path = std::path::absolute(path)?;
+        // The target of a symbolic link is replaced, and not the link.
+        let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         let directory = path.parent().unwrap_or(&path).to_owned();
         tempfile::tempfile_in(&directory)?;
         Ok(Self { path, directory })

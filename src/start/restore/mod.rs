@@ -161,7 +161,7 @@ fn write(
         file = %path.display(),
         revision = backup.revision(),
         keys = backup.keys(),
-        "beginning with the data of another cluster"
+        "restoring the backup"
     );
     warn_of_risks(path, config, &backup);
     replayed
@@ -178,6 +178,11 @@ fn write(
 fn read(path: &Path, config: &Config) -> Result<Backup, StartError> {
     check_capacity(path, config)?;
     let open = || {
+        if path.is_dir() {
+            let why = "it is a directory; name a backup file, or an archive as \
+                       DIRECTORY?revision=NUMBER";
+            return Err(std::io::Error::other(why).into());
+        }
         let source = OnDisk::open(path)?;
         // etcd locks its database. A hash would show that a file changes while it is read.
         if !backup::has_hash(&source)

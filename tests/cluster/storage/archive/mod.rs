@@ -127,6 +127,28 @@ async fn cluster_restarts_from_the_second_before_a_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_follow_links_and_name_the_archive() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    cluster.stop(1).await;
+    let [relative, link, file] = ["linked", "link.db", "file.db"].map(|n| cluster.root().join(n));
+    std::os::unix::fs::symlink(folder.path(), &relative).expect("a link");
+    fs::write(&file, "").expect("a file");
+    std::os::unix::fs::symlink(&file, &link).expect("a link");
+
+    cluster.member(1).set("RAFT_ARCHIVE_URL", "linked");
+    let (code, text) = command(&mut cluster, &["restore", "link.db"]);
+    assert!(code == 0 && text.contains("RAFT_RESTORE='/") && text.contains("/linked?"), "{text}");
+    assert!(link.is_symlink() && !fs::read(&file).expect("the backup").is_empty());
+
+    cluster.member(1).set("RAFT_ARCHIVE_URL", "mistyped");
+    let (code, text) = command(&mut cluster, &["list"]);
+    assert!(code == 1 && text.contains("below mistyped"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crash_leaves_no_gap_and_stop_uploads_the_last_writes() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
