@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
@@ -17,6 +17,9 @@ use crate::telemetry::metrics::Metrics;
 const COMFORT_SHARE: u32 = 2;
 /// The recommended election timeout, in round trips.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
+/// How long round trips must stay too long. After a pause of either process, all waiting pings
+/// return late, but at the same moment.
+const PERSISTENCE: Duration = Duration::from_secs(2);
 
 /// The round-trip times to all peers.
 pub(crate) struct RoundTrips {
@@ -25,11 +28,32 @@ pub(crate) struct RoundTrips {
     seen: Mutex<BTreeMap<NodeId, Seen>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Seen {
-    /// A moving average, so that a single delay causes no warning.
-    smoothed: Duration,
-    slow: bool,
+    /// The start of the current run of long round trips, and the shortest among them.
+    long_run: Option<(Instant, Duration)>,
+    is_reported: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    Long(Duration),
+    ShortAgain,
+}
+
+impl Seen {
+    fn observe(&mut self, took: Duration, limit: Duration, now: Instant) -> Option<Change> {
+        let (since, shortest) = self.long_run.unwrap_or((now, took));
+        let shortest = shortest.min(took);
+        self.long_run = (took >= limit).then_some((since, shortest));
+        let change = match self.is_reported {
+            false if took >= limit && now - since >= PERSISTENCE => Change::Long(shortest),
+            true if took < limit / 2 => Change::ShortAgain,
+            _ => return None,
+        };
+        self.is_reported = change != Change::ShortAgain;
+        Some(change)
+    }
 }
 
 impl RoundTrips {
@@ -42,23 +66,48 @@ impl RoundTrips {
     pub(super) fn observe(&self, peer: NodeId, took: Duration) {
         self.metrics.observe_round_trip(peer.get(), took);
         let limit = self.election_timeout_min / COMFORT_SHARE;
-        let mut all = self.seen.locked();
-        let seen = all.entry(peer).or_insert(Seen { smoothed: took, slow: false });
-        seen.smoothed = (seen.smoothed * 3 + took) / 4;
-        let round_trip_ms = seen.smoothed.as_millis() as u64;
-        if !seen.slow && seen.smoothed >= limit {
-            seen.slow = true;
-            let least_ms = (seen.smoothed * TIMEOUT_ROUND_TRIPS).as_millis() as u64;
-            warn!(
-                peer = peer.get(),
-                round_trip_ms,
-                "the round trip to a peer comes near the election time-out; set \
-                 RAFT_ELECTION_TIMEOUT_MIN_MS to {least_ms} or more and \
-                 RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, at all members"
-            );
-        } else if seen.slow && seen.smoothed < limit / 2 {
-            seen.slow = false;
-            info!(peer = peer.get(), round_trip_ms, "the round trip to a peer is short again");
+        let change =
+            self.seen.locked().entry(peer).or_default().observe(took, limit, Instant::now());
+        match change {
+            Some(Change::Long(round_trip)) => {
+                let least_ms = (round_trip * TIMEOUT_ROUND_TRIPS).as_millis() as u64;
+                warn!(
+                    peer = peer.get(),
+                    round_trip_ms = round_trip.as_millis() as u64,
+                    "the round trip to a peer comes near the election time-out; set \
+                     RAFT_ELECTION_TIMEOUT_MIN_MS to {least_ms} or more and \
+                     RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, at all members"
+                );
+            }
+            Some(Change::ShortAgain) => {
+                let round_trip_ms = took.as_millis() as u64;
+                info!(peer = peer.get(), round_trip_ms, "the round trip to a peer is short again");
+            }
+            None => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The changes for round trips given as (time of arrival, duration), under a limit of 75 ms.
+    fn changes(samples_ms: &[(u64, u64)]) -> Vec<Change> {
+        let (ms, start, mut seen) = (Duration::from_millis, Instant::now(), Seen::default());
+        let observe = |&(at, took)| seen.observe(ms(took), ms(75), start + ms(at));
+        samples_ms.iter().filter_map(observe).collect()
+    }
+
+    #[test]
+    fn pause_of_a_process_is_no_slow_network() {
+        assert_eq!(changes(&[(0, 1), (2500, 2000), (2500, 1000), (2500, 500), (3000, 1)]), []);
+    }
+
+    #[test]
+    fn slow_network_is_reported_once_and_withdrawn() {
+        let samples = [(0, 900), (1000, 100), (2000, 110), (3000, 100), (4000, 60), (5000, 1)];
+        let long = Change::Long(Duration::from_millis(100));
+        assert_eq!(changes(&samples), [long, Change::ShortAgain]);
     }
 }
