@@ -241,7 +241,8 @@ export function leasesView(may, params) {
   const shown = pageOf(known.ids, params).flatMap((id) => known.leases.get(id) ?? []);
   const scope = params.id ? "this lease" : shown.length < known.ids.length
     && `these ${grouped(shown.length)} of ${counted(known.ids.length, "lease")}`;
-  const noLocks = !may.isAdmin ? "No lock was found among the leases and keys that you may read."
+  const noLocks = !may.isAdmin
+    ? "No lock was found. A lock shows only if you may read its whole prefix and its leases' keys."
     : scope ? `No lock uses ${scope}. Other leases may hold locks.`
       : ["No client holds a lock of etcd's kind. Try ", h("code", {}, "etcdctl lock demo")];
   const noLeases = !may.isAdmin ? "No lease was found on the keys that you may read."

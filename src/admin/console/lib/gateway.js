@@ -173,4 +173,5 @@ export async function range(span, options = {}) {
  * A lease's id as etcdctl prints it.
  * @param {bigint} id
  */
-export const leaseName = (id) => id.toString(16).padStart(16, "0");
+export const leaseName = (id) =>
+  (id < 0n ? `-${(-id).toString(16).padStart(15, "0")}` : id.toString(16).padStart(16, "0"));
