@@ -62,8 +62,8 @@ impl Server {
                     warn!(
                         quota_bytes = self.handle().quota_bytes(),
                         largest_prefixes,
-                        "alarm NOSPACE: the data has reached RAFT_QUOTA_BYTES. Writes are refused \
-                         until keys are deleted and history is compacted"
+                        "alarm NOSPACE: the data has reached the quota. Writes are refused until \
+                         keys are deleted and history is compacted"
                     );
                 }
                 Ok(_) => info!(member = alarm.member, kind = ?alarm.kind, "alarm cleared"),

@@ -149,7 +149,8 @@ fn follow(mut watchers: Vec<Watcher>) {
         watchers.retain_mut(|watcher| {
             match watcher.look() {
                 Some(Ok(())) => {
-                    info!("new TLS files are in use for new connections");
+                    let cert_file = watcher.cert_file();
+                    info!(cert_file, "new TLS files are in use for new connections");
                     warn_of_files(watcher);
                 }
                 Some(Err(faults)) => {

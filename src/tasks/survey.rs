@@ -28,6 +28,7 @@ use crate::raft::{DirectoryId, EntryId, Index, NodeId};
 use crate::start::{Bootstrap, Identity, list};
 use crate::storage::{self, PeerDirectories, RealDisk};
 use crate::sync::MutexExt;
+use crate::telemetry::log_detail::detail;
 use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 
 /// The capacity of the task's queues for calls and for rejections.
@@ -284,7 +285,7 @@ impl Task {
             let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
             let (own_last, peer_last) = (local.log.last, theirs.last);
             let reason = fence.reason.as_str();
-            warn!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
+            detail!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
         }
         Some(local)
     }
@@ -327,7 +328,13 @@ impl Task {
         if self.survey.on_rejection(by, why)
             && let Some(why) = why
         {
-            warn!(peer = by.get(), ?why, "a peer rejects this member");
+            let meaning = match why {
+                PeerRejection::Removed => "this member was removed from the cluster",
+                PeerRejection::ClusterLeft => "the peer belongs to a forced new cluster",
+                PeerRejection::OtherDirectory => "the peer knows it with another data directory",
+                PeerRejection::ClusterHasData => "the cluster has data that this member lacks",
+            };
+            warn!(peer = by.get(), ?why, "a peer rejects this member: {meaning}");
         }
         self.local(LATEST).await
     }

@@ -406,7 +406,9 @@ impl<I: Inbox> Outbound<I> {
 /// Why a stream broke, without the layers that passed it on.
 fn root_cause(status: &Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    causes.last().map_or_else(|| explain(status), ToString::to_string)
+    let cause = causes.last().map_or_else(|| explain(status), ToString::to_string);
+    // rustls appends a link to its manual, which is for programmers.
+    cause.split(": https://docs.rs/").next().unwrap_or_default().to_owned()
 }
 
 /// Keeps the latest call for the next connection. Older ones belong to older campaigns.

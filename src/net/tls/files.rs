@@ -146,8 +146,8 @@ impl<'a> Reader<'a> {
         {
             let why = format!(
                 "the certificate is not valid for {id}.{MEMBER_DOMAIN}, by which others know node \
-                 {id}: add that name, or set {variables}IDENTITY=host on every member \
-                 (docs/security.md)"
+                 {id}. If it is this member's certificate, add that name, or set \
+                 {variables}IDENTITY=host on every member (docs/security.md)"
             );
             self.fault("CERT_FILE", cert_file, why);
         }

@@ -193,6 +193,11 @@ impl Watcher {
         self.port.strong_count() > 0
     }
 
+    /// The path of the port's certificate, which tells the ports apart in the log.
+    pub(crate) fn cert_file(&self) -> Option<String> {
+        self.port.upgrade().map(|port| port.settings.cert_file.display().to_string())
+    }
+
     /// The warnings about the files in use.
     pub(crate) fn warnings(&self) -> Vec<Fault> {
         self.port.upgrade().map(|port| port.current().material.warnings.clone()).unwrap_or_default()
