@@ -149,6 +149,18 @@ async fn commands_follow_links_and_name_the_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_from_a_directory_needs_a_revision() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.stop(1).await;
+    let mut start = cluster.member(1).command();
+    start.env("RAFT_DATA_DIR", cluster.root().join("empty")).env("RAFT_RESTORE", folder.path());
+    let output = start.output().expect("it runs");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(78) && text.contains("?revision=NUMBER"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crash_leaves_no_gap_and_stop_uploads_the_last_writes() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
