@@ -80,7 +80,8 @@ impl SnapshotSource for Source {
         })
         .await?;
         self.sending = Some(sending);
-        if let Some(pause) = self.throttle.step(began.elapsed()) {
+        let bytes = piece.as_ref().map_or(0, Bytes::len);
+        if let Some(pause) = self.throttle.step(bytes, began.elapsed()) {
             tokio::time::sleep(pause.max(SEND_PAUSE_MIN)).await;
         }
         Ok(piece)
@@ -102,7 +103,7 @@ impl<D: Disk> Sink<D> {
 
 impl<D: Disk> SnapshotSink for Sink<D> {
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
-        let (mut file, began) = (self.file()?, Instant::now());
+        let (mut file, bytes, began) = (self.file()?, piece.len(), Instant::now());
         file.set_sync_interval(self.throttle.sync_interval_bytes());
         let file = off_loop(move || {
             file.write(&piece).map_err(io::Error::other)?;
@@ -110,7 +111,7 @@ impl<D: Disk> SnapshotSink for Sink<D> {
         })
         .await?;
         self.file = Some(file);
-        self.throttle.step(began.elapsed());
+        self.throttle.step(bytes, began.elapsed());
         Ok(())
     }
 

@@ -85,13 +85,17 @@ impl LargeWrites {
         &self.0.demand
     }
 
-    /// Notes the small writes among committed entries.
-    pub(crate) fn note_committed<'a>(&self, mut entries: impl Iterator<Item = &'a Entry>) {
-        let is_small = |entry: &Entry| match &entry.payload {
-            Payload::Command(proposal) => proposal.data.len() <= SMALL_BYTES,
-            Payload::Noop | Payload::Config(_) => false,
-        };
-        if entries.any(is_small) {
+    /// Notes the size of committed entries, and the small writes among them.
+    pub(crate) fn note_committed<'a>(&self, entries: impl Iterator<Item = &'a Entry>) {
+        let (mut bytes, mut has_small) = (0, false);
+        for entry in entries {
+            if let Payload::Command(proposal) = &entry.payload {
+                bytes += proposal.data.len() as u64;
+                has_small |= proposal.data.len() <= SMALL_BYTES;
+            }
+        }
+        self.0.demand.note_committed(bytes);
+        if has_small {
             self.note_small_request();
         }
     }

@@ -129,7 +129,7 @@ impl<D: Disk> Snapshotter<D> {
                     return saving.finish();
                 }
             }
-            if let Some(pause) = throttle.step(began.elapsed()) {
+            if let Some(pause) = throttle.step(STEP_BYTES, began.elapsed()) {
                 thread::sleep(pause);
             }
             saving.writer.set_sync_interval(throttle.sync_interval_bytes());

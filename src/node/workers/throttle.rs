@@ -1,6 +1,9 @@
 //! Makes background work give way to requests. On a machine with two cores, a snapshot at full
 //! speed triples the 99th percentile of the write latency. Without requests, nothing pauses.
 //!
+//! The work stops giving way while the writers gain on it. It reads the store at one revision, so
+//! until it ends, no compaction frees what they overwrite.
+//!
 //! A low thread priority does not help: it has no effect between containers, and the thread could
 //! be preempted while it holds a lock that requests need (priority inversion).
 
@@ -22,17 +25,36 @@ const SYNC_BYTES_MIN: u64 = STEP_BYTES as u64;
 pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
-/// Counts the requests that background work would delay. Clones share the count.
+/// Work gives way only while it has moved this many bytes for each byte committed since it began.
+/// The history that it keeps is then at most a quarter of the data.
+const LEAD_FACTOR: u64 = 4;
+
+/// Counts what clients ask of a member while background work runs. Clones share the counts.
 #[derive(Clone, Debug, Default)]
-pub struct Demand(Arc<AtomicU64>);
+pub struct Demand(Arc<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// The requests that background work would delay.
+    requests: AtomicU64,
+    committed_bytes: AtomicU64,
+}
 
 impl Demand {
     pub(crate) fn note_request(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_committed(&self, bytes: u64) {
+        self.0.committed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     fn requests(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.requests.load(Ordering::Relaxed)
+    }
+
+    fn committed_bytes(&self) -> u64 {
+        self.0.committed_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -42,25 +64,40 @@ pub(crate) struct Throttle {
     demand: Demand,
     /// The count of requests at the end of the last step.
     requests: u64,
+    /// The count of committed bytes when the work began.
+    committed_before_bytes: u64,
+    moved_bytes: u64,
     sync_interval_bytes: u64,
 }
 
 impl Throttle {
     pub(crate) fn new(demand: &Demand) -> Self {
-        let requests = demand.requests();
-        Self { demand: demand.clone(), requests, sync_interval_bytes: SYNC_BYTES_MIN }
+        Self {
+            demand: demand.clone(),
+            requests: demand.requests(),
+            committed_before_bytes: demand.committed_bytes(),
+            moved_bytes: 0,
+            sync_interval_bytes: SYNC_BYTES_MIN,
+        }
     }
 
-    /// A step is done. Returns the pause after it, if a request came since the previous step.
-    pub(crate) fn step(&mut self, took: Duration) -> Option<Duration> {
+    /// A step has moved `bytes`. Returns the pause after it, if the work gives way.
+    pub(crate) fn step(&mut self, bytes: usize, took: Duration) -> Option<Duration> {
+        self.moved_bytes += bytes as u64;
         let requests = self.demand.requests();
         let is_contended = std::mem::replace(&mut self.requests, requests) != requests;
-        self.sync_interval_bytes = if is_contended || took > SLOW_STEP {
+        let gives_way = is_contended && self.leads_writers();
+        self.sync_interval_bytes = if gives_way || took > SLOW_STEP {
             (self.sync_interval_bytes / 2).max(SYNC_BYTES_MIN)
         } else {
             (self.sync_interval_bytes + SYNC_GROWTH_BYTES).min(SYNC_BYTES_MAX)
         };
-        is_contended.then(|| pause_after(took))
+        gives_way.then(|| pause_after(took))
+    }
+
+    fn leads_writers(&self) -> bool {
+        let committed_bytes = self.demand.committed_bytes() - self.committed_before_bytes;
+        self.moved_bytes / LEAD_FACTOR >= committed_bytes
     }
 
     /// How much to write between two syncs. Rare syncs make a file several times as fast, but a
@@ -84,7 +121,7 @@ mod tests {
 
     fn at_full_speed(demand: &Demand) -> Throttle {
         let mut throttle = Throttle::new(demand);
-        assert!((0..300).all(|_| throttle.step(QUICK).is_none()));
+        assert!((0..300).all(|_| throttle.step(STEP_BYTES, QUICK).is_none()));
         assert_eq!(throttle.sync_interval_bytes(), SYNC_BYTES_MAX);
         throttle
     }
@@ -96,19 +133,36 @@ mod tests {
         let mut throttle = at_full_speed(&demand);
         for _ in 0..10 {
             demand.note_request();
-            assert_eq!(throttle.step(QUICK), Some(QUICK));
+            assert_eq!(throttle.step(STEP_BYTES, QUICK), Some(QUICK));
         }
         assert_eq!(throttle.sync_interval_bytes(), SYNC_BYTES_MIN);
-        assert_eq!(throttle.step(QUICK), None);
+        assert_eq!(throttle.step(STEP_BYTES, QUICK), None);
+    }
+
+    #[test]
+    fn work_gives_way_only_while_it_leads_the_writers() {
+        let (demand, share_bytes) = (Demand::default(), STEP_BYTES as u64 / LEAD_FACTOR);
+        demand.note_committed(1 << 30);
+        let mut throttle = Throttle::new(&demand);
+        let mut step_beside = |committed_bytes| {
+            demand.note_request();
+            demand.note_committed(committed_bytes);
+            (throttle.step(STEP_BYTES, QUICK), throttle.sync_interval_bytes())
+        };
+        let giving_way = (Some(QUICK), SYNC_BYTES_MIN);
+        assert!((0..10).all(|_| step_beside(share_bytes) == giving_way));
+        assert_eq!(step_beside(3 * share_bytes), (None, SYNC_BYTES_MIN + SYNC_GROWTH_BYTES));
+        assert_eq!(step_beside(0), (None, SYNC_BYTES_MIN + 2 * SYNC_GROWTH_BYTES));
+        assert_eq!(step_beside(0), giving_way);
     }
 
     #[test]
     fn slow_disk_gets_a_short_queue_and_no_long_pause() {
         let (demand, slow) = (Demand::default(), Duration::from_secs(5));
         let mut throttle = at_full_speed(&demand);
-        assert!((0..10).all(|_| throttle.step(slow).is_none()));
+        assert!((0..10).all(|_| throttle.step(STEP_BYTES, slow).is_none()));
         assert_eq!(throttle.sync_interval_bytes(), SYNC_BYTES_MIN);
         demand.note_request();
-        assert_eq!(throttle.step(slow), Some(PAUSE_MAX));
+        assert_eq!(throttle.step(STEP_BYTES, slow), Some(PAUSE_MAX));
     }
 }

@@ -213,7 +213,7 @@ impl Backups {
                 let full = std::mem::replace(&mut piece, Vec::with_capacity(STEP_BYTES));
                 file.sync_interval_bytes = throttle.sync_interval_bytes();
                 file = file::apart(move || file.write(&full)).await?;
-                if let Some(pause) = throttle.step(writing.elapsed()) {
+                if let Some(pause) = throttle.step(STEP_BYTES, writing.elapsed()) {
                     sleep(pause).await;
                 }
             }
