@@ -16,6 +16,7 @@ use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use raft_node::proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -138,8 +139,26 @@ type Answered = Arc<AtomicU64>;
 
 struct Tally {
     late: Duration,
+    /// The requests that began and ended within the window.
+    operations: u64,
     latency_ns: Histogram<u64>,
     errors: BTreeMap<String, u64>,
+}
+
+impl Tally {
+    fn new() -> Self {
+        let latency_ns = Histogram::new_with_max(LATENCY_NS_MAX, 3).expect("valid bounds");
+        Self { late: Duration::ZERO, operations: 0, latency_ns, errors: BTreeMap::new() }
+    }
+
+    /// A request that outlasts the window does not count for the rate. Its latency does count, or
+    /// a pause at the end of a run would not show.
+    fn note_answered(&mut self, request: Range<Instant>, (from, to): Window) {
+        if request.start >= from {
+            self.operations += u64::from(request.end <= to);
+            self.latency_ns.saturating_record((request.end - request.start).as_nanos() as u64);
+        }
+    }
 }
 
 /// The resource usage of a run.
@@ -256,9 +275,7 @@ fn run_thread(
     answered: &Answered,
 ) -> Result<Tally, String> {
     let mine = |total: u32| share(total, args.threads, thread);
-    let latency_ns = Histogram::new_with_max(LATENCY_NS_MAX, 3).expect("valid bounds");
-    let (late, errors) = (Duration::ZERO, BTreeMap::new());
-    let tally = Arc::new(Mutex::new(Tally { late, latency_ns, errors }));
+    let tally = Arc::new(Mutex::new(Tally::new()));
     bulk::runtime().block_on(async {
         let links = bulk::connect(endpoints, mine(args.connections).max(1) as usize).await?;
         let lag = LagMeter::start();
@@ -301,16 +318,12 @@ async fn run_client(
             other => other,
         };
         let ended = Instant::now();
-        let measured = started >= from && ended <= to;
         let failed = outcome.is_err();
         answered.fetch_add(u64::from(!failed), Ordering::Relaxed);
-        if measured || (failed && ended >= from) {
+        if ended >= from {
             let mut tally = tally.lock().expect("no client panicked");
             match outcome {
-                Ok(_) => {
-                    let ns = (ended - started).as_nanos() as u64;
-                    tally.latency_ns.saturating_record(ns);
-                }
+                Ok(_) => tally.note_answered(started..ended, (from, to)),
                 Err(failure) => *tally.errors.entry(failure.to_string()).or_default() += 1,
             }
         }
@@ -382,7 +395,7 @@ impl Requests {
 
 struct Template {
     frame: Vec<u8>,
-    digits: std::ops::Range<usize>,
+    digits: Range<usize>,
 }
 
 impl Template {
@@ -405,9 +418,8 @@ impl Template {
 /// Prints the figures, and each error with its count.
 fn report(args: &LoadArgs, tallies: Vec<Tally>, usage: Usage) -> Result<(), String> {
     let Usage { own_cpu_s, members_cpu_s, disk_bytes } = usage;
-    let mut latency_ns: Histogram<u64> =
-        Histogram::new_with_max(LATENCY_NS_MAX, 3).expect("valid bounds");
-    let mut errors: BTreeMap<String, u64> = BTreeMap::new();
+    let Tally { mut latency_ns, mut errors, .. } = Tally::new();
+    let operations: u64 = tallies.iter().map(|tally| tally.operations).sum();
     let late = tallies.iter().map(|tally| tally.late).max().unwrap_or_default();
     for tally in tallies {
         latency_ns.add(&tally.latency_ns).expect("the same bounds");
@@ -415,7 +427,6 @@ fn report(args: &LoadArgs, tallies: Vec<Tally>, usage: Usage) -> Result<(), Stri
             *errors.entry(message).or_default() += count;
         }
     }
-    let operations = latency_ns.len();
     if operations > 0 {
         let quantile_us = |q: f64| latency_ns.value_at_quantile(q) as f64 / 1e3;
         let cpu_us = |cpu_s: f64| cpu_s * 1e6 / operations as f64;
@@ -445,6 +456,18 @@ fn report(args: &LoadArgs, tallies: Vec<Tally>, usage: Usage) -> Result<(), Stri
 mod tests {
     use super::*;
     use prost::Message as _;
+
+    #[test]
+    fn request_that_outlasts_the_window_counts_for_latency_only() {
+        let zero = Instant::now();
+        let at = |ms| zero + Duration::from_millis(ms);
+        let mut tally = Tally::new();
+        for (started, ended) in [(0, 9000), (1000, 1001), (1900, 4900)] {
+            tally.note_answered(at(started)..at(ended), (at(1000), at(2000)));
+        }
+        assert_eq!((tally.operations, tally.latency_ns.len()), (1, 2));
+        assert!(tally.latency_ns.equivalent(tally.latency_ns.max(), 3_000_000_000));
+    }
 
     #[test]
     fn template_changes_the_key_and_nothing_else() {
