@@ -36,6 +36,19 @@ save_backup() {
   etcdctl --endpoints "${ENDPOINTS%%,*}" snapshot save "$work/data/backup" &>/dev/null
 }
 
+# save_backup_gently: etcdctl leaves its file to the kernel, which writes a gigabyte at once. That
+# stalls every sync on the disk, and here all members share the disk with etcdctl.
+save_backup_gently() {
+  local saver
+  save_backup &
+  saver=$!
+  while kill -0 "$saver" 2>/dev/null; do
+    sync --data "$work/data/backup.part" 2>/dev/null || true
+    sleep 0.02
+  done
+  wait "$saver"
+}
+
 # serves NUMBER: whether the member answers a linearizable read.
 serves() {
   curl --silent --fail --max-time 1 --output /dev/null --data '{"key":"AA=="}' \
@@ -148,7 +161,7 @@ measure_churn() {
   largest_memory "a member's memory after the fill" VmRSS
   under_load "overwrite" overwrite
   under_load "list" list
-  under_load "snapshot save" save_backup
+  under_load "snapshot save" save_backup_gently
   rm "$work/data/backup"
   if ((members >= 3)); then
     follower=$((($(leader) + 1) % members))
