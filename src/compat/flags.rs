@@ -143,7 +143,11 @@ pub(super) static TABLE: &[Row] = &[
         &["RAFT_PEER_ADVERTISE"],
         "the first URL, unless `--initial-cluster` has another for this member",
     ),
-    derived("listen-peer-urls=", &["RAFT_PEER_LISTEN"], "all with the scheme that the others dial"),
+    derived(
+        "listen-peer-urls=",
+        &["RAFT_PEER_LISTEN"],
+        "only the URLs with the scheme that the other members connect with; the rest get a warning",
+    ),
     derived(
         "listen-client-urls= listen-client-http-urls=",
         &["RAFT_CLIENT_LISTEN"],
@@ -154,13 +158,13 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "force-new-cluster",
         &["RAFT_FORCE_NEW_CLUSTER"],
-        "the member prints a value, which confirms it in that variable",
+        "the member prints a confirmation code; to proceed, set the variable to that code",
     ),
     derived("heartbeat-interval=", &["RAFT_HEARTBEAT_INTERVAL_MS"], ""),
     derived(
         "election-timeout=",
         &["RAFT_ELECTION_TIMEOUT_MIN_MS", "RAFT_ELECTION_TIMEOUT_MAX_MS"],
-        "the longest is a third more",
+        "the value is the minimum; the maximum adds a third, and at least a heartbeat interval",
     ),
     number("quota-backend-bytes=", "RAFT_QUOTA_BYTES", 1 << 20, 1 << 40),
     number("max-request-bytes=", "RAFT_MAX_REQUEST_BYTES", 1 << 10, 16 << 20),
@@ -170,7 +174,7 @@ pub(super) static TABLE: &[Row] = &[
     derived(
         "auto-compaction-retention=",
         &["RAFT_AUTO_COMPACTION_RETENTION"],
-        "as in etcd, the mode `revision` takes a time for its number of nanoseconds",
+        "in the mode `revision`, give a plain number: as in etcd, `1s` keeps a billion revisions",
     ),
     duration(
         "watch-progress-notify-interval=",
@@ -230,7 +234,7 @@ pub(super) static TABLE: &[Row] = &[
     derived("enable-grpc-gateway", &["RAFT_GATEWAY"], ""),
     derived("auth-token=", &["RAFT_AUTH_TOKEN"], "an empty value is `none`"),
     derived("auth-token-ttl=", &["RAFT_AUTH_TOKEN_TTL_MS"], "at most 365 days"),
-    derived("bcrypt-cost=", &["RAFT_BCRYPT_COST"], "the default, unless it is 4 to 31"),
+    derived("bcrypt-cost=", &["RAFT_BCRYPT_COST"], "a value outside 4 to 31 selects the default"),
     derived("log-level= debug", &["RAFT_LOG"], "`panic` and `fatal` are `error`"),
     derived(
         "log-format= logger=",
