@@ -235,7 +235,7 @@ pub struct Metrics {
     pub slow_applies: Counter,
     /// Data held, history included, in bytes.
     pub db_size_bytes: Gauge<u64, AtomicU64>,
-    /// Data held without what compaction could free, in bytes.
+    /// Data held, history included and unused slots excluded, in bytes.
     pub db_size_in_use_bytes: Gauge<u64, AtomicU64>,
     /// The data size past which writes are refused, in bytes.
     pub quota_bytes: Gauge<u64, AtomicU64>,
@@ -445,7 +445,7 @@ impl Metrics {
             ),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "Data held without what compaction could free",
+                "Data held, history included and unused slots excluded",
                 &self.db_size_in_use_bytes,
             ),
             (
