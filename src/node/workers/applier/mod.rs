@@ -38,6 +38,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::committed::{command_of, encoded_command, point_of, position_of};
 use super::snapshotter;
 use super::staging::Staging;
+use super::throttle::pause_after;
 
 #[cfg(test)]
 mod tests;
@@ -450,30 +451,17 @@ pub struct Channels {
 pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
     let mut shrinking = false;
     while !channels.done.is_closed() {
-        // Physical compaction runs while the thread is idle.
-        let job = match channels.jobs.try_recv() {
+        let next = channels.jobs.try_recv().or_else(|_| {
+            let pause = compact_while_idle(applier, channels, &mut shrinking);
+            channels.jobs.recv_timeout(pause)
+        });
+        let job = match next {
             Ok(job) => job,
-            Err(_) if !lock(applier).compact_step() => {
+            Err(RecvTimeoutError::Timeout) => {
                 shrinking = true;
                 continue;
             }
-            Err(_) => {
-                if std::mem::take(&mut shrinking) {
-                    let data_bytes = lock(applier).data_bytes();
-                    let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
-                }
-                // A reader blocks the remaining compaction. No job signals when the reader is done,
-                // and at the quota there may be no jobs at all.
-                let is_held = lock(applier).is_compacting();
-                match channels.jobs.recv_timeout(if is_held { HELD_PAUSE } else { Duration::MAX }) {
-                    Ok(job) => job,
-                    Err(RecvTimeoutError::Timeout) => {
-                        shrinking = true;
-                        continue;
-                    }
-                    Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                }
-            }
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
         };
         let mut applier = lock(applier);
         let mut halted = None;
@@ -499,6 +487,29 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
         }
     }
     Ok(())
+}
+
+/// Runs one step of physical compaction, and returns the pause before the next. `shrinking` is set
+/// while earlier steps have freed memory of which the driver does not know.
+fn compact_while_idle<D: Disk>(
+    applier: &Mutex<Applier<D>>,
+    channels: &Channels,
+    shrinking: &mut bool,
+) -> Duration {
+    let began = Instant::now();
+    if !lock(applier).compact_step() {
+        *shrinking = true;
+        // The store's lock is not fair. Without a pause, the next step would take it before a
+        // waiting reader has woken up, and the client port would starve until the last step.
+        return pause_after(began.elapsed());
+    }
+    if std::mem::take(shrinking) {
+        let data_bytes = lock(applier).data_bytes();
+        let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
+    }
+    // A reader blocks the remaining compaction. No job signals when the reader is done, and at the
+    // quota there may be no jobs at all.
+    if lock(applier).is_compacting() { HELD_PAUSE } else { Duration::MAX }
 }
 
 fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {

@@ -272,6 +272,29 @@ fn shutdown_does_not_wait_for_a_snapshot() {
 }
 
 #[test]
+fn idle_compaction_pauses_between_steps_and_reports_once() {
+    let mut desk = Desk::new();
+    let puts = 3 * COMPACT_CHANGES;
+    for _ in 0..puts {
+        desk.put_forward(&put("a"));
+    }
+    let revision = i64::try_from(puts).expect("it is small");
+    desk.put_forward(&Command::Compact(CompactionRequest { revision }));
+    desk.thread_works();
+    let Desk { machine, applier, jobs, to_callers: replies, .. } = desk;
+    let ((snapshotter, _snapshots), (done, mut events)) =
+        (thread_channel::channel(), mpsc::channel(4));
+    let (channels, mut shrinking) = (Channels { jobs, snapshotter, done, replies }, false);
+    let steps = std::iter::repeat_with(|| compact_while_idle(&applier, &channels, &mut shrinking));
+    let pauses: Vec<_> = steps.take(10).take_while(|pause| *pause != Duration::MAX).collect();
+    assert!((2..10).contains(&pauses.len()), "{pauses:?}");
+    assert!(pauses.iter().all(|pause| !pause.is_zero() && *pause < HELD_PAUSE), "{pauses:?}");
+    assert!(!machine.read().expect("nobody panicked").store().compaction_pending());
+    assert!(matches!(events.try_recv(), Ok(Event::Shrunk { .. })));
+    assert!(events.try_recv().is_err());
+}
+
+#[test]
 fn shutdown_does_not_wait_for_physical_compaction() {
     let mut desk = Desk::new();
     // More than one step of compaction frees.
