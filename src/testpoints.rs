@@ -216,8 +216,6 @@ instruments! {
         WatchRewound = "a watch starts again when a snapshot replaces the store (etcd#15271)",
         FullQueueSkips = "events are dropped when a slow client's queue is full (etcd#17529)",
         ProgressEarly = "a progress notification overtakes earlier events (etcd#15220)",
-        WatchHeaderAhead = "a watch that reads history gets the store's revision in its headers",
-        EndedWatchAhead = "the end of a watch names a revision whose events it did not get",
         TombstoneCompacted = "a compaction removes the tombstones at its own revision (etcd#19179)",
         CompactedWatchSilent = "a watch silently skips compacted history (etcd#18089)",
         FutureWatchTold = "a watch from a future revision gets earlier events (etcd#20221)",
@@ -267,9 +265,6 @@ instruments! {
         UnknownSkipped = "an unknown committed command is skipped",
         HaltedLeads = "a leader whose apply has halted stays leader",
         HaltedTakesAll = "a member whose apply has halted accepts entries without a limit",
-        WritersUnpaced = "writes push the entries that a follower needs out of the log",
-        LaggardLogDropped = "a follower that is briefly silent after a snapshot loses its log",
-        StuckLaggardAwaited = "writers are paced for a follower that makes no progress",
         SnapshotUnread = "a received snapshot is accepted before its content is validated",
         ChecksumUnchecked = "a frame with a wrong checksum is accepted",
         SyncRetried = "a failed sync is retried, and the retry is trusted (ATC'20)",
@@ -340,6 +335,13 @@ instruments! {
         ReplicatingServes = "a rolled-back member serves clients before it is rebuilt",
         StrandedWaits = "an accepted member waits for peers that were all replaced",
         EmptyStoreServed = "a member that waits for its data answers reads",
+
+        // The store, and lagging followers.
+        WatchHeaderAhead = "a watch that reads history gets the store's revision in its headers",
+        EndedWatchAhead = "the end of a watch names a revision whose events it did not get",
+        WritersUnpaced = "writes push the entries that a follower needs out of the log",
+        LaggardLogDropped = "a follower that is briefly silent after a snapshot loses its log",
+        StuckLaggardAwaited = "writers are paced for a follower that makes no progress",
     }
 }
 

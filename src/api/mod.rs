@@ -170,7 +170,17 @@ pub fn rpc_names() -> impl Iterator<Item = RpcName> {
 
 /// Adds the other services of the peer port to `services`, which holds the transport's. `dialer` is
 /// the transport's dialer.
-pub fn peer_routes<S>(
+pub fn peer_routes(
+    membership: Membership,
+    dialer: Dialer,
+    request_vote: RequestVote,
+    services: Routes,
+) -> Routes {
+    peer_routes_of(membership, dialer, request_vote, services)
+}
+
+/// [`peer_routes`], also for the consensus thread, whose handle has no store.
+pub(crate) fn peer_routes_of<S>(
     membership: Membership<S>,
     dialer: Dialer,
     request_vote: RequestVote,

@@ -141,7 +141,7 @@ impl Consensus {
                 let membership = inbox.membership(handle);
                 let votes = inbox.vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
-                let routes = api::peer_routes(membership, client.dialer, votes, routes);
+                let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,
