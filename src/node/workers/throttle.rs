@@ -26,7 +26,7 @@ pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
 /// Work gives way only while it has moved this many bytes for each byte committed since it began.
-/// The history that it keeps is then at most a quarter of the data.
+/// If the disk allows that speed, the history that the work keeps is at most a quarter of the data.
 const LEAD_FACTOR: u64 = 4;
 
 /// Counts what clients ask of a member while background work runs. Clones share the counts.
