@@ -141,6 +141,7 @@ mod tests {
     use tokio::time::{advance, sleep};
 
     use super::*;
+    use crate::node::workers::throttle::Throttle;
     use crate::raft::{EntryId, NodeId, Proposal, RequestId};
 
     const MEGABYTE: usize = 1 << 20;
@@ -176,6 +177,19 @@ mod tests {
         assert!(writes.needs_turn(LARGE_BYTES) && !writes.needs_turn(LARGE_BYTES - 1));
         advance(SMALL_LATELY).await;
         assert!(!writes.needs_turn(MEGABYTE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn committed_bytes_reach_the_throttle() {
+        let gives_way_beside = |sizes: &[usize]| {
+            let writes = LargeWrites::default();
+            let mut throttle = Throttle::new(writes.demand());
+            let entries: Vec<_> = sizes.iter().copied().map(command).collect();
+            writes.note_committed(entries.iter());
+            throttle.step(MEGABYTE, Duration::from_millis(1)).is_some()
+        };
+        assert!(gives_way_beside(&[100, LARGE_BYTES]));
+        assert!(!gives_way_beside(&[100, LARGE_BYTES, LARGE_BYTES]));
     }
 
     #[tokio::test(start_paused = true)]
