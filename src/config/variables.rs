@@ -90,7 +90,7 @@ pub static VARIABLES: [Variable; 97] = [
     ),
     derived(
         "RAFT_CLIENT_ADVERTISE",
-        "the first listen address; if that is `0.0.0.0`, with the host of RAFT_PEER_ADVERTISE",
+        "the first listen address; the host of RAFT_PEER_ADVERTISE replaces `0.0.0.0`",
         "the addresses at which clients reach this member, as `member list` shows them",
     ),
     derived(
@@ -107,7 +107,7 @@ pub static VARIABLES: [Variable; 97] = [
     ),
     derived(
         "RAFT_ALLOWED_ORIGINS",
-        "those of the hosts in RAFT_ALLOWED_HOSTS",
+        "any origin on a host in RAFT_ALLOWED_HOSTS",
         "the origins whose pages may call the client port: `https://app.example.com:8443`, or `*`",
     ),
     derived(
@@ -130,8 +130,8 @@ pub static VARIABLES: [Variable; 97] = [
     fixed(
         "RAFT_BOOTSTRAP",
         "majority",
-        "when empty initial members form a new cluster: once a `majority` or `all` of them have \
-         answered that they are empty, or `never`",
+        "how many initial members must report an empty directory before a new cluster forms: \
+         `majority` or `all`; with `never`, no new cluster forms",
     ),
     path(
         "RAFT_RESTORE",
@@ -159,8 +159,8 @@ pub static VARIABLES: [Variable; 97] = [
     derived(
         "RAFT_FORCE_NEW_CLUSTER",
         "unset",
-        "after the loss of a majority: this member continues alone; `true` only prints the value \
-         that confirms it",
+        "makes this member continue alone after the loss of a majority; set `true` first, and the \
+         member prints the value that confirms the step",
     )
     .of_kind(Kind::Switch),
     path("RAFT_BACKUP_DIR", "unset", "the directory for scheduled backups"),
