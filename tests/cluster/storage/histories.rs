@@ -241,6 +241,27 @@ async fn a_rolled_back_follower_is_reported_and_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolled_back_member_of_two_serves_after_a_restart() {
+    let mut cluster = Cluster::start(Options { members: 2, ..Options::default().patient() }).await;
+    let lead = cluster.settled().await;
+    let id = cluster.others(lead.id)[0];
+    let volume = snapshot(&mut cluster, id);
+    write(&cluster, id, "acknowledged").await;
+    cluster.kill(id);
+    roll_back(&mut cluster, id, &volume);
+    cluster.restart(id);
+    cluster.member(id).logged("lacks entries that it acknowledged").await;
+    // With two members, a commit shows that the follower has caught up.
+    cluster.client(lead.id).surely_put("later", "v").await;
+    let refusal = cluster.client(id).get("later").await.expect_err("clients are refused");
+    assert_eq!(refusal.code(), Code::Unavailable);
+    cluster.kill(id);
+    cluster.restart(id);
+    cluster.settled().await;
+    assert_eq!(cluster.client(id).sure_value("acknowledged 19").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_with_contradicted_commits_keeps_its_data() {
     let mut cluster = Cluster::start(Options::default()).await;
     let volume = snapshot(&mut cluster, 2);
