@@ -17,6 +17,10 @@ pub(crate) const STEP_BYTES: usize = 256 << 10;
 /// The longest pause: a step may have waited for a slow disk.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
+/// How much of the work gives way after a request. A client that waits for a response sends
+/// nothing, so a step without a request does not show that no client waits.
+const LINGER: Duration = Duration::from_millis(100);
+
 /// A step that takes longer shows that the disk has a queue, in which the log would wait too.
 const SLOW_STEP: Duration = Duration::from_millis(40);
 
@@ -64,6 +68,8 @@ pub(crate) struct Throttle {
     demand: Demand,
     /// The count of requests at the end of the last step.
     requests: u64,
+    /// What is left of [`LINGER`].
+    linger: Duration,
     /// The count of committed bytes when the work began.
     committed_before_bytes: u64,
     moved_bytes: u64,
@@ -75,6 +81,7 @@ impl Throttle {
         Self {
             demand: demand.clone(),
             requests: demand.requests(),
+            linger: Duration::ZERO,
             committed_before_bytes: demand.committed_bytes(),
             moved_bytes: 0,
             sync_interval_bytes: SYNC_BYTES_MIN,
@@ -85,8 +92,9 @@ impl Throttle {
     pub(crate) fn step(&mut self, bytes: usize, took: Duration) -> Option<Duration> {
         self.moved_bytes += bytes as u64;
         let requests = self.demand.requests();
-        let is_contended = std::mem::replace(&mut self.requests, requests) != requests;
-        let gives_way = is_contended && self.leads_writers();
+        let has_request = std::mem::replace(&mut self.requests, requests) != requests;
+        self.linger = if has_request { LINGER } else { self.linger.saturating_sub(took) };
+        let gives_way = !self.linger.is_zero() && self.leads_writers();
         self.sync_interval_bytes = if gives_way || took > SLOW_STEP {
             (self.sync_interval_bytes / 2).max(SYNC_BYTES_MIN)
         } else {
@@ -136,6 +144,7 @@ mod tests {
             assert_eq!(throttle.step(STEP_BYTES, QUICK), Some(QUICK));
         }
         assert_eq!(throttle.sync_interval_bytes(), SYNC_BYTES_MIN);
+        assert!((0..99).all(|_| throttle.step(STEP_BYTES, QUICK) == Some(QUICK)));
         assert_eq!(throttle.step(STEP_BYTES, QUICK), None);
     }
 
