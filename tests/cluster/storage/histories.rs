@@ -223,16 +223,20 @@ async fn with_bootstrap_never_a_member_is_rebuilt_and_forms_nothing() {
     assert_eq!(cluster.client(3).sure_value("k").await, Some(b"v".to_vec()));
 }
 
+async fn restart_without_acknowledged_writes(cluster: &mut Cluster, id: u64) {
+    let volume = snapshot(cluster, id);
+    write(cluster, id, "acknowledged").await;
+    cluster.kill(id);
+    roll_back(cluster, id, &volume);
+    cluster.restart(id);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolled_back_follower_is_reported_and_rebuilt() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
-    let volume = snapshot(&mut cluster, id);
-    write(&cluster, id, "acknowledged").await;
-    cluster.kill(id);
-    roll_back(&mut cluster, id, &volume);
-    cluster.restart(id);
+    restart_without_acknowledged_writes(&mut cluster, id).await;
     cluster.member(id).logged("its volume was rolled back").await;
     cluster.member(id).logged("begins again with an empty directory").await;
     cluster.member(lead.id).logged("less than it acknowledged").await;
@@ -245,11 +249,7 @@ async fn rolled_back_member_of_two_serves_after_a_restart() {
     let mut cluster = Cluster::start(Options { members: 2, ..Options::default().patient() }).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
-    let volume = snapshot(&mut cluster, id);
-    write(&cluster, id, "acknowledged").await;
-    cluster.kill(id);
-    roll_back(&mut cluster, id, &volume);
-    cluster.restart(id);
+    restart_without_acknowledged_writes(&mut cluster, id).await;
     cluster.member(id).logged("lacks entries that it acknowledged").await;
     // With two members, a commit shows that the follower has caught up.
     cluster.client(lead.id).surely_put("later", "v").await;
