@@ -27,9 +27,8 @@ async fn pages_of_a_healthy_member() {
     let commit = Some(env!("BUILD_COMMIT")).filter(|commit| !commit.is_empty());
     assert_eq!(status.get("node_commit"), Some(&serde_json::json!(commit)), "{status}");
     assert_eq!(status["peers"], serde_json::json!([]), "{status}");
-    let log = cluster.member(1).log();
     let told = format!("starting version=\"{}\"", env!("CARGO_PKG_VERSION"));
-    assert!(log.contains(&told), "{log}");
+    cluster.member(1).logged(&told).await;
     let metrics = get(&addr, "/metrics").await;
     assert_eq!(metrics.status, 200);
     assert!(metrics.body.contains("etcd_server_has_leader 1"), "{}", metrics.body);

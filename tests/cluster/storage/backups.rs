@@ -201,18 +201,21 @@ async fn assert_all_there(cluster: &Cluster, id: u64) {
 async fn unusable_backup_directory_is_retried_without_harm() {
     let (mut cluster, dir) = prepared(Options::single(), "a-file/backups").await;
     let addr = cluster.member(1).client_addr.clone();
-    // Its parent is a file.
-    let parent = dir.parent().expect("a parent");
-    fs::remove_dir_all(parent).ok();
-    fs::write(parent, "no directory").expect("write");
+    backed_up(&dir, 1, 1).await;
     let before = gauge(&addr, "raft_node_backup_failures_total").await;
+    let parent = dir.parent().expect("a parent");
+    // A running member could create the directory again before the file takes its parent's place.
+    cluster.member(1).freeze();
+    fs::remove_dir_all(parent).expect("remove");
+    fs::write(parent, "no directory").expect("write");
+    cluster.member(1).thaw();
     eventually("a failure to be counted", async || {
         let failures = gauge(&addr, "raft_node_backup_failures_total").await;
         if failures > before { Ok(()) } else { Err(format!("{failures}")) }
     })
     .await;
-    let log = cluster.member(1).log();
-    assert!(log.contains("no backup was written") && log.contains("a-file"), "{log}");
+    let warning = format!("no backup was written; it is tried again dir={}", dir.display());
+    cluster.member(1).logged(&warning).await;
     let revision = cluster.client(1).put("k", "v").await.expect("the member goes on");
     fs::remove_file(parent).expect("remove");
     backed_up(&dir, 1, revision).await;

@@ -39,15 +39,19 @@ async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
         if is_down {
             cluster.kill(id);
         }
-        fs::remove_dir_all(&cluster.member(id).data_dir).expect("remove the data");
+        // A running member may add a file during the removal.
+        let directory = cluster.member(id).data_dir.clone();
+        eventually("the data to be removed", async || {
+            fs::remove_dir_all(&directory).map_err(|error| error.to_string())
+        })
+        .await;
         if !is_down {
             cluster.kill(id);
         }
         cluster.restart(id);
         is_voter_again(&mut cluster, id).await;
         traffic.acknowledged(50).await;
-        let log = cluster.member(id).log();
-        assert!(log.contains("this member begins again with an empty directory"), "{log}");
+        cluster.member(id).logged("this member begins again with an empty directory").await;
     }
     traffic.stop().await.judge(&mut cluster).await;
 }

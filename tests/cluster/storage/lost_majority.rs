@@ -55,7 +55,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     }
     cluster.restart(1);
     cluster.settled_among(&[1]).await;
-    assert!(cluster.member(1).log().contains("RAFT_FORCE_NEW_CLUSTER has no effect"));
+    cluster.member(1).logged("RAFT_FORCE_NEW_CLUSTER has no effect").await;
 
     // Others take the places of the lost ones, though their environment has the variable too.
     for (id, lost) in [(4, "2"), (5, "3")] {

@@ -168,7 +168,7 @@ async fn stands_still(cluster: &mut Cluster, id: u64) {
     assert_eq!(http::get(&addr, "/livez").await.status, 200);
     assert_eq!(gauge(&addr, "raft_node_apply_halted").await, 1);
     assert!(!cluster.client(id).serves("ready").await);
-    assert!(cluster.member(id).log().contains("apply halted"), "the log says what to do");
+    cluster.member(id).logged("apply halted").await;
     let client = cluster.client(id).with_deadline(Duration::from_secs(5));
     let refused = [
         client.put("at the old one", "it").await.err(),
