@@ -5,7 +5,7 @@
 //! Raft. A registered node becomes a voter, whether it runs already or is started later.
 
 use futures_util::future::BoxFuture;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::node::NoStore;
 use crate::proto::node::node_registration_server::{NodeRegistration, NodeRegistrationServer};
@@ -97,7 +97,12 @@ impl NodeRegistration for Registration {
         let term = u64::try_from(args.candidate_term).ok().map(Term);
         let vote_granted = match (candidate, term) {
             (Some(candidate), Some(term)) if self.is_voter(candidate) => {
-                (self.request_vote)(candidate, term).await?
+                match (self.request_vote)(candidate, term).await {
+                    // A member that stays out of an election, as during its start, sends the
+                    // candidate no reply. This service has only yes and no.
+                    Err(status) if status.code() == Code::DeadlineExceeded => false,
+                    granted => granted?,
+                }
             }
             (None | Some(_), None | Some(_)) => false,
         };

@@ -4,7 +4,7 @@ use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::{Empty, NodeInfo, RequestVoteArgs};
 use tonic::Code;
 
-use crate::common::{Client, Cluster, Options, PATIENCE, within};
+use crate::common::{Client, Cluster, Options, PATIENCE, eventually, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_has_the_fields_that_etcdctl_shows() {
@@ -294,6 +294,29 @@ async fn node_registration_refuses_votes_while_there_is_a_leader() {
         }
     }
     assert_eq!(cluster.settled().await, lead, "no such request disturbs the leader");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_registration_votes_only_once_the_member_may_form_a_cluster() {
+    for (bootstrap, is_granted) in [("never", false), ("majority", true)] {
+        let mut cluster =
+            Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", bootstrap)).await;
+        cluster.restart(1);
+        let client = cluster.client(1).clone();
+        eventually("the member to know its peers", async || {
+            let nodes = client.timely(client.registration().get_nodes(Empty {})).await;
+            let nodes = nodes.map_err(|status| status.to_string())?.nodes;
+            if nodes.len() == 3 { Ok(()) } else { Err(format!("{nodes:?}")) }
+        })
+        .await;
+        eventually("the expected vote", async || {
+            let args = RequestVoteArgs { candidate_id: "2".to_owned(), candidate_term: 9 };
+            let reply = client.timely(client.registration().request_vote(args)).await;
+            let reply = reply.expect("an answer");
+            if reply.vote_granted == is_granted { Ok(()) } else { Err(format!("{reply:?}")) }
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
