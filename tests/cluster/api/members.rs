@@ -297,7 +297,7 @@ async fn node_registration_refuses_votes_while_there_is_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_votes_only_once_the_member_may_form_a_cluster() {
+async fn node_registration_refuses_votes_if_bootstrap_is_forbidden() {
     for (bootstrap, is_granted) in [("never", false), ("majority", true)] {
         let mut cluster =
             Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", bootstrap)).await;
