@@ -5,7 +5,7 @@ pub(crate) fn commit() -> Option<&'static str> {
     Some(env!("BUILD_COMMIT")).filter(|commit| !commit.is_empty())
 }
 
-/// The version for people: `0.2.0`, or `0.2.0 (commit 983b483a1c2d)`.
+/// The version for people: `0.3.0`, or `0.3.0 (commit 983b483a1c2d)`.
 pub(crate) fn described() -> String {
     let number = env!("CARGO_PKG_VERSION");
     commit().map_or_else(|| number.to_owned(), |commit| format!("{number} (commit {commit})"))
