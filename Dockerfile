@@ -24,7 +24,7 @@ ENV SOURCE_DATE_EPOCH=0
 # several times as long. LTO and CODEGEN_UNITS change the profile `release`.
 ARG PROFILE=release
 ARG LTO=off
-ARG CODEGEN_UNITS=16
+ARG CODEGEN_UNITS=4
 ENV CARGO_PROFILE_RELEASE_LTO=${LTO} CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CODEGEN_UNITS}
 RUN rustc -vV | sed -n 's/^host: //p' > /target
 
