@@ -33,7 +33,9 @@ ENV BINARIES="--bin raft-node --bin raft-drill"
 
 # Dependencies, in a layer of their own: rebuilt only when the manifest or the lock file changes.
 # The sources are stand-ins, and so is the build script, whose own dependencies build here too.
+# cargo reads the manifest of the tests' harness too, and compiles nothing of it.
 COPY Cargo.toml Cargo.lock ./
+COPY tests/harness/Cargo.toml tests/harness/
 RUN mkdir -p src/bin/raft-drill \
  && touch src/lib.rs \
  && echo 'fn main() {}' | tee src/main.rs src/bin/raft-drill/main.rs > build.rs \

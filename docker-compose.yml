@@ -64,7 +64,11 @@ services:
   # that has `build`, all at the same time.
   image:
     <<: *image
-    build: .
+    build:
+      context: .
+      args:
+        # The commit that `raft-node --version` names.
+        REVISION: ${NODE_REVISION:-unknown}
     deploy:
       replicas: 0
     network_mode: none

@@ -26,44 +26,45 @@ quick:
     cargo test --test sim -- model::
     cargo test --test tidy
 
-# Run the tests; those that need a tool are ignored
+# The quick tier of tests
 test *ARGS:
     cargo test {{ARGS}}
 
 # The image and the compose file, on real containers (needs docker)
 test-compose *ARGS:
-    cargo test --test compose -- --include-ignored {{ARGS}}
+    cargo test-optimised --test image --test compose -- --include-ignored {{ARGS}}
 
 # The Helm chart and the manifests, under Kubernetes' controllers (needs root)
 test-chart *TESTS:
-    cargo build --bin raft-node
-    .ci/chart target/debug/raft-node target/etcd {{TESTS}}
+    cargo build --release --bin raft-node
+    .ci/chart target/release/raft-node target/etcd {{TESTS}}
 
 # Members on slow, lossy and one-way networks (needs network namespaces)
 test-network *ARGS:
-    cargo test --test network -- --include-ignored {{ARGS}}
+    cargo test-optimised --test network -- --include-ignored {{ARGS}}
 
 # Floods and heavy loads beside ordinary clients
 test-floods *ARGS:
-    cargo test --test latency -- {{ARGS}}
+    cargo test-optimised --test latency -- {{ARGS}}
 
 # Count the instructions per operation of the hot paths (needs valgrind): `just instructions kv_`
 instructions WORKLOAD="":
-    CARGO_INCREMENTAL=0 cargo test --quiet --test instructions -- {{WORKLOAD}}
+    CARGO_INCREMENTAL=0 cargo test-optimised --quiet --test instructions -- {{WORKLOAD}}
 
 # Check that the fuzz targets compile
 fuzz-check:
     cargo check --locked --manifest-path fuzz/.crate/Cargo.toml
 
-# Everything that must hold before a change lands (needs docker, and root on Debian)
-ci:
-    .ci/run
+# What guards a landing; `just ci --all`, `just ci NAME` (needs docker, and root on Debian)
+ci *ARGS:
+    .ci/run {{ARGS}}
 
 # Compare every answer with real etcd's: `just differential 7 20000`
 differential SEED="1" REQUESTS="5000":
     .ci/fetch-etcd target/etcd
     ETCD=$PWD/target/etcd/usr/bin/etcd DIFFERENTIAL_SEED={{SEED}} \
-        DIFFERENTIAL_REQUESTS={{REQUESTS}} cargo test --test differential -- --include-ignored
+        DIFFERENTIAL_REQUESTS={{REQUESTS}} \
+        cargo test-optimised --test differential -- --include-ignored
 
 # Import what three releases of etcd leave after random histories: `just histories 7..8 3_4`
 histories SEEDS="0..120" RELEASE="":
@@ -71,13 +72,14 @@ histories SEEDS="0..120" RELEASE="":
     .ci/fetch-etcd target/etcd-3.4 3.4
     .ci/fetch-etcd target/etcd-3.5.16 3.5.16
     ETCD=$PWD/target/etcd/usr/bin/etcd OLDER_ETCDS=$PWD/target HISTORY_SEEDS={{SEEDS}} \
-        cargo test --test histories -- --ignored --nocapture --test-threads 1 {{RELEASE}}
+        cargo test-optimised --test histories -- \
+        --ignored --nocapture --test-threads 1 {{RELEASE}}
 
 # The latency of a client beside each flood, here and at etcd: `just latency --only pings`
 latency *ARGS:
     cargo build --release --bin raft-node
     .ci/fetch-etcd target/etcd
-    ETCD=$PWD/target/etcd/usr/bin/etcd cargo test --quiet --test latency -- \
+    ETCD=$PWD/target/etcd/usr/bin/etcd cargo test-optimised --quiet --test latency -- \
         table --node target/release/raft-node --etcd {{ARGS}}
 
 # Run the benchmarks
@@ -86,15 +88,15 @@ bench *ARGS:
 
 # Whole members in a simulated cluster: `just sim sweep --seeds 1000`, `just sim seed 17 --trace`
 sim *ARGS:
-    cargo test --test sim -- {{ARGS}}
+    cargo test-optimised --test sim -- {{ARGS}}
 
 # The core through the states of small worlds: `just model check`, `just model list`
 model *ARGS="check":
-    cargo test --test sim -- model {{ARGS}}
+    cargo test-optimised --test sim -- model {{ARGS}}
 
 # Turn every deliberate bug on, and see what finds it
 mutants:
-    cargo test --test verification
+    cargo test-optimised --test verification
     .ci/proof mutants
 
 # Mutants, a long simulation and a long search; the report is target/proof/report.md

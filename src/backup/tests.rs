@@ -186,7 +186,8 @@ fn backup_with_bumped_revision_is_imported() {
 
 #[test]
 fn a_damaged_file_is_refused() {
-    for at in (0..OF_ETCD.len()).step_by(61) {
+    let stride = if harness::sweep::is_whole() { 61 } else { 1021 };
+    for at in (0..OF_ETCD.len()).step_by(stride) {
         let mut damaged = OF_ETCD.to_vec();
         damaged[at] ^= 1;
         assert!(matches!(imported(&damaged), Err(Error::HashDiffers)), "byte {at}");
@@ -300,7 +301,7 @@ fn corrupt_file_with_valid_hash_does_not_panic() {
         (state >> 33) as usize
     };
     for file in ends {
-        for _ in 0..300 {
+        for _ in 0..harness::sweep::size(300) {
             let mut changed = file.to_vec();
             for _ in 0..=random() % 3 {
                 // The start of a page holds its structure.

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use harness::steps::environment::CONFIGURATION;
+use harness::{Client, Cluster, Options, eventually, free_port};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::NodeInfo;
 use tonic::{Code, Status};
 
-use crate::common::{Client, Cluster, Options, eventually, free_port};
-use crate::environment::{CONFIGURATION, PORT_UNAVAILABLE};
+use crate::environment::PORT_UNAVAILABLE;
 
 /// Nothing listens there.
 const NOWHERE: &str = "127.0.0.1:9";

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use crate::common::launch::Process;
-use crate::common::{Client, Cluster, Options, eventually, free_port};
+use harness::launch::Process;
+use harness::{Client, Cluster, Options, eventually, free_port};
 
 const CONFIG: &str = include_str!("../../deploy/haproxy/haproxy.cfg");
 

@@ -1,54 +1,12 @@
 //! Wrong configurations: the process exits with the right code and one line for each error.
 
 use std::net::TcpListener;
-use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Command, Stdio};
 
-use crate::common::{Cluster, Member, Options, free_port};
+use harness::steps::environment::{CONFIGURATION, lone, refused, told};
+use harness::{Cluster, Member, Options, free_port};
 
-pub const CONFIGURATION: i32 = 78;
 pub const PORT_UNAVAILABLE: i32 = 69;
-
-/// The output of a process that must refuse to start.
-fn refused(member: &Member, arguments: &[&str]) -> Output {
-    member.command().args(arguments).output().expect("start raft-node")
-}
-
-fn told(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-async fn lone() -> Cluster {
-    Cluster::prepare(Options::single()).await
-}
-
-#[tokio::test]
-async fn each_invalid_variable_gets_one_error_line() {
-    let mut cluster = lone().await;
-    let member = cluster.member(1);
-    for (name, value) in [
-        ("RAFT_HEARTBEAT_INTERVAL_MS", "often"),
-        ("RAFT_CLIENT_LISTEN", "everywhere"),
-        ("RAFT_QUOTA_BYTES", "-1"),
-        ("RAFT_LOG_FORMAT", "xml"),
-        ("RAFT_NODEID", "1"),
-    ] {
-        member.set(name, value);
-    }
-    let output = refused(member, &[]);
-    assert_eq!(output.status.code(), Some(CONFIGURATION), "{output:?}");
-    let told = told(&output);
-    for line in [
-        r#"RAFT_HEARTBEAT_INTERVAL_MS="often": expected a whole number of milliseconds"#,
-        r#"RAFT_CLIENT_LISTEN="everywhere": expected an IP address and a port"#,
-        r#"RAFT_QUOTA_BYTES="-1": expected a number of bytes"#,
-        r#"RAFT_LOG_FORMAT="xml": expected text or json"#,
-        r#"RAFT_NODEID="1": expected a known variable; did you mean RAFT_NODE_ID?"#,
-    ] {
-        assert_eq!(told.lines().filter(|told| told.contains(line)).count(), 1, "{line}\n{told}");
-    }
-    assert!(!cluster.member(1).data_dir.exists(), "a refused node leaves nothing behind");
-}
 
 #[tokio::test]
 async fn unknown_variable_alone_prevents_start() {
@@ -183,27 +141,6 @@ async fn port_in_use_is_named_and_exit_code_allows_retry() {
         let told = told(&output);
         assert!(told.contains(&addr) && told.contains(variable), "{addr} in {told}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_command_asks_the_running_node() {
-    let mut cluster = lone().await;
-    let asked = |member: &Member, service: &str| {
-        let arguments = if service.is_empty() { vec!["health"] } else { vec!["health", service] };
-        refused(member, &arguments).status.code()
-    };
-    assert_eq!(asked(cluster.member(1), ""), Some(1), "nobody is there");
-    cluster.member(1).start();
-    cluster.settled().await;
-    for service in ["", "ready", "leader", "etcdserverpb.KV"] {
-        assert_eq!(asked(cluster.member(1), service), Some(0), "{service:?}");
-    }
-    assert_eq!(asked(cluster.member(1), "nonsense"), Some(1));
-    cluster.member(1).freeze();
-    let start = std::time::Instant::now();
-    assert_eq!(asked(cluster.member(1), ""), Some(1), "a frozen node is not healthy");
-    assert!(start.elapsed() < Duration::from_secs(10), "docker would have given up");
-    cluster.member(1).thaw();
 }
 
 #[test]

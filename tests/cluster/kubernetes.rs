@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::{self, Client, Cluster, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
@@ -23,8 +24,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
-
-use crate::common::{self, Client, Cluster, Options, eventually};
 
 const PREFIX: &str = "/registry/pods/";
 const PREFIX_END: &str = "/registry/pods0";
@@ -497,7 +496,7 @@ async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders()
     while let Some(ended) = tasks.join_next().await {
         ended.expect("no task panics");
     }
-    common::load::same_data(&cluster, &cluster.ids()).await;
+    harness::load::same_data(&cluster, &cluster.ids()).await;
     let member = cluster.client(1).clone();
     let server = ApiServer { member, lease, shared: Arc::clone(&shared) };
     let (revision, objects) = server.list().await.expect("there is a leader");

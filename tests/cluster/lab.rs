@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use harness::lab::{self, Lab};
+use harness::{eventually, http};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::common::lab::{self, Lab};
-use crate::common::{eventually, http};
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
@@ -100,19 +99,6 @@ async fn silent_member_accepts_and_dead_member_refuses() {
     }
     lab.order("heal").expect("the members return");
     read.await.expect("the request was only held back");
-}
-
-#[tokio::test]
-async fn other_sites_cannot_cause_faults() {
-    let lab = Lab::start(&[]).await;
-    for (origin, status) in [("example.org", 403), (lab.addr.as_str(), 200)] {
-        let mut connection = http::Connection::open(&lab.addr).await.expect("the lab listens");
-        let origin = format!("Origin: http://{origin}\r\n");
-        let answer =
-            connection.request("POST", "/api/faults", &origin, r#"{"kind":"reset"}"#).await;
-        assert_eq!(answer.expect("an answer").status, status);
-    }
-    assert_eq!(lab.state().await["faults"].as_array().map(Vec::len), Some(1));
 }
 
 #[tokio::test]

@@ -4,97 +4,12 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
+use harness::steps::launcher::{Launched, directory, free_address, initial_cluster, voters};
+use harness::tls::Files;
+use harness::{Client, PATIENCE, etcd, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
-use tempfile::TempDir;
 use tonic::Code;
-
-use crate::common::tls::Files;
-use crate::common::{Client, Member, PATIENCE, etcd, eventually, free_port, http};
-
-/// A member with the flags that every deployment has.
-pub struct Launched {
-    pub member: Member,
-    name: String,
-    peer_url: String,
-    flags: String,
-}
-
-impl Launched {
-    fn new(number: u64, root: &TempDir, peer_scheme: &str, client_scheme: &str) -> Self {
-        let mut member = Member::new(number, root.path(), Vec::new());
-        for name in ["RAFT_NODE_ID", "RAFT_PEER_LISTEN", "RAFT_CLIENT_LISTEN", "RAFT_DATA_DIR"] {
-            member.unset(name);
-        }
-        let (name, peer_url) =
-            (format!("m{number}"), format!("{peer_scheme}://{}", member.peer_addr));
-        let flags = format!(
-            "--name {name} --data-dir {} --listen-peer-urls {peer_url} --bcrypt-cost 4 \
-             --listen-client-urls {client_scheme}://{} --election-timeout 1000",
-            member.data_dir.display(),
-            member.client_addr,
-        );
-        Self { member, name, peer_url, flags }
-    }
-
-    pub fn plain(number: u64, root: &TempDir) -> Self {
-        Self::new(number, root, "http", "http")
-    }
-
-    /// With certificates that name only the host, as kubeadm's do.
-    pub fn with_certificates(number: u64, root: &TempDir, files: &Files) -> Self {
-        let mut launched = Self::new(number, root, "https", "https");
-        let pair = files.authority.issue(&launched.name, &["127.0.0.1"]);
-        let (cert, key) = pair.write(files.folder.path(), &launched.name);
-        let ca = files.path("ca.pem");
-        let [cert, key, ca] = [&cert, &key, &ca].map(|path| path.display());
-        let tls = ["--", "--peer-"].map(|port| {
-            format!(" {port}cert-file={cert} {port}key-file={key} {port}trusted-ca-file={ca}")
-        });
-        launched.flags += &tls.concat();
-        launched
-    }
-
-    pub fn start(&mut self, more_flags: &str) {
-        self.member.start_after(&format!("set -- etcd {} {more_flags}", self.flags));
-    }
-
-    pub fn client(&self) -> Client {
-        Client::new(self.member.id, &self.member.client_addr, &self.member.peer_addr)
-    }
-
-    pub fn tls_client(&self, files: &Files) -> Client {
-        let Member { id, client_addr, peer_addr, .. } = &self.member;
-        Client::dialling(&files.dialer("ca.pem"), *id, client_addr, peer_addr)
-    }
-}
-
-pub fn initial_cluster(members: &[&Launched]) -> String {
-    let entries: Vec<_> =
-        members.iter().map(|one| format!("{}={}", one.name, one.peer_url)).collect();
-    format!("--initial-cluster {}", entries.join(","))
-}
-
-pub fn directory() -> TempDir {
-    tempfile::tempdir().expect("a directory")
-}
-
-pub fn free_address() -> String {
-    format!("127.0.0.1:{}", free_port())
-}
-
-/// Waits until `client` lists voters of these names, and nothing else.
-pub async fn voters(client: &Client, names: &[&str]) -> Vec<pb::Member> {
-    eventually(&format!("the voters {names:?}"), async || {
-        let listed = client.members().member_list(pb::MemberListRequest::default()).await;
-        let mut members = listed.map_err(|status| status.to_string())?.into_inner().members;
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        let is_complete = members.iter().map(|member| &member.name).eq(names)
-            && members.iter().all(|member| !member.is_learner);
-        if is_complete { Ok(members) } else { Err(format!("{members:?}")) }
-    })
-    .await
-}
 
 async fn responds(addr: &str, path: &str, status: u16) {
     eventually(&format!("{status} from {path}"), async || {
@@ -104,32 +19,6 @@ async fn responds(addr: &str, path: &str, status: u16) {
         }
     })
     .await;
-}
-
-/// Kubespray changes the state to `existing` after the first start, and others change the list.
-#[tokio::test]
-async fn cluster_forms_and_restarts_with_changed_bootstrap_flags() {
-    let root = directory();
-    let mut all = [1, 2, 3].map(|number| Launched::new(number, &root, "https", "http"));
-    let flags = format!("{} --peer-auto-tls", initial_cluster(&all.each_ref()));
-    for one in &mut all {
-        one.start(&flags);
-    }
-    all[0].client().surely_put("key", "value").await;
-    let before = voters(&all[1].client(), &["m1", "m2", "m3"]).await;
-    let changes = ["--initial-cluster-state existing", "--initial-cluster-token other", ""];
-    for one in &mut all {
-        one.member.kill();
-    }
-    // The third member has lost its disk.
-    std::fs::remove_dir_all(&all[2].member.data_dir).expect("removed");
-    for (one, change) in all.iter_mut().zip(changes) {
-        one.start(&format!("{flags} {change}"));
-    }
-    for one in &all {
-        assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
-    }
-    assert_eq!(voters(&all[0].client(), &["m1", "m2", "m3"]).await, before);
 }
 
 #[tokio::test]

@@ -4,6 +4,9 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
+use harness::steps::launcher::{Launched, directory, free_address, initial_cluster, voters};
+use harness::tls::Files;
+use harness::{Client, PATIENCE, eventually, http};
 use raft_node::net::tls::client_config;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -11,10 +14,6 @@ use raft_node::proto::etcdserverpb::kv_client::KvClient;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
-
-use crate::common::tls::Files;
-use crate::common::{Client, PATIENCE, eventually, http};
-use crate::launcher::{Launched, directory, free_address, initial_cluster, voters};
 
 const READY: &str = "ready to serve client requests";
 const PUT: &str = r#"{"key":"YQ=="}"#;

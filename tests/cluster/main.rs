@@ -2,12 +2,10 @@
 //! same check: no acknowledged write is lost, no linearizable read was stale, and all members have
 //! the same data. [`api`] tests the client port of single members.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod addresses;
 mod api;
 mod balancer;
+mod compaction;
 mod environment;
 mod faults;
 mod import;
@@ -18,7 +16,6 @@ mod launcher;
 mod launcher_ports;
 mod leases;
 mod membership;
-mod memory;
 mod page;
 mod preferred_leader;
 mod storage;

@@ -1,50 +1,13 @@
-//! Members join and leave while clients write and read: nothing acknowledged is lost, and no
-//! request waits longer than for an election.
+//! Members join and leave while clients write and read: nothing acknowledged is lost.
 
 use std::time::Duration;
 
+use harness::{Cluster, Load, Options, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::NodeInfo;
 use tonic::Code;
 
-use crate::common::{Cluster, Load, Options, despite_stalls, eventually, http};
-
-/// A planned change costs at most a hand-over, about 50 ms; the rest is margin for a busy machine.
-const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
-
 const CONFIGURATION: i32 = 78;
-
-fn planned(gap: Duration) -> Result<(), String> {
-    if gap < PLANNED_GAP_MAX { Ok(()) } else { Err(format!("no write for {gap:?}")) }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() {
-    despite_stalls(grow_and_shrink).await;
-}
-
-async fn grow_and_shrink() -> Result<(), String> {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
-    let traffic = Load::start(cluster.clients());
-    traffic.acknowledged(100).await;
-    cluster.join(4, &[1, 2, 3], &[]);
-    cluster.voters(&[1, 2, 3, 4], 1).await;
-    cluster.join(5, &[4], &[]);
-    cluster.voters(&[1, 2, 3, 4, 5], 2).await;
-    cluster.settled().await;
-    traffic.acknowledged(100).await;
-    cluster.client(5).surely_put("from", "the fifth").await;
-    for gone in [5, 4] {
-        cluster.remove(gone, 1).await;
-        cluster.ended_as_removed(gone).await;
-        traffic.acknowledged(100).await;
-    }
-    cluster.voters(&[1, 2, 3], 3).await;
-    let outcome = traffic.stop().await;
-    let gap = outcome.history.longest_gap();
-    outcome.judge(&mut cluster).await;
-    cluster.with_logs(planned(gap))
-}
 
 /// Each dead machine is replaced by a new one, one at a time, with one command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,57 +28,6 @@ async fn all_initial_members_are_replaced_by_new_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_leader_hands_over_and_exits() {
-    despite_stalls(remove_the_leader).await;
-}
-
-async fn remove_the_leader() -> Result<(), String> {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
-    cluster.join(4, &[1], &[]);
-    cluster.voters(&[1, 2, 3, 4], 1).await;
-    let old = cluster.settled().await;
-    let traffic = Load::start(cluster.clients());
-    traffic.acknowledged(100).await;
-    let other = cluster.others(old.id)[0];
-    cluster.remove(old.id, other).await;
-    cluster.ended_as_removed(old.id).await;
-    let new = cluster.settled().await;
-    assert!(new.id != old.id, "{old:?} was followed by {new:?}");
-    traffic.acknowledged(100).await;
-    let outcome = traffic.stop().await;
-    let gap = outcome.history.longest_gap();
-    outcome.judge(&mut cluster).await;
-    cluster.with_logs(planned(gap))?;
-
-    // However often it restarts, it exits and disturbs no member.
-    for _ in 0..2 {
-        cluster.restart(old.id);
-        cluster.ended_as_removed(old.id).await;
-    }
-    let still = cluster.settled().await;
-    let disturbed = || format!("{still:?} followed {new:?}");
-    cluster.with_logs((still == new).then_some(()).ok_or_else(disturbed))
-}
-
-/// The removed member joined later, so its address is only in the log, and its vote is needed until
-/// the cluster has left the joint configuration.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_second_member_of_two_is_removed_although_it_joined_later() {
-    let mut cluster = Cluster::start(Options::single()).await;
-    cluster.join(2, &[1], &[]);
-    cluster.voters(&[1, 2], 1).await;
-    cluster.settled().await;
-    cluster.remove(2, 1).await;
-    cluster.ended_as_removed(2).await;
-    cluster.voters(&[1], 1).await;
-    cluster.client(1).surely_put("alone", "again").await;
-    cluster.stop(1).await;
-    cluster.restart(1);
-    cluster.settled().await;
-    assert_eq!(cluster.client(1).sure_value("alone").await, Some(b"again".to_vec()));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_joined_member_is_removed_while_its_vote_is_needed() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join(4, &[1], &[]);
@@ -130,20 +42,6 @@ async fn a_joined_member_is_removed_while_its_vote_is_needed() {
     cluster.client(staying[1]).surely_put("two", "of three").await;
     cluster.restart(down);
     cluster.settled().await;
-}
-
-/// The member missed its removal, and learns of it from the others when it returns.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_removed_while_down_exits_on_return() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
-    let lead = cluster.settled().await;
-    let away = cluster.others(lead.id)[0];
-    cluster.kill(away);
-    cluster.remove(away, lead.id).await;
-    let new = cluster.settled().await;
-    cluster.restart(away);
-    cluster.ended_as_removed(away).await;
-    assert_eq!(cluster.settled().await, new, "it disturbed nobody");
 }
 
 /// A cluster in which members 4 and 5 have replaced 2 and 3, which are down.
@@ -187,7 +85,7 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
 async fn learner_is_not_promoted_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
-    let address = format!("127.0.0.1:{}", crate::common::free_port());
+    let address = format!("127.0.0.1:{}", harness::free_port());
     let client = cluster.client(lead.id).clone();
     let request =
         pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
@@ -228,7 +126,7 @@ async fn a_member_moves_to_another_address() {
     traffic.acknowledged(50).await;
     let lead = cluster.settled().await;
     let mover = cluster.others(lead.id)[0];
-    let port = crate::common::free_port();
+    let port = harness::free_port();
     let address = format!("127.0.0.1:{port}");
     let client = cluster.client(lead.id).clone();
     let request =
@@ -298,7 +196,7 @@ async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_added_by_client_joins_at_its_start() {
     let mut cluster = Cluster::start(Options::default()).await;
-    let address = format!("127.0.0.1:{}", crate::common::free_port());
+    let address = format!("127.0.0.1:{}", harness::free_port());
     let client = cluster.client(1).clone();
     let info = NodeInfo { id: "4".to_owned(), addr: address.clone() };
     client.timely(client.registration().register_node(info)).await.expect("registered");

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
+use harness::cluster::Lead;
+use harness::{Cluster, Options, eventually};
 use raft_node::proto::raft::leadership_client::LeadershipClient;
 use raft_node::proto::raft::{Route, TransferRequest};
 use tonic::Code;
-
-use crate::common::cluster::Lead;
-use crate::common::{Cluster, Options, eventually};
 
 const SERVICE: &str = "preferred-leader";
 

@@ -3,6 +3,9 @@
 //! is behind and sometimes restarts from a snapshot.
 
 use bytes::Bytes;
+use harness::checkers::{
+    Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
+};
 use raft_node::kv::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     LogPosition, Machine, PutRequest, RangeRequest, RangeScan, RequestOp, Response, SnapshotCursor,
@@ -10,9 +13,6 @@ use raft_node::kv::{
 };
 
 use super::Rng;
-use crate::checkers::{
-    Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
-};
 
 /// The number of steps in one run.
 const STEPS: usize = 250;

@@ -1,10 +1,9 @@
 //! A member moves to another address under load, by the compose file.
 
+use harness::compose::containers::Containers;
+use harness::compose::traffic::Traffic;
+use harness::eventually;
 use raft_node::proto::etcdserverpb as pb;
-
-use crate::cluster::Containers;
-use crate::common::eventually;
-use crate::traffic::Traffic;
 
 /// Its container is created again at an address that the others' environment does not know.
 pub async fn changed(containers: &mut Containers) {

@@ -1,8 +1,8 @@
 //! Members that exit with a code for which a restart does not help: docker gives up, and works
 //! again after the cause is corrected. `manual` tests code 0.
 
-use crate::cluster::{Containers, name};
-use crate::docker::{compose, docker};
+use harness::compose::containers::{Containers, name};
+use harness::compose::docker::{compose, docker};
 
 const DISK: i32 = 74;
 const CONFIGURATION: i32 = 78;

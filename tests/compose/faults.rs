@@ -6,14 +6,13 @@
 
 use std::time::{Duration, Instant};
 
+use harness::cluster::Lead;
+use harness::compose::containers::{Containers, PREFERRED};
+use harness::compose::health::{self, Truth};
+use harness::compose::traffic::Traffic;
+use harness::despite_stalls;
 use raft_node::proto::node::{Empty, Signal};
 use tonic::Code;
-
-use crate::cluster::{Containers, PREFERRED};
-use crate::common::cluster::Lead;
-use crate::common::despite_stalls;
-use crate::health::{self, Truth};
-use crate::traffic::Traffic;
 
 /// A fault of one member.
 pub struct Fault {

@@ -3,12 +3,11 @@
 
 use std::process::Command;
 
+use harness::compose::containers::Containers;
+use harness::compose::docker::{PROJECT, typed};
+use harness::stalls::{self, despite_stalls};
+use harness::trials::all_are_required;
 use serde_json::Value;
-
-use crate::cluster::Containers;
-use crate::common::stalls::{self, despite_stalls};
-use crate::common::trials::all_are_required;
-use crate::docker::{PROJECT, typed};
 
 const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
 

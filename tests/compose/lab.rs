@@ -1,8 +1,8 @@
 //! The profile `lab`: a whole cluster and its proxy in one container of the image.
 
-use crate::cluster::Containers;
-use crate::common::{eventually, http};
-use crate::docker::compose;
+use harness::compose::containers::Containers;
+use harness::compose::docker::compose;
+use harness::{eventually, http};
 
 const PAGE: &str = "127.0.0.1:2378";
 

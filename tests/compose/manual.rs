@@ -3,11 +3,10 @@
 
 use std::path::Path;
 
+use harness::compose::containers::Containers;
+use harness::compose::docker::{PROJECT, typed};
+use harness::{eventually, within};
 use raft_node::proto::etcdserverpb as pb;
-
-use crate::cluster::Containers;
-use crate::common::{eventually, within};
-use crate::docker::{PROJECT, typed};
 
 const MANUAL: &str = include_str!("../../docs/membership.md");
 const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");

@@ -4,9 +4,9 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::cluster::Containers;
-use crate::common::launch::compose_tool;
-use crate::docker::{PROJECT, has_wait, typed};
+use harness::compose::containers::Containers;
+use harness::compose::docker::{PROJECT, has_wait, typed};
+use harness::launch::compose_tool;
 
 const README: &str = include_str!("../../README.md");
 const BACKUP: &str = include_str!("../../docs/backup.md");

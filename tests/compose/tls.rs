@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::{Containers, name};
-use crate::common::within;
-use crate::docker::{PROJECT, docker, typed};
+use harness::compose::containers::{Containers, name};
+use harness::compose::docker::{PROJECT, docker, typed};
+use harness::within;
 
 const MANUAL: &str = include_str!("../../docs/security.md");
 

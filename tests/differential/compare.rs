@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use harness::http::Answer;
 use serde_json::Value;
-
-use crate::common::http::Answer;
 
 /// A difference between two responses that should be equal.
 pub struct Difference {

@@ -6,9 +6,6 @@
 //! Deliberately absent: how responses of streams are batched and timed, which clients cannot rely
 //! on.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod borderline;
 mod compare;
 mod generate;
@@ -16,16 +13,15 @@ mod post;
 mod users;
 mod watches;
 
+use compare::Difference;
+use generate::Generator;
+use harness::etcd::Etcd;
+use harness::http::Answer;
+use harness::{Cluster, Options};
+use post::Gateway;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-
-use common::etcd::Etcd;
-use common::http::Answer;
-use common::{Cluster, Options};
-use compare::Difference;
-use generate::Generator;
-use post::Gateway;
 
 /// Both servers, which have been sent the same requests so far.
 struct Pair {

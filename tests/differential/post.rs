@@ -1,9 +1,8 @@
 //! POST requests to the gateway of one server, over a persistent connection.
 
+use harness::PATIENCE;
+use harness::http::{Answer, Connection, Exchange};
 use tokio::time::timeout;
-
-use crate::common::PATIENCE;
-use crate::common::http::{Answer, Connection, Exchange};
 
 const JSON: &str = "Content-Type: application/json\r\n";
 

@@ -1,9 +1,9 @@
 //! Watches over the history that both servers have: the same events, in the same order.
 
+use harness::http::Exchange;
 use serde_json::{Value, json};
 
 use crate::Pair;
-use crate::common::http::Exchange;
 use crate::generate::Generator;
 
 /// Watches that are compared after each history.

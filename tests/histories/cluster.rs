@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use harness::launch::log_tail;
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::common::launch::log_tail;
 use crate::host::{Host, Role};
 use crate::plan::Plan;
 use crate::proxy::Isolated;

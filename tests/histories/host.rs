@@ -4,10 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
+use harness::launch::Process;
+use harness::{free_port, http};
 use rustix::process::Signal;
 
-use crate::common::launch::Process;
-use crate::common::{free_port, http};
 use crate::proxy::{Partition, Proxy};
 use crate::{Fallible, until};
 

@@ -9,9 +9,6 @@
 
 #![allow(clippy::print_stdout, reason = "a run reports its histories")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod cluster;
 mod history;
 mod host;
@@ -60,7 +57,7 @@ async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Fallible<T>) -> 
         }
         outcome.map_err(|why| why.to_string())
     };
-    Ok(common::in_time(common::PATIENCE, what, paced).await?)
+    Ok(harness::in_time(harness::PATIENCE, what, paced).await?)
 }
 
 fn ensure(holds: bool, otherwise: &str) -> Fallible<()> {
@@ -132,5 +129,5 @@ async fn import_equals_etcd_3_5_16() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn import_equals_newest_etcd() {
-    run(&common::etcd::binary(), 30..32).await;
+    run(&harness::etcd::binary(), 30..32).await;
 }

@@ -1,9 +1,9 @@
 //! Changes of members. Each returns once etcd lists its effect.
 
+use harness::free_port;
 use raft_node::proto::etcdserverpb as pb;
 
 use crate::cluster::Cluster;
-use crate::common::free_port;
 use crate::host::Role;
 use crate::requests::{Request, plain_put};
 use crate::{Fallible, ensure, until};

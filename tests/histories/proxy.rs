@@ -5,12 +5,11 @@
 
 use std::io;
 
+use harness::free_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-
-use crate::common::free_port;
 
 /// The member that is cut off from all others.
 pub struct Isolated {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use harness::Client;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -16,7 +17,6 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::Fallible;
-use crate::common::Client;
 use crate::host::Host;
 use crate::requests::{ROOT, Request};
 

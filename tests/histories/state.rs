@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::stream::{self, StreamExt as _};
+use harness::PATIENCE;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
@@ -11,7 +12,6 @@ use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::{authpb, mvccpb};
 use tonic::Code;
 
-use crate::common::PATIENCE;
 use crate::host::Host;
 use crate::requests::{PASSWORDS, Request, USERS};
 use crate::session::{Session, call};

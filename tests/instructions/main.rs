@@ -21,7 +21,9 @@ const FEW: u64 = 200;
 const MANY: u64 = 1200;
 
 fn main() -> Result<(), String> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    // `.ci/run` gives every suite this flag.
+    let arguments: Vec<String> =
+        std::env::args().skip(1).filter(|word| word != "--include-ignored").collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["run", name, operations] => {
             let run = WORKLOADS.iter().find(|workload| workload.0 == name).expect("a workload").1;

@@ -1,8 +1,8 @@
 //! The floods that the tests and the benchmark send.
 
+use harness::Client;
 use raft_node::proto::etcdserverpb as pb;
 
-use crate::common::Client;
 use crate::frames::{self, Attack, frame, stream};
 
 const LARGE: &str = "large";

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use harness::http::gauge;
+use harness::latency::{self, LatencyProbe};
+use harness::tls::Files;
+use harness::trials::{block_on, unless};
+use harness::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
 use libtest_mimic::Trial;
 use tokio::sync::oneshot;
 
 use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT, WITH_TLS};
-use crate::common::http::gauge;
-use crate::common::latency::{self, LatencyProbe};
-use crate::common::tls::Files;
-use crate::common::trials::{block_on, unless};
-use crate::common::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
 use crate::frames::Attack;
 use crate::loads::{cluster_that_ships, started_as_it_ships};
 

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use harness::http::gauge;
+use harness::{Client, Cluster, Member, Options, bulk, within};
 use raft_node::proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 
 use crate::attacks::{self, AT_CLIENT_PORT, OF_BUFFERS};
-use crate::common::http::gauge;
-use crate::common::{Client, Cluster, Member, Options, bulk, within};
 use crate::frames::Attack;
 use crate::loads::use_shipped_binary;
 

@@ -4,11 +4,10 @@ use std::slice;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use harness::latency::{self, Asks, LatencyProbe};
+use harness::{Client, Cluster, Member, Options, bulk, despite_stalls, silent};
 use raft_node::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
-
-use crate::common::latency::{self, Asks, LatencyProbe};
-use crate::common::{Client, Cluster, Member, Options, bulk, despite_stalls, silent};
 
 /// Enough for 90 MB in flight, more than a leader admits at once.
 const WRITERS: usize = 64;

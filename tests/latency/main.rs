@@ -6,9 +6,6 @@
 
 #![allow(clippy::print_stdout, reason = "a test prints what it measured")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod attacks;
 mod floods;
 mod frames;
@@ -19,10 +16,9 @@ mod table;
 use std::process::ExitCode;
 
 use clap::Parser;
-use libtest_mimic::Trial;
-
-use common::trials::{block_on, serial_arguments};
 use full_store::{LARGE_VALUES, LONG_KEYS, TINY_KEYS, stays_within_limit};
+use harness::trials::{block_on, serial_arguments};
+use libtest_mimic::Trial;
 
 const TESTS: [(&str, fn()); 6] = [
     ("full_store_of_large_values_fits_the_limit", || block_on(stays_within_limit(LARGE_VALUES))),
@@ -34,7 +30,7 @@ const TESTS: [(&str, fn()); 6] = [
 ];
 
 fn main() -> ExitCode {
-    common::silent::take_descriptors();
+    harness::silent::take_descriptors();
     if std::env::args().nth(1).as_deref() == Some("table") {
         block_on(table::print(&table::Arguments::parse_from(std::env::args().skip(1))));
         return ExitCode::SUCCESS;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use harness::etcd::Etcd;
+use harness::latency::{Asks, LatencyProbe, Seen};
+use harness::{Client, Cluster, Options, eventually, usage};
 use rustix::process::Pid;
 use tokio::sync::oneshot;
 
 use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT};
-use crate::common::etcd::Etcd;
-use crate::common::latency::{Asks, LatencyProbe, Seen};
-use crate::common::{Client, Cluster, Options, eventually, usage};
 use crate::frames::Attack;
 
 /// A flood ends early when the server has grown by this much, so that the host survives it.

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use harness::latency::{self, Asks, LatencyProbe};
+use harness::{Client, Cluster, Load, Options, despite_stalls, http, within};
 
-use crate::common::latency::{self, Asks, LatencyProbe};
-use crate::common::{Client, Cluster, Load, Options, despite_stalls, http, within};
 use crate::namespaces::Namespaces;
 
 /// The one-way delay to another continent.

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use harness::latency::{self, LatencyProbe};
+use harness::{Client, Load, despite_stalls};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
-use crate::common::latency::{self, LatencyProbe};
-use crate::common::{Client, Load, despite_stalls};
 use crate::namespaces::Namespaces;
 use crate::wire::Cut;
 

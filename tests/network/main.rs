@@ -4,7 +4,7 @@
 //! First the test process moves into a network namespace of its own, so nothing outside is
 //! affected. Each member gets another one with two links: a plain one for clients, which no fault
 //! affects, and one to the peers. Every packet to a peer passes through [`wire::Wire`]. A test
-//! needs [`namespaces::Namespaces`], their `cluster`, a [`common::latency::LatencyProbe`] for an
+//! needs [`namespaces::Namespaces`], their `cluster`, a [`harness::latency::LatencyProbe`] for an
 //! ordinary client, and a line in [`TESTS`].
 //!
 //! Without the right to create namespaces, or without `unshare`, `nsenter` and `ip`, the tests are
@@ -13,9 +13,6 @@
 
 #![allow(dead_code, reason = "the network can do more than each test asks of it")]
 #![allow(clippy::print_stdout, reason = "a test tells what it found")]
-
-#[path = "../common/mod.rs"]
-mod common;
 
 mod delays;
 mod dials;
@@ -28,7 +25,7 @@ mod wire;
 use std::pin::Pin;
 use std::process::{Command, Stdio};
 
-use common::trials;
+use harness::trials;
 
 /// A test.
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;

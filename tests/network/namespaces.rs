@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::launch::Process;
-use crate::common::member::Site;
-use crate::common::{Cluster, Options};
+use harness::launch::Process;
+use harness::member::Site;
+use harness::{Cluster, Options};
+
 use crate::wire::{Port, Wire};
 
 /// The peer port: packets to it belong to connections that their sender dialled.

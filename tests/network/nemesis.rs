@@ -9,10 +9,10 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
+use harness::{Client, Cluster, Load, Options};
 use raft_node::proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 
-use crate::common::{Client, Cluster, Load, Options};
 use crate::namespaces::Namespaces;
 use crate::wire::{Cut, Way};
 

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use crate::common::latency::{Asks, LatencyProbe};
-use crate::common::{Load, eventually};
+use harness::latency::{Asks, LatencyProbe};
+use harness::{Load, eventually};
+
 use crate::namespaces::Namespaces;
 use crate::wire::{Cut, Way};
 
 /// A write takes a round trip, so at least two delays; and a cut link really blocks.
 pub async fn as_told() {
     let namespaces = Namespaces::new(3);
-    let options = namespaces.options(crate::common::Options::default().patient());
-    let mut cluster = crate::common::Cluster::start(options).await;
+    let options = namespaces.options(harness::Options::default().patient());
+    let mut cluster = harness::Cluster::start(options).await;
     let lead = cluster.settled().await;
     let client = cluster.client(lead.id);
     let fast = LatencyProbe::watch(client, Asks::Put, Duration::from_secs(1)).await;

@@ -22,7 +22,8 @@ use raft_node::proto::raft as wire;
 use raft_node::raft::types::Entry;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-const CASES: u32 = 6000;
+/// For each parser, in a whole sweep.
+const CASES: u64 = 6000;
 const ADDRESSES_BYTES_MAX: u64 = 1 << 30;
 
 static LIMITED: LazyLock<()> = LazyLock::new(|| {
@@ -105,7 +106,8 @@ fn throw(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
     for bytes in valid {
         target(bytes);
     }
-    let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
+    let cases = harness::sweep::size(CASES) as u32;
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);
     let mut runner = TestRunner::new_with_rng(config, rng);
     let of_valid = (0..valid.len().max(1), vec(change(), 1..6))

@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 
 use libtest_mimic::Failed;
-
 use raft_node::node::Event;
 use raft_node::raft::peer_claim::ClaimCheck;
 use raft_node::raft::{

@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use harness::checkers::{Accounts, Sender};
 use raft_node::kv::{Command, Envelope, Error, KeySet, LogPosition, Machine};
-
-use crate::checkers::{Accounts, Sender};
 
 /// What was committed.
 #[derive(Debug, Default)]

@@ -7,10 +7,11 @@
 //! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
 //! histories may split, and so is [`archive`].
 //!
-//! Two more suites that depend on no clock share this binary: [`model`] and [`linearizability`].
+//! Three more suites that depend on no clock share this binary: [`model`], [`linearizability`] and
+//! [`crashes`].
 //!
-//! Without arguments it is a test binary like any other; `cargo test --test sim -- sweep --help`
-//! shows the long forms.
+//! Without arguments it is a test binary that runs a sample of each sweep, and with
+//! `--include-ignored` the whole sweeps. `just sim sweep --help` shows the longer forms.
 
 use std::process::ExitCode;
 
@@ -18,10 +19,30 @@ use libtest_mimic::Arguments;
 
 use crate::runner::{cli, trials};
 
+/// Defines `trials()` from the tests of a file. This binary has a harness of its own, which does
+/// not see the attribute `test`. A test that the list lacks is dead code, and so a warning.
+macro_rules! trials {
+    ($($test:ident $(=> $tier:path)?),+ $(,)?) => {
+        pub fn trials() -> Vec<libtest_mimic::Trial> {
+            let module = module_path!().trim_start_matches("sim::");
+            let name = |test| format!("{module}::{test}");
+            vec![$({
+                let trial = libtest_mimic::Trial::test(name(stringify!($test)), || {
+                    $test();
+                    Ok(())
+                });
+                $(let trial = $tier(trial);)?
+                trial
+            }),+]
+        }
+    };
+}
+
 mod archive;
 mod catch_up;
 mod checks;
 mod configurations;
+mod crashes;
 mod faults;
 mod hostile;
 mod hosts;
@@ -41,8 +62,6 @@ mod starts;
 mod versions;
 mod workloads;
 
-#[path = "../checkers/mod.rs"]
-mod checkers;
 #[allow(dead_code, reason = "shared with `tests/verification`")]
 #[path = "../components/mod.rs"]
 mod components;
@@ -55,6 +74,7 @@ fn main() -> ExitCode {
     run::silence_panics();
     let first = std::env::args().nth(1).unwrap_or_default();
     if cli::COMMANDS.contains(&first.as_str()) {
+        harness::sweep::make_whole();
         return cli::run();
     }
     if let Some(command) = model::command::from_arguments() {
@@ -63,6 +83,7 @@ fn main() -> ExitCode {
     let mut all = trials::all();
     all.extend(archive::trials());
     all.extend(catch_up::trials());
+    all.extend(crashes::trials());
     all.extend(model::trials::all());
     all.extend(linearizability::trials());
     libtest_mimic::run(&Arguments::from_args(), all).exit_code()

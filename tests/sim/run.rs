@@ -5,10 +5,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 
+use harness::checkers::{Outcome, Request, Verdict, register, revisions};
 use raft_node::raft::{Index, NodeId};
 use raft_node::testpoints::{self, Mark, Mutant};
 
-use crate::checkers::{Outcome, Request, Verdict, register, revisions};
 use crate::member::process::{CallId, Process};
 use crate::plan::{Cut, Length, Plan};
 use crate::runner::stats::Stats;

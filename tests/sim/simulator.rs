@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use harness::checkers::History;
 use raft_node::node::workers::applier::Job;
 use raft_node::node::workers::persister;
 use raft_node::node::{Effect, Event};
@@ -16,7 +17,6 @@ use raft_node::storage::Identity;
 use raft_node::storage::testing::SimDisk;
 use tokio::runtime::Runtime;
 
-use crate::checkers::History;
 use crate::checks::Checker;
 use crate::member::process::{CallId, Process};
 use crate::member::service;

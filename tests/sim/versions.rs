@@ -7,7 +7,6 @@
 
 use bytes::Bytes;
 use libtest_mimic::Failed;
-
 use raft_node::kv::{DecodeError, Envelope};
 use raft_node::node::workers::applier::Entries;
 use raft_node::raft::{Index, Payload};

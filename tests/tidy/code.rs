@@ -1,5 +1,8 @@
 //! The names that the library's production code uses, as `syn` parses them.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
 use proc_macro2::{TokenStream, TokenTree};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Ident, ImplItem, Item, UseTree, Visibility};
@@ -7,7 +10,7 @@ use syn::{Attribute, Ident, ImplItem, Item, UseTree, Visibility};
 use crate::tree::{File, Tree};
 
 /// One source file, without its items that are marked `#[cfg(test)]`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Code {
     /// Every path, with `use` trees expanded. A method call is the path `["", name]`.
     pub paths: Vec<Path>,
@@ -23,6 +26,7 @@ pub struct Code {
 }
 
 /// One path as written.
+#[derive(Clone)]
 pub struct Path {
     pub segments: Vec<String>,
     /// The name under which a `use` imports it.
@@ -49,8 +53,11 @@ pub fn library(tree: &Tree) -> Vec<(&File, Code)> {
 }
 
 impl Code {
+    /// Five rules read the whole library, and parsing is most of their time.
     fn of(file: &File) -> Self {
-        Self::parse(file, false)
+        static BY_TEXT: Mutex<BTreeMap<String, Code>> = Mutex::new(BTreeMap::new());
+        let mut by_text = BY_TEXT.lock().unwrap_or_else(PoisonError::into_inner);
+        by_text.entry(file.text.clone()).or_insert_with(|| Self::parse(file, false)).clone()
     }
 
     /// The whole file, including its tests.

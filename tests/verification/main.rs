@@ -9,8 +9,6 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a verdict is for reading")]
 
-#[path = "../checkers/mod.rs"]
-mod checkers;
 #[allow(dead_code, reason = "shared with the tests of the judges themselves")]
 #[path = "../components/mod.rs"]
 mod components;

@@ -1,6 +1,6 @@
 //! A simple model of the store, written after etcd's documentation. The random tests of this module
 //! compare the store with it, and the checkers of clients' histories
-//! (`tests/common/linearizability`) compare responses with it.
+//! (`tests/harness/checkers`) compare responses with it.
 //!
 //! It shares the types of requests, responses and errors with the store, but no code.
 

@@ -261,7 +261,11 @@ fn compare(machine: &Machine, model: &Model) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: harness::sweep::size(ProptestConfig::default().cases.into()) as u32,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn store_matches_the_model(steps in vec(step(), 1..120)) {

@@ -243,7 +243,7 @@ fn reloaded(store: &Store) -> Store {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(harness::sweep::size(32) as u32))]
 
     #[test]
     fn search_finds_the_events_of_a_scan(

@@ -23,8 +23,10 @@ pub struct Life {
     /// A job that stands for the preallocation thread, and is not yet handed over.
     job: Option<SpareJob<SimDisk>>,
     spare: Option<SpareSegment<SimDisk>>,
-    pub(in crate::storage) history: Vec<Model>,
-    pub(in crate::storage) floor: usize,
+    /// Every state since the last start, including attempted ones.
+    pub history: Vec<Model>,
+    /// The position in `history` of the latest state that must survive.
+    pub floor: usize,
 }
 
 impl Life {

@@ -1,5 +1,7 @@
 //! Corrupted and missing files: acknowledged data is replayed, or the start fails with the reason.
 
+use harness::sweep;
+
 use crate::storage::testing::rng::Rng;
 use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::wal::frame;
@@ -48,6 +50,8 @@ fn is_damage(error: &Error) -> bool {
 
 #[test]
 fn flipped_bit_is_detected_or_harmless() {
+    // Odd, so that a sample flips every bit position of a byte.
+    let stride = if sweep::is_whole() { 1 } else { 61 };
     for last_bytes in LAST_GROUPS {
         for marked in [true, false] {
             let (disk, _, model) = small_log(last_bytes, marked);
@@ -65,7 +69,7 @@ fn flipped_bit_is_detected_or_harmless() {
                 let data = &content[..content.len() - if is_sealed { 64 } else { 0 }];
                 let used = data.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 let mut found = 0;
-                for bit in 0..content.len() * 8 {
+                for bit in (0..content.len() * 8).step_by(stride) {
                     // Deep in the blank part, all bits are equivalent.
                     if bit > (used + 1024) * 8 && bit % 37 != 0 {
                         continue;
@@ -84,7 +88,7 @@ fn flipped_bit_is_detected_or_harmless() {
                         }
                     }
                 }
-                assert!(found >= used * 8, "{name}: every bit of content counts");
+                assert!(found >= used * 8 / stride, "{name}: every bit of content counts");
             }
         }
     }
@@ -319,7 +323,7 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
     let mut refused = 0;
     for name in disk.names().into_iter().filter(|name| name.starts_with("wal-")) {
         let content = disk.content(&name).unwrap();
-        for _ in 0..3000 {
+        for _ in 0..sweep::size(3000) {
             let forged = disk.fork();
             let which = rng.below(4);
             let group = groups(&content).cycle().nth(which as usize).unwrap();
@@ -344,7 +348,7 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
             }
         }
     }
-    assert!(refused > 1000, "{refused} of them were told from {model:?}");
+    assert!(refused > sweep::size(1000), "{refused} of them were told from {model:?}");
 }
 
 /// Where the groups of a segment are, with their headers.

@@ -8,8 +8,9 @@ use crate::storage::testing::{Fault, Life, SimDisk};
 
 #[test]
 fn every_disk_error_is_reported_and_loses_nothing() {
+    let stride = if harness::sweep::is_whole() { 1 } else { 11 };
     for kind in [ErrorKind::Other, ErrorKind::StorageFull, ErrorKind::ReadOnlyFilesystem] {
-        for at in 0.. {
+        for at in (0..).step_by(stride) {
             let mut life = Life::new(77);
             life.disk.fault_at(at, Fault::Fail(kind));
             let mut failure = life.start().err();

@@ -1,11 +1,10 @@
 //! Alarms over gRPC: raised, enforced by every member, listed, and cleared.
 
+use harness::{self, Client, Cluster, Options, PATIENCE, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
 use raft_node::proto::etcdserverpb::alarm_request::AlarmAction;
 use tonic::{Code, Status};
-
-use crate::common::{self, Client, Cluster, Options, PATIENCE, within};
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -55,10 +54,10 @@ async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
         let errors = other.status().await.expect("a status").errors;
         assert_eq!(errors, ["memberID:1 alarm:NOSPACE "]);
         let addr = cluster.member(id).client_addr.clone();
-        let health = common::http::get(&addr, "/health").await;
+        let health = harness::http::get(&addr, "/health").await;
         let body = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
         assert_eq!((health.status, health.body.as_str()), (503, body));
-        assert_eq!(common::http::get(&addr, "/health?exclude=NOSPACE").await.status, 200);
+        assert_eq!(harness::http::get(&addr, "/health?exclude=NOSPACE").await.status, 200);
     }
     let client = cluster.client(1);
     let everything = pb::DeleteRangeRequest {

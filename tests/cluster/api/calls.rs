@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, SendStream};
+use harness::{Client, Cluster, Options, PATIENCE};
 use http::{HeaderMap, HeaderValue, Request};
 use prost::Message;
 use raft_node::proto::etcdserverpb as pb;
@@ -12,8 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
-
-use crate::common::{Client, Cluster, Options, PATIENCE};
 
 /// Encodes a message with its gRPC frame header.
 pub fn framed(request: &impl Message) -> Bytes {

@@ -3,11 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use harness::{Cluster, Options, eventually, usage, within};
 use http::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::common::{Cluster, Options, eventually, usage, within};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -69,7 +68,7 @@ async fn stalled_request_times_out_but_idle_stream_stays() {
     assert_eq!(bodiless, "4", "DEADLINE_EXCEEDED");
     for (name, expected) in [("timed_out", 3), ("calls_timed_out", 1)] {
         let name = format!("raft_node_client_connections_{name}_total");
-        assert_eq!(crate::common::http::gauge(&clients, &name).await, expected, "{name}");
+        assert_eq!(harness::http::gauge(&clients, &name).await, expected, "{name}");
     }
     idle.put("after", "1").await.expect("the idle connection stands");
 }

@@ -1,68 +1,13 @@
 //! The JSON gateway, as `curl` and the like use it.
 
+use harness::http::{Exchange, gauge, get, post, request};
+use harness::steps::gateway::{called, single, value};
+use harness::{Cluster, Options, PATIENCE, eventually};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::pages::without_leader;
-use crate::common::http::{Answer, Exchange, gauge, get, post, request};
-use crate::common::{Cluster, Options, PATIENCE, eventually};
-
-fn value(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.body).unwrap_or_else(|_| panic!("no JSON: {answer:?}"))
-}
-
-async fn single() -> (Cluster, String) {
-    let mut cluster = Cluster::start(Options::single()).await;
-    cluster.client(1).surely_put("settled", "yes").await;
-    let addr = cluster.member(1).client_addr.clone();
-    (cluster, addr)
-}
-
-async fn called(addr: &str, path: &str, body: &Value) -> Value {
-    let answer = post(addr, path, &body.to_string()).await;
-    assert_eq!(answer.status, 200, "{path} {body}: {answer:?}");
-    assert!(answer.head.contains("content-type: application/json"), "{answer:?}");
-    assert!(answer.head.contains("grpc-metadata-content-type: application/grpc"), "{answer:?}");
-    value(&answer)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_written_and_read_in_json() {
-    let (_cluster, addr) = single().await;
-    let put = called(&addr, "/v3/kv/put", &json!({"key": "Zm9v", "value": "YmFy"})).await;
-    let revision = put["header"]["revision"].as_str().expect("a string").to_owned();
-    assert_eq!(put["header"]["member_id"], "1");
-    let range = called(&addr, "/v3/kv/range", &json!({"key": "Zm9v"})).await;
-    let kv = json!({
-        "key": "Zm9v", "value": "YmFy", "version": "1",
-        "create_revision": revision, "mod_revision": revision,
-    });
-    assert_eq!((&range["kvs"], &range["count"]), (&json!([kv]), &json!("1")));
-    assert_eq!(range.get("more"), None, "what is false is absent");
-    for limit in [json!(1), json!("1")] {
-        let all = json!({"key": "AA==", "rangeEnd": "AA==", "limit": limit});
-        assert_eq!(called(&addr, "/v3/kv/range", &all).await["more"], true, "{limit}");
-    }
-    let txn = json!({
-        "compare": [{"key": "Zm9v", "target": "CREATE", "createRevision": revision}],
-        "success": [
-            {"request_put": {"key": "Zm9v", "value": "YmF6"}},
-            {"requestRange": {"key": "Zm9v"}},
-        ],
-    });
-    let txn = called(&addr, "/v3/kv/txn", &txn).await;
-    assert_eq!(txn["succeeded"], true);
-    assert_eq!(txn["responses"][1]["response_range"]["kvs"][0]["value"], "YmF6");
-    let delete = json!({"key": "Zm9v", "prev_kv": true});
-    let deleted = called(&addr, "/v3/kv/deleterange", &delete).await;
-    assert_eq!(
-        (&deleted["deleted"], &deleted["prev_kvs"][0]["value"]),
-        (&json!("1"), &json!("YmF6"))
-    );
-    let nothing = post(&addr, "/v3beta/kv/range", r#"{"key":"Zm9v"}"#).await;
-    assert_eq!(value(&nothing).as_object().map(serde_json::Map::len), Some(1), "{nothing:?}");
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_carry_grpc_code_and_matching_http_status() {

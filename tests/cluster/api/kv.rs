@@ -1,59 +1,13 @@
 //! `etcdserverpb.KV`.
 
+use harness::Cluster;
+use harness::steps::kv::{lone, put, range, refused, revision};
 use raft_node::proto::etcdserverpb as pb;
-use raft_node::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use raft_node::proto::etcdserverpb::request_op::Request;
-use raft_node::proto::etcdserverpb::response_op::Response;
-use tonic::{Code, Status};
-
-use crate::common::{Client, Cluster, Options};
-
-async fn lone() -> Cluster {
-    Cluster::start(Options::single()).await
-}
-
-/// The keys from `key` up to `end`.
-fn range(key: &str, end: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        ..pb::RangeRequest::default()
-    }
-}
-
-fn put(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..pb::PutRequest::default()
-    }
-}
-
-fn put_op(key: &str, value: &str) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestPut(put(key, value))) }
-}
-
-fn get_op(key: &str) -> pb::RequestOp {
-    pb::RequestOp { request: Some(Request::RequestRange(range(key, ""))) }
-}
+use tonic::Code;
 
 fn keys(response: &pb::RangeResponse) -> Vec<String> {
     response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
-}
-
-fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
-    header.expect("every answer has a header").revision
-}
-
-#[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str) {
-    let status = answer.expect_err("must be refused");
-    assert_eq!((status.code(), status.message()), (code, text));
-}
-
-async fn txn(client: &Client, txn: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-    client.timely(client.kv().txn(txn)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -149,21 +103,6 @@ async fn ranges_are_sorted_and_filtered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_return_or_keep_the_previous_value() {
-    let cluster = lone().await;
-    let client = cluster.client(1);
-    let asks = pb::PutRequest { prev_kv: true, ..put("k", "1") };
-    let first = client.timely(client.kv().put(asks.clone())).await.expect("a write");
-    assert_eq!(first.prev_kv, None);
-    let second = client.timely(client.kv().put(asks)).await.expect("a write");
-    assert_eq!(&second.prev_kv.expect("the former").value[..], b"1");
-    let keeps = pb::PutRequest { ignore_value: true, ..put("k", "") };
-    client.timely(client.kv().put(keeps)).await.expect("a write");
-    let kept = client.get("k").await.expect("a read");
-    assert_eq!((&kept.kvs[0].value[..], kept.kvs[0].version), (&b"1"[..], 3));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn puts_with_conflicting_options_are_refused() {
     let cluster = lone().await;
     let client = cluster.client(1);
@@ -209,59 +148,6 @@ async fn errors_match_etcd() {
     let huge = client.put("k", vec![0; 3 << 20]).await.expect_err("must be refused");
     assert_eq!(huge.code(), Code::ResourceExhausted, "{huge:?}");
     assert_eq!(client.put("k", vec![0; 3 << 18]).await.expect("a write"), 2, "none of these wrote");
-}
-
-fn if_value(key: &str, result: CompareResult, value: &str) -> pb::Compare {
-    pb::Compare {
-        result: result.into(),
-        target: CompareTarget::Value.into(),
-        key: key.to_owned().into(),
-        target_union: Some(TargetUnion::Value(value.to_owned().into())),
-        ..pb::Compare::default()
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_run_success_or_failure_branch() {
-    let cluster = lone().await;
-    let client = cluster.client(1);
-    client.put("k", "1").await.expect("a write");
-    let request = |expected: &str| pb::TxnRequest {
-        compare: vec![if_value("k", CompareResult::Equal, expected)],
-        success: vec![put_op("k", "2"), put_op("l", "2"), get_op("k")],
-        failure: vec![get_op("k")],
-    };
-    let done = txn(client, request("1")).await.expect("a transaction");
-    assert!(done.succeeded);
-    assert_eq!(revision(done.header.as_ref()), 3, "one revision for all");
-    let Some(Response::ResponseRange(read)) = &done.responses[2].response else {
-        panic!("{done:?}");
-    };
-    assert_eq!(&read.kvs[0].value[..], b"2", "later operations see earlier ones");
-    let not_done = txn(client, request("1")).await.expect("a transaction");
-    assert!(!not_done.succeeded);
-    assert_eq!(revision(not_done.header.as_ref()), 3);
-    let Some(Response::ResponseRange(read)) = &not_done.responses[0].response else {
-        panic!("{not_done:?}");
-    };
-    assert_eq!(&read.kvs[0].value[..], b"2");
-    let twice = pb::TxnRequest {
-        success: vec![put_op("k", "3"), put_op("k", "4")],
-        ..pb::TxnRequest::default()
-    };
-    let text = "etcdserver: duplicate key given in txn request";
-    refused(txn(client, twice).await, Code::InvalidArgument, text);
-    let many: Vec<pb::RequestOp> = (0..129).map(|n| put_op(&format!("m{n}"), "")).collect();
-    let many = pb::TxnRequest { success: many, ..pb::TxnRequest::default() };
-    let text = "etcdserver: too many operations in txn request";
-    refused(txn(client, many).await, Code::InvalidArgument, text);
-    let inner = pb::TxnRequest { success: vec![put_op("n", "in")], ..pb::TxnRequest::default() };
-    let outer = pb::TxnRequest {
-        success: vec![pb::RequestOp { request: Some(Request::RequestTxn(inner)) }],
-        ..pb::TxnRequest::default()
-    };
-    assert!(txn(client, outer).await.expect("a transaction").succeeded);
-    assert_eq!(client.value("n").await.expect("a read"), Some(b"in".to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use harness::{Client, Cluster, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
 use super::calls::{Connection, framed, messages};
-use crate::common::{Client, Cluster, Options, eventually};
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
     eventually("a grant", async || {

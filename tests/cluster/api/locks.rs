@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use harness::{Client, Cluster, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 use raft_node::proto::v3electionpb::election_client::ElectionClient;
@@ -12,8 +13,6 @@ use raft_node::proto::v3lockpb::lock_client::LockClient;
 use raft_node::proto::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
-
-use crate::common::{Client, Cluster, Options, eventually};
 
 async fn lease(client: &Client, id: i64) {
     let request = pb::LeaseGrantRequest { id, ttl: 600 };

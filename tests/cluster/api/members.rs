@@ -1,28 +1,9 @@
 //! The membership and the status of members, by etcd's services and by `NodeRegistration`.
 
+use harness::{Client, Cluster, Options, PATIENCE, eventually, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::{Empty, NodeInfo, RequestVoteArgs};
 use tonic::Code;
-
-use crate::common::{Client, Cluster, Options, PATIENCE, eventually, within};
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_has_the_fields_that_etcdctl_shows() {
-    let cluster = Cluster::start(Options::single().env("RAFT_QUOTA_BYTES", "64MiB")).await;
-    let client = cluster.client(1);
-    let before = client.status().await.expect("the status");
-    client.put("k", vec![0; 100_000]).await.expect("a write");
-    let status = client.status().await.expect("the status");
-    assert_eq!((status.leader, status.is_learner, status.errors.len()), (1, false, 0));
-    assert!(status.version.starts_with("3.6."), "{}", status.version);
-    assert!(status.raft_term > 0 && status.raft_index >= status.raft_applied_index);
-    assert!(status.raft_applied_index > before.raft_applied_index);
-    assert!(status.db_size >= before.db_size + 100_000, "{} {}", before.db_size, status.db_size);
-    assert!(status.db_size_in_use <= status.db_size);
-    assert_eq!(status.db_size_quota, 64 << 20);
-    let header = status.header.expect("a header");
-    assert_eq!((header.member_id, header.revision), (1, 2));
-}
 
 /// A member's name and URLs are in the log, so the others know them while it is down, even after
 /// their own restart.
@@ -93,46 +74,6 @@ async fn members_are_listed_with_their_addresses() {
         let expected: Vec<(String, String)> =
             [1, 2, 3].map(|id| (id.to_string(), cluster.member(id).peer_addr.clone())).to_vec();
         assert_eq!(nodes, expected);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn move_leader_transfers_leadership() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
-    let lead = cluster.settled().await;
-    let target = cluster.others(lead.id)[0];
-    let request = |target_id| pb::MoveLeaderRequest { target_id };
-    let follower = cluster.client(target).clone();
-    let refused = follower.timely(follower.maintenance().move_leader(request(target))).await;
-    assert_eq!(refused.expect_err("not the leader").message(), "etcdserver: not leader");
-    let leader = cluster.client(lead.id).clone();
-    let unknown = leader.timely(leader.maintenance().move_leader(request(9))).await;
-    let unknown = unknown.expect_err("no such member");
-    assert_eq!(unknown.message(), "etcdserver: bad leader transferee");
-    leader.timely(leader.maintenance().move_leader(request(target))).await.expect("a transfer");
-    let new = cluster.settled().await;
-    assert_eq!((new.id, new.term), (target, lead.term + 1));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_reports_cluster_state() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
-    for id in cluster.ids() {
-        let client = cluster.client(id).clone();
-        assert!(client.in_touch().await.expect("an answer"), "{id} is in touch with its leader");
-        let known = NodeInfo { id: "2".to_owned(), addr: cluster.member(2).peer_addr.clone() };
-        let known = client.timely(client.registration().register_node(known)).await;
-        assert!(!known.expect("idempotent").message.is_empty());
-        for (node, addr, code) in [
-            ("x", "node7:5001", Code::InvalidArgument),
-            ("0", "node7:5001", Code::InvalidArgument),
-            ("7", "nowhere", Code::InvalidArgument),
-            ("7", &cluster.member(2).peer_addr.clone(), Code::AlreadyExists),
-        ] {
-            let info = NodeInfo { id: node.to_owned(), addr: addr.to_owned() };
-            let answer = client.timely(client.registration().register_node(info)).await;
-            assert_eq!(answer.expect_err("refused").code(), code, "{node} at {addr}");
-        }
     }
 }
 

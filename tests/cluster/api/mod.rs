@@ -7,7 +7,6 @@ mod alarms;
 mod calls;
 mod connections;
 mod gateway;
-mod health;
 mod kv;
 mod leases;
 mod locks;

@@ -1,45 +1,7 @@
 //! HTTP/1.1 on the client port, beside gRPC.
 
-use crate::common::http::{gauge, get, request, request_with};
-use crate::common::{Cluster, Options, eventually};
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_a_healthy_member() {
-    let mut cluster = Cluster::start(Options::single()).await;
-    cluster.client(1).put("k", "v").await.expect("a write");
-    let addr = cluster.member(1).client_addr.clone();
-    let health = get(&addr, "/health").await;
-    assert_eq!((health.status, health.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
-    for path in ["/livez", "/readyz", "/readyz/linearizable_read"] {
-        let answer = get(&addr, path).await;
-        assert_eq!((answer.status, answer.body.as_str()), (200, "ok\n"), "{path}");
-    }
-    let verbose = get(&addr, "/readyz?verbose").await;
-    assert!(verbose.body.contains("[+]linearizable_read ok\n"), "{verbose:?}");
-    let version = get(&addr, "/version").await;
-    let version: serde_json::Value = serde_json::from_str(&version.body).expect("JSON");
-    let number = version["etcdserver"].as_str().expect("a version");
-    assert!(number.starts_with("3.6."), "{version}");
-    assert_eq!(version["raft_node"], env!("CARGO_PKG_VERSION"), "{version}");
-    let status = get(&addr, "/status").await;
-    let status: serde_json::Value = serde_json::from_str(&status.body).expect("JSON");
-    assert_eq!(status["node_version"], env!("CARGO_PKG_VERSION"), "{status}");
-    let commit = Some(env!("BUILD_COMMIT")).filter(|commit| !commit.is_empty());
-    assert_eq!(status.get("node_commit"), Some(&serde_json::json!(commit)), "{status}");
-    assert_eq!(status["peers"], serde_json::json!([]), "{status}");
-    let told = format!("starting version=\"{}\"", env!("CARGO_PKG_VERSION"));
-    cluster.member(1).logged(&told).await;
-    let metrics = get(&addr, "/metrics").await;
-    assert_eq!(metrics.status, 200);
-    assert!(metrics.body.contains("etcd_server_has_leader 1"), "{}", metrics.body);
-    let page = get(&addr, "/").await;
-    assert!(page.head.contains("content-type: text/html"), "{page:?}");
-    assert!(page.body.contains("<html"), "{page:?}");
-    let nothing = get(&addr, "/nothing").await;
-    assert_eq!(nothing.status, 404, "{nothing:?}");
-    let posted = request(&addr, "POST", "/health").await.expect("an answer");
-    assert_eq!(posted.status, 405, "{posted:?}");
-}
+use harness::http::{gauge, get, request, request_with};
+use harness::{Cluster, Options, eventually};
 
 /// The metrics that `etcdctl check`, and dashboards and alerts for etcd, rely on.
 const FAMILIES: [&str; 34] = [

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use harness::bulk::{ask, everything, fill, fill_large, op, put};
+use harness::{Cluster, Options, PATIENCE, http, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
 use tonic::Code;
-
-use crate::common::bulk::{ask, everything, fill, fill_large, op, put};
-use crate::common::{Cluster, Options, PATIENCE, http, within};
 
 const MIB: u64 = 1 << 20;
 

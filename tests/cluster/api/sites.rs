@@ -1,11 +1,10 @@
 //! Requests that a web page can make a browser send to a member.
 
+use harness::http::request_with;
+use harness::{Cluster, Options};
 use raft_node::proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::common::http::request_with;
-use crate::common::{Cluster, Options};
 
 /// Sends a request as a browser would, and returns the status code.
 async fn sent(addr: &str, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> u16 {
@@ -120,7 +119,7 @@ async fn json_gateway_refuses_cross_site_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_answer_load_balancers_and_permit_no_other_site() {
-    let metrics = format!("127.0.0.1:{}", crate::common::free_port());
+    let metrics = format!("127.0.0.1:{}", harness::free_port());
     let options = Options::single().env("RAFT_METRICS_LISTEN", format!("http://{metrics}"));
     let mut cluster = Cluster::start(options).await;
     let clients = cluster.member(1).client_addr.clone();

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use harness::bulk::fill_large;
+use harness::tls::Files;
+use harness::{Cluster, Options, PATIENCE, eventually, free_port, http};
 use raft_node::net::tls::client_config;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
-
-use crate::common::bulk::fill_large;
-use crate::common::tls::Files;
-use crate::common::{Cluster, Options, PATIENCE, eventually, free_port, http};
 
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(4);
 

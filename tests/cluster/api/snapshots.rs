@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use harness::{Client, Cluster, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use sha2::{Digest, Sha256};
-
-use crate::common::{Client, Cluster, Options, eventually};
 
 const BLOB_BYTES: usize = 32 << 10;
 const CONFIGURATION: i32 = 78;

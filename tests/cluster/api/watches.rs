@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use harness::http::gauge;
+use harness::{Client, Cluster, Options, PATIENCE, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::watch_client::WatchClient;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::mvccpb;
 use tonic::Streaming;
-
-use crate::common::http::gauge;
-use crate::common::{Client, Cluster, Options, PATIENCE, within};
 
 const MIB: u64 = 1 << 20;
 

@@ -1,25 +1,6 @@
 //! SIGKILL and SIGSTOP, under load, of each role and of all at once.
 
-use crate::common::{Cluster, Load, Options};
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashed_leader_is_replaced_and_returns() {
-    let mut cluster = Cluster::start(Options::default()).await;
-    let traffic = Load::start(cluster.clients());
-    for _ in 0..3 {
-        traffic.acknowledged(100).await;
-        let old = cluster.settled().await;
-        cluster.kill(old.id);
-        let new = cluster.settled().await;
-        assert!(new.id != old.id && new.term > old.term, "{old:?} was followed by {new:?}");
-        traffic.acknowledged(100).await;
-        cluster.restart(old.id);
-        cluster.settled().await;
-        cluster.caught_up(old.id, new.id).await;
-    }
-    traffic.acknowledged(100).await;
-    traffic.stop().await.judge(&mut cluster).await;
-}
+use harness::{Cluster, Load, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crashed_follower_loses_no_write_and_rejoins() {

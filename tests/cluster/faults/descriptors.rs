@@ -1,13 +1,12 @@
 //! Members with few file descriptors, and clients that hold silent connections.
 
+use harness::http::{Exchange, gauge, get};
+use harness::latency::{Asks, LatencyProbe};
+use harness::silent::{connections, take_descriptors};
+use harness::{Client, Cluster, Options, eventually};
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-
-use crate::common::http::{Exchange, gauge, get};
-use crate::common::latency::{Asks, LatencyProbe};
-use crate::common::silent::{connections, take_descriptors};
-use crate::common::{Client, Cluster, Options, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_neither_block_clients_nor_crash_member() {

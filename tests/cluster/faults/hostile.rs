@@ -3,14 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use harness::{Cluster, Options};
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::append_request::Body;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::proto::raft::raft_client::RaftClient;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::common::{Cluster, Options};
 
 /// The highest valid term.
 const TERM_MAX: u64 = 1 << 62;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::common::link::Way;
-use crate::common::{Client, Cluster, Load, Options, eventually};
+use harness::link::Way;
+use harness::{Client, Cluster, Load, Options, eventually};
 
 /// An isolated leader notices within an election timeout, and reports it.
 async fn knows_that_it_leads_nobody(leader: &Client) {

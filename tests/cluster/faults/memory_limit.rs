@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use harness::{Client, Cluster, Options, bulk, eventually};
 use raft_node::proto::etcdserverpb as pb;
-
-use crate::common::{Client, Cluster, Options, bulk, eventually};
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 500_000;

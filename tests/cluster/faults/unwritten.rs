@@ -7,8 +7,8 @@ use std::os::fd::OwnedFd;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use crate::common::http::get;
-use crate::common::{Cluster, Options, eventually};
+use harness::http::get;
+use harness::{Cluster, Options, eventually};
 
 /// A file on which every write fails with "no space left on device".
 fn full_disk() -> File {

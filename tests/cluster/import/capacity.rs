@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use harness::etcd;
+use harness::steps::host::Host;
 use rustix::process::Signal;
 
 use super::Deployment;
-use super::host::Host;
-use crate::common::etcd;
 
 const LIMIT: &str = "RAFT_MEMORY_LIMIT_BYTES";
 

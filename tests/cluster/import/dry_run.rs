@@ -2,13 +2,13 @@
 
 use std::fs;
 
+use harness::http;
+use harness::steps::host::Host;
+use harness::steps::import::copy_fixture;
+use harness::tls::Files;
 use rustix::process::Signal;
 
 use super::Deployment;
-use super::fixture::copy_fixture;
-use super::host::Host;
-use crate::common::http;
-use crate::common::tls::Files;
 
 #[track_caller]
 fn assert_report(host: &Host, code: i32, parts: &[&str]) {

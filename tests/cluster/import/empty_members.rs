@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use harness::steps::host::Host;
 use rustix::process::Signal;
 
 use super::Deployment;
-use super::host::Host;
 
 const EXIT_DISK: i32 = 74;
 

@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use harness::free_port;
+use harness::steps::host::Host;
 use raft_node::proto::etcdserverpb as pb;
 use rustix::process::Signal;
 
-use super::host::Host;
 use super::{Deployment, entries};
-use crate::common::free_port;
 
 /// Checks that all three are one cluster, and have the earlier write.
 async fn assert_whole(deployment: &Deployment, written: &str) {

@@ -5,13 +5,14 @@ mod dry_run;
 mod empty_members;
 mod first_start_flags;
 mod fixture;
-mod host;
 mod stale_files;
 
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use harness::steps::host::Host;
+use harness::{Client, eventually};
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 use raft_node::proto::etcdserverpb::request_op::Request as Op;
@@ -19,9 +20,6 @@ use raft_node::proto::{authpb, etcdserverpb as pb, mvccpb};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tonic::{Code, Request, Status};
-
-use crate::common::{Client, eventually};
-use host::Host;
 
 const LEASE: i64 = 77;
 

@@ -4,15 +4,15 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::etcd;
+use harness::mount::Mount;
+use harness::steps::host::Host;
+use harness::steps::import::{content, copy_fixture};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use rustix::process::Signal;
 
-use super::fixture::{content, copy_fixture};
-use super::host::Host;
 use super::{Deployment, entries};
-use crate::common::etcd;
-use crate::common::mount::Mount;
 
 fn run(tool: &str, arguments: &[&str]) {
     let output = Command::new(etcd::binary().with_file_name(tool)).args(arguments).output();

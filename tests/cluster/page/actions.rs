@@ -1,10 +1,9 @@
 //! Leadership, members, compaction and backups, with and without authentication.
 
+use harness::steps::browser::Browser;
+use harness::{Cluster, Options};
 use sha2::{Digest, Sha256};
 
-use crate::common::{Cluster, Options};
-
-use super::browser::Browser;
 use super::enable_users;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,54 +3,17 @@
 use std::fs;
 use std::time::Duration;
 
+use harness::mount::Mount;
+use harness::steps::browser::Browser;
+use harness::steps::console::{advised, doctor_says};
+use harness::steps::inspections::inspected;
+use harness::{Cluster, Options};
 use raft_node::kv::{Command, PutRequest};
 use serde_json::json;
 
-use crate::common::mount::Mount;
-use crate::common::{Cluster, Member, Options, eventually, tls};
-use crate::storage::histories::{assert_fenced, backup, empty, move_away, slow_syncs};
-use crate::storage::inspections::inspected;
-use crate::storage::versions::{Directory, killed};
-
-use super::browser::Browser;
 use super::{call, start};
-
-/// Waits until `raft-node doctor`, with the variables of `member`, prints `text` and exits so.
-async fn doctor_says(member: &Member, code: i32, text: &str) {
-    eventually(text, async || {
-        let output = member.command().arg("doctor").output().expect("it runs");
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-        if output.status.code() == Some(code) && printed.contains(text) {
-            Ok(())
-        } else {
-            Err(printed)
-        }
-    })
-    .await;
-}
-
-/// Waits until both the card and the doctor have `text`.
-async fn advised(browser: &Browser, member: &Member, kind: &str, text: &str) {
-    doctor_says(member, 1, text).await;
-    browser.open(&member.client_addr, "cluster").await;
-    browser.shows(&format!("#advice-{kind}"), text).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_needs_no_client_certificate_and_exits_by_its_findings() {
-    let files = tls::Files::new();
-    let mut cluster = files.cluster(Options::default()).await;
-    doctor_says(cluster.member(1), 1, "does not answer").await;
-    for id in cluster.ids() {
-        cluster.restart(id);
-    }
-    cluster.settled().await;
-    doctor_says(cluster.member(1), 0, "node1 sees nothing that needs attention").await;
-    cluster.kill(3);
-    doctor_says(cluster.member(1), 1, "node3 has not answered").await;
-    cluster.kill(2);
-    doctor_says(cluster.member(1), 1, "CRITICAL  This member reaches no quorum").await;
-}
+use crate::storage::histories::{assert_fenced, backup, empty, move_away, slow_syncs};
+use crate::storage::versions::{Directory, killed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
@@ -224,19 +187,6 @@ async fn damaged_halted_and_waiting_members_are_advised() {
         cluster.restart(id);
     }
     advised(&browser, cluster.member(1), "waiting", "This member waits for its cluster").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs chromedriver and the earlier release"]
-async fn member_of_the_earlier_release_is_advised() {
-    let browser = Browser::start().await;
-    let mut cluster = Cluster::prepare(Options::default()).await;
-    cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();
-    for id in cluster.ids() {
-        cluster.restart(id);
-    }
-    cluster.settled().await;
-    advised(&browser, cluster.member(1), "versions", "node3 runs 0.1.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

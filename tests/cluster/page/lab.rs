@@ -1,8 +1,7 @@
 //! The page of `raft-drill lab`.
 
-use crate::common::lab::Lab;
-
-use super::browser::Browser;
+use harness::lab::Lab;
+use harness::steps::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]

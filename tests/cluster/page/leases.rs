@@ -1,10 +1,9 @@
 //! The view of leases and locks.
 
+use harness::steps::browser::Browser;
+use harness::{Cluster, Options};
 use serde_json::json;
 
-use crate::common::{Cluster, Options};
-
-use super::browser::Browser;
 use super::{base64, call};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,7 +2,6 @@
 
 mod actions;
 mod advice;
-mod browser;
 mod failover;
 mod keys;
 mod kubernetes;
@@ -12,11 +11,9 @@ mod undo;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use harness::steps::browser::Browser;
+use harness::{Cluster, Options, http};
 use serde_json::{Value, json};
-
-use crate::common::{Cluster, Options, http};
-
-use browser::Browser;
 
 /// A browser, a cluster, and the address of its member 1.
 async fn start(options: Options) -> (Browser, Cluster, String) {

@@ -1,8 +1,7 @@
 //! Returning keys to an earlier revision.
 
+use harness::Options;
 use serde_json::json;
-
-use crate::common::Options;
 
 use super::{base64, call, single, start};
 

@@ -5,13 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use harness::etcd::Etcd;
+use harness::http::gauge;
+use harness::mount::Mount;
+use harness::steps::inspections::inspected;
+use harness::{Client, Cluster, Options, eventually, within};
 use raft_node::proto::etcdserverpb as pb;
-
-use crate::common::etcd::Etcd;
-use crate::common::http::gauge;
-use crate::common::mount::Mount;
-use crate::common::{Client, Cluster, Options, eventually, within};
-use crate::storage::inspections::inspected;
 
 const KEEP: usize = 2;
 
@@ -123,36 +122,6 @@ async fn empty_start_keeps_earlier_backups_and_warns() {
     })
     .await;
     assert_eq!(inspected(&precious.display().to_string()).1["revision"], revision);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
-    const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/testdata/etcd-3.5.1.db");
-    let mut ids = Vec::new();
-    for bump in [0, 1000, 1001] {
-        let options = Options::single().env("RAFT_RESTORE", SAVED);
-        let options = options.env("RAFT_RESTORE_BUMP_REVISION", bump.to_string());
-        let mut cluster = Cluster::start(options).await;
-        if bump == 0 {
-            cluster.member(1).logged("revisions continue from the backup's").await;
-        }
-        // The directory remembers both.
-        cluster.kill(1);
-        cluster.member(1).unset("RAFT_RESTORE");
-        cluster.member(1).unset("RAFT_RESTORE_BUMP_REVISION");
-        cluster.restart(1);
-        cluster.settled().await;
-        let found = cluster.client(1).get("t2").await.expect("a read");
-        let header = found.header.expect("always");
-        assert_eq!((header.revision, found.kvs[0].mod_revision), (8 + bump, 7));
-        let before =
-            pb::RangeRequest { key: "t2".into(), revision: 7 + bump, ..Default::default() };
-        let refused = cluster.client(1).range(before).await.expect_err("it is compacted");
-        assert!(refused.message().contains("compacted"), "{refused:?}");
-        ids.push(header.cluster_id);
-    }
-    assert_eq!(ids[0], 0x4bf5_5a1c_a66c_aced, "without a bump, the id that release 0.1.0 gives");
-    assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
 }
 
 /// A branch page holds 123 leaves, and each large value fills a leaf.

@@ -1,10 +1,10 @@
 //! A member whose data differs from the others', as after memory corruption.
 
+use harness::{self, Options, PATIENCE, eventually};
 use raft_node::kv::{Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
 
-use crate::common::{self, Options, PATIENCE, eventually};
 use crate::storage::versions::{Directory, killed};
 
 const DISK: i32 = 74;
@@ -33,7 +33,7 @@ async fn diverged_member_exits_and_majority_continues() {
         response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
     assert_eq!(alarms, [(2, AlarmType::Corrupt)]);
     let addr = cluster.member(lead.id).client_addr.clone();
-    assert_eq!(common::http::get(&addr, "/readyz").await.status, 200, "it is to be used");
+    assert_eq!(harness::http::get(&addr, "/readyz").await.status, 200, "it is to be used");
     // It exits again at each start, and serves nothing.
     cluster.restart(2);
     let reader = cluster.new_client(2);
@@ -71,7 +71,7 @@ async fn divergence_is_detected_while_a_learner_is_down() {
     }
     let lead = cluster.settled().await;
     let client = cluster.client(lead.id).clone();
-    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", common::free_port())];
+    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
     client.timely(client.members().member_add(add)).await.expect("added");
     for id in cluster.ids() {

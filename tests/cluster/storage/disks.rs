@@ -1,17 +1,16 @@
 //! Unusable data directories: the node names the file and the reason, and does not serve the data.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
+use harness::http::gauge;
+use harness::mount::Mount;
+use harness::steps::inspections::inspected;
+use harness::{self, Cluster, Member, Options, within};
 use raft_node::proto::etcdserverpb::CompactionRequest;
-
-use crate::common::http::gauge;
-use crate::common::mount::Mount;
-use crate::common::{self, Cluster, Member, Options, within};
-use crate::storage::inspections::inspected;
 
 const DISK: i32 = 74;
 const DISK_FULL: i32 = 75;
@@ -34,14 +33,6 @@ async fn written() -> Cluster {
         cluster.client(1).surely_put(&format!("key {count}"), value).await;
     }
     cluster
-}
-
-/// GHSA-chh6-ppwq-jh92.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_is_accessible_only_to_its_owner() {
-    let mut cluster = Cluster::start(Options::single()).await;
-    let directory = fs::metadata(&cluster.member(1).data_dir).expect("it was made");
-    assert_eq!(directory.permissions().mode() & 0o777, 0o700);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,7 +60,7 @@ async fn directory_of_another_member_or_cluster_is_refused() {
 async fn a_second_process_on_the_same_directory_is_refused() {
     let mut cluster = written().await;
     let other = Cluster::prepare(Options::single()).await;
-    let (peer, client) = (other.client(1).id, crate::common::free_port());
+    let (peer, client) = (other.client(1).id, harness::free_port());
     assert_eq!(peer, 1);
     let mut second = Member::new(1, other.root(), Vec::new());
     second.set("RAFT_DATA_DIR", &cluster.member(1).data_dir.display().to_string());
@@ -118,7 +109,7 @@ async fn deleted_newest_segment_is_refused() {
     fs::remove_file(&newest).expect("the log has two segments");
     assert_eq!(inspected(&member.data_dir.display().to_string()).0, Some(DISK));
     member.start();
-    assert_eq!(member.exit(common::PATIENCE).await.code(), Some(DISK));
+    assert_eq!(member.exit(harness::PATIENCE).await.code(), Some(DISK));
     assert!(member.log().contains(&format!("{} is damaged", newest.display())), "{}", member.log());
 }
 
@@ -136,7 +127,7 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
         member.set("RAFT_DATA_DIR", &directory.display().to_string());
         member.clear_log();
         member.start();
-        assert_eq!(member.exit(common::PATIENCE).await.code(), Some(CONFIGURATION));
+        assert_eq!(member.exit(harness::PATIENCE).await.code(), Some(CONFIGURATION));
         let log = member.log();
         let named = database.display().to_string();
         assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");
@@ -218,7 +209,7 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
         }
     });
     // Once its log is blocked it is not ready, but still live: a restart would not help.
-    within(Duration::from_mins(2), "member 2 to wait for room", async || match common::http::get(
+    within(Duration::from_mins(2), "member 2 to wait for room", async || match harness::http::get(
         &addr, "/readyz",
     )
     .await
@@ -229,7 +220,7 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     })
     .await;
     assert_eq!(gauge(&addr, "raft_node_disk_full").await, 1);
-    assert_eq!(common::http::get(&addr, "/livez").await.status, 200);
+    assert_eq!(harness::http::get(&addr, "/livez").await.status, 200);
     filling.abort();
     cluster.settled_among(&[1, 3]).await;
     cluster.client(1).surely_put("after", "v").await;
@@ -267,7 +258,7 @@ async fn full_disk_accepts_deletions_and_compactions_then_writes_again() {
     assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
     let addr = cluster.member(1).client_addr.clone();
     assert_eq!(gauge(&addr, "raft_node_disk_full").await, 1);
-    assert_eq!(common::http::get(&addr, "/readyz").await.status, 200);
+    assert_eq!(harness::http::get(&addr, "/readyz").await.status, 200);
     assert!(client.value("fill/0000").await.expect("reads are served").is_some());
     let mut revision = 0;
     for key in 0..count {

@@ -5,11 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use harness::steps::watches::{everything, open};
+use harness::{Cluster, Member, Options, PATIENCE, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use tonic::Code;
-
-use crate::common::{Cluster, Member, Options, PATIENCE, eventually};
-use crate::watches::{everything, open};
 
 const DISK: i32 = 74;
 

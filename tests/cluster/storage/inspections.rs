@@ -1,26 +1,11 @@
 //! `raft-node inspect`, while a member runs and after it has stopped.
 
-use std::process::Command;
+use harness::steps::inspections::{inspect, inspected};
+use harness::{Cluster, Load, Options, eventually};
 
-use serde_json::Value;
-
-use crate::common::{Cluster, Load, Options, eventually};
 use crate::storage::disks::{flip, place_of};
 
 const DISK: i32 = 74;
-
-fn inspect(arguments: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raft-node"));
-    let output = command.env_clear().arg("inspect").args(arguments).output().expect("it runs");
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8(text).expect("text"))
-}
-
-/// The exit code and the JSON of an inspection; null if there is none.
-pub fn inspected(path: &str) -> (Option<i32>, Value) {
-    let (code, text) = inspect(&[path, "--json"]);
-    (code, serde_json::from_str(&text).unwrap_or_default())
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inspect_reads_running_member_without_disturbing_it() {

@@ -5,56 +5,17 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use harness::steps::disks::is_voter_again;
+use harness::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::raft::{DirectoryId, Term};
-use raft_node::storage::{self, RealDisk, Rejoined};
+use raft_node::storage;
+use raft_node::storage::{RealDisk, Rejoined};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::common::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
 use crate::membership::two_replaced;
-
-/// Shows that the member votes again, by making the quorum depend on it.
-async fn is_voter_again(cluster: &mut Cluster, id: u64) {
-    let lead = cluster.settled().await;
-    cluster.caught_up(id, lead.id).await;
-    let other = cluster.others(id)[0];
-    cluster.kill(other);
-    let rest = cluster.others(other);
-    let lead = cluster.settled_among(&rest).await;
-    cluster.client(lead.id).surely_put("by two", "v").await;
-    cluster.restart(other);
-    cluster.settled().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
-    let mut cluster = Cluster::start(Options::default()).await;
-    let lead = cluster.settled().await;
-    let traffic = Load::start(cluster.clients());
-    traffic.acknowledged(50).await;
-    // A follower that was down, and the leader while it runs.
-    for (id, is_down) in [(cluster.others(lead.id)[0], true), (lead.id, false)] {
-        if is_down {
-            cluster.kill(id);
-        }
-        // A running member may add a file during the removal.
-        let directory = cluster.member(id).data_dir.clone();
-        eventually("the data to be removed", async || {
-            fs::remove_dir_all(&directory).map_err(|error| error.to_string())
-        })
-        .await;
-        if !is_down {
-            cluster.kill(id);
-        }
-        cluster.restart(id);
-        is_voter_again(&mut cluster, id).await;
-        traffic.acknowledged(50).await;
-        cluster.member(id).logged("this member begins again with an empty directory").await;
-    }
-    traffic.stop().await.judge(&mut cluster).await;
-}
 
 /// It starts while the others are down, so it has clients by the time that they refuse it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

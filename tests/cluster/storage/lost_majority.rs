@@ -4,7 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::common::{Cluster, Options, eventually};
+use harness::{Cluster, Options, eventually};
+
 use crate::storage::lost_disks::ask_in_vain;
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";

@@ -10,5 +10,4 @@ pub mod lost_disks;
 mod lost_majority;
 mod outsiders;
 pub mod snapshots;
-mod upgrades;
 pub mod versions;

@@ -3,9 +3,8 @@
 
 use std::fs;
 
+use harness::{Cluster, Member, Options, PATIENCE, free_port};
 use raft_node::proto::etcdserverpb as pb;
-
-use crate::common::{Cluster, Member, Options, PATIENCE, free_port};
 
 use super::histories::{assert_fenced, backup, copy, empty, move_away, roll_back, snapshot, write};
 use super::lost_majority::confirmation;

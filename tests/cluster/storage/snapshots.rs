@@ -3,28 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use harness::steps::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
+use harness::{Cluster, Load, Options, eventually};
 use raft_node::proto::etcdserverpb::CompactionRequest;
 
-use crate::common::{Client, Cluster, Load, Options, eventually};
 use crate::storage::lost_disks::flip;
-
-/// One value: large, so that few writes make a long log.
-const VALUE_BYTES: usize = 128 << 10;
-const KEYS: usize = 16;
-
-/// Overwrites the same keys until `log_bytes` went through the log. The data stays small, so
-/// snapshots become due and the log before them is discarded.
-pub async fn churn(client: &Client, log_bytes: usize) {
-    for count in 0..log_bytes / VALUE_BYTES {
-        let key = format!("churn/{}", count % KEYS);
-        let mut value = vec![0; VALUE_BYTES];
-        value[..8].copy_from_slice(&(count as u64).to_le_bytes());
-        client.surely_put(&key, value).await;
-    }
-}
-
-/// More than is kept in memory for stragglers, so that only a snapshot can help.
-pub const FAR_BEHIND_BYTES: usize = 80 << 20;
 
 /// Enough for a snapshot or two, and for the log before them to be discarded.
 const SNAPSHOTS_BYTES: usize = 40 << 20;
@@ -53,7 +36,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     cluster.kill(straggler);
     cluster.restart(straggler);
     cluster.settled().await;
-    crate::common::load::same_data(&cluster, &cluster.ids()).await;
+    harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
 /// The old data and the snapshot together exceed the quota.
@@ -77,7 +60,7 @@ async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
     cluster.restart(straggler);
     cluster.member(straggler).logged("in place of the old data").await;
     cluster.settled().await;
-    crate::common::load::same_data(&cluster, &cluster.ids()).await;
+    harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
 /// The leader's log no longer has the entries that a new machine needs.
@@ -126,7 +109,7 @@ async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot
     cluster.settled().await;
     cluster.caught_up(emptied, lead.id).await;
     got_a_snapshot(&mut cluster, emptied);
-    crate::common::load::same_data(&cluster, &cluster.ids()).await;
+    harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
 /// All members start from snapshot and log together, with more in them than one segment holds.
@@ -149,11 +132,6 @@ async fn a_cluster_restarts_from_its_snapshots() {
     traffic.acknowledged(50).await;
     traffic.stop().await.judge(&mut cluster).await;
     cluster.client(1).status().await.expect("the status");
-}
-
-pub fn got_a_snapshot(cluster: &mut Cluster, id: u64) {
-    let log = cluster.member(id).log();
-    assert!(log.contains("snapshot"), "member {id} says nothing of a snapshot:\n{log}");
 }
 
 fn directory_bytes(path: &std::path::Path) -> u64 {

@@ -9,19 +9,20 @@ use std::sync::RwLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::http::gauge;
+use harness::steps::snapshots::{FAR_BEHIND_BYTES, churn};
+use harness::{Cluster, Options, eventually, http};
 use raft_node::kv::{Command, Envelope, LogPosition, SnapshotCursor};
-use raft_node::node::replay::{self, Replayed};
+use raft_node::node::replay;
+use raft_node::node::replay::Replayed;
 use raft_node::node::workers::persister::{Job, Persister};
-use raft_node::node::workers::snapshotter::{self, Saving};
+use raft_node::node::workers::snapshotter;
+use raft_node::node::workers::snapshotter::Saving;
 use raft_node::raft::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, Persist, PersistSeq,
     Proposal, RequestId, SnapshotMeta,
 };
 use raft_node::storage::{Identity, Options as LogOptions, RealDisk};
-
-use crate::common::http::{self, gauge};
-use crate::common::{Cluster, Options, eventually};
-use crate::storage::snapshots::{FAR_BEHIND_BYTES, churn};
 
 /// The directory of a member that does not run.
 pub(crate) struct Directory {
@@ -218,7 +219,7 @@ async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
     cluster.caught_up(old, lead.id).await;
     let addr = cluster.member(old).client_addr.clone();
     assert_eq!(gauge(&addr, "raft_node_apply_halted").await, 0);
-    crate::common::load::same_data(&cluster, &cluster.ids()).await;
+    harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,11 +6,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::certificates::{Authority, write};
+use harness::launch::Process;
+use harness::{Cluster, Options, eventually, free_port, http};
 use serde_json::Value;
-
-use crate::common::certificates::{Authority, write};
-use crate::common::launch::Process;
-use crate::common::{Cluster, Options, eventually, free_port, http};
 
 const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");
 const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");

@@ -2,52 +2,11 @@
 
 use std::time::Duration;
 
-use crate::common::{Cluster, Options, despite_stalls, eventually, within};
+use harness::steps::logs::{lines, logged};
+use harness::{Cluster, Options, eventually};
 
 /// Fields that are lists of ids: with one member they look like a number.
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
-
-/// The lines of a member's log that hold all of `words`.
-fn lines(cluster: &mut Cluster, id: u64, words: &[&str]) -> Vec<String> {
-    let log = cluster.member(id).log();
-    let holds = |line: &&str| words.iter().all(|word| line.contains(word));
-    log.lines().filter(holds).map(str::to_owned).collect()
-}
-
-/// Waits until a member's log holds such a line.
-async fn logged(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
-    within(Duration::from_secs(30), &format!("{words:?} in the log of {id}"), async || {
-        lines(cluster, id, words).pop().ok_or_else(|| cluster.member(id).log())
-    })
-    .await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_and_planned_stop_take_few_lines() {
-    despite_stalls(async || {
-        let mut cluster = Cluster::start(Options::default().patient()).await;
-        let old = cluster.settled().await.id;
-        for id in cluster.ids() {
-            let console = format!("console=\"http://{}/\"", cluster.member(id).client_addr);
-            logged(&mut cluster, id, &["ready to serve", &console]).await;
-        }
-        cluster.stop(old).await;
-        let new = cluster.settled().await;
-        let line = format!("node{} is the leader (term {})", new.id, new.term);
-        for id in cluster.others(old) {
-            let told = logged(&mut cluster, id, &[&line]).await;
-            let cause = format!(": node{old} handed over; writes resumed after ");
-            // Up to six for the start, and three for the failover.
-            if lines(&mut cluster, id, &["INFO"]).len() > 9
-                || told.contains(&cause) != (id == new.id)
-            {
-                return Err(cluster.member(id).log());
-            }
-        }
-        Ok(())
-    })
-    .await;
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_log_names_cause_and_voters() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use harness::{Client, Cluster, Options, PATIENCE, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::otlp::any_value::Value;
 use raft_node::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
@@ -13,8 +14,6 @@ use tokio::sync::mpsc;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
-
-use crate::common::{Client, Cluster, Options, PATIENCE, eventually};
 
 /// The span of the caller.
 const CALLER: u64 = 0xca11;

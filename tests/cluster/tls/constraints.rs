@@ -4,12 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use harness::launch::{self, Process};
+use harness::tls::Files;
+use harness::{Client, Member, PATIENCE, etcd, eventually};
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{Dialling, client_config};
-
-use crate::common::launch::{self, Process};
-use crate::common::tls::Files;
-use crate::common::{Client, Member, PATIENCE, etcd, eventually};
 
 /// Whether a chain is valid, and the extensions of its certificates from the root to the leaf.
 /// `/` separates certificates, and a blank extensions.

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use harness::launch::{self, Process};
+use harness::{Client, Member, etcd, eventually, free_port, http};
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{
     ClientAuth, Dialling, MinVersion, PeerIdentity, Port, PresentedCertificate, Role, Settings,
@@ -13,9 +15,6 @@ use raft_node::net::tls::{
 };
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::common::launch::{self, Process};
-use crate::common::{Client, Member, etcd, eventually, free_port, http};
 
 /// A file of `tests/pki/files`. Those of leaves hold the key and the chain.
 fn file(name: &str) -> PathBuf {

@@ -3,11 +3,13 @@
 mod constraints;
 mod kinds;
 
-use std::os::unix::fs::symlink;
-use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
+use harness::steps::snapshots::{churn, got_a_snapshot};
+use harness::steps::tls::{addresses, logs, run, started};
+use harness::tls::Files;
+use harness::{Client, Load, Options, http};
 use raft_node::config::Config;
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{Dialling, client_config};
@@ -19,43 +21,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::common::certificates::{Authority, write};
-use crate::common::tls::Files;
-use crate::common::{Client, Cluster, Load, Options, eventually, http, within};
-use crate::storage::snapshots::{churn, got_a_snapshot};
-
 /// Enough for a new machine to need a snapshot where little of the log is kept.
 const LOG_BYTES: usize = 40 << 20;
-
-/// Starts all members.
-async fn started(mut cluster: Cluster) -> Cluster {
-    for id in cluster.ids() {
-        cluster.restart(id);
-    }
-    cluster.settled().await;
-    cluster
-}
-
-/// The client address and the peer address of member 1.
-fn addresses(cluster: &mut Cluster) -> (String, String) {
-    let member = cluster.member(1);
-    (member.client_addr.clone(), member.peer_addr.clone())
-}
-
-fn run(command: &mut Command) -> (bool, String) {
-    let Output { status, stdout, stderr } = command.output().expect("a program");
-    let text = [stdout, stderr].concat();
-    (status.success(), String::from_utf8_lossy(&text).into_owned())
-}
-
-/// Waits for a line in a member's log.
-async fn logs(cluster: &mut Cluster, id: u64, words: &str) {
-    eventually(&format!("member {id} to log {words:?}"), async || {
-        let log = cluster.member(id).log();
-        if log.contains(words) { Ok(()) } else { Err("it has not".to_owned()) }
-    })
-    .await;
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_fail_over_grow_and_send_snapshots_over_tls() {
@@ -240,80 +207,6 @@ async fn stalled_tls_handshake_times_out() {
     // An error also counts as a close.
     let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest));
     drop(ended.await.expect("closed in time"));
-}
-
-/// As Kubernetes does it: the files are links into a folder that is itself a link, which is moved.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_renewed_while_a_member_runs() {
-    let files = Files::new();
-    let folder = |name: &str, authority: &Authority| {
-        let folder = files.path(name);
-        std::fs::create_dir(&folder).expect("a folder");
-        authority.issue("node1", &["127.0.0.1"]).write(&folder, "tls");
-        folder
-    };
-    let renewed = Authority::new("renewed");
-    write(files.folder.path(), "renewed-ca.pem", &renewed.pem);
-    let (old, new) = (folder("old", &files.authority), folder("new", &renewed));
-    let broken = files.path("broken");
-    std::fs::create_dir(&broken).expect("a folder");
-    let data = files.path("..data");
-    let swap = |to: &Path| {
-        let next = files.path("..next");
-        symlink(to, &next).expect("a link");
-        std::fs::rename(next, &data).expect("the link moves at once");
-    };
-    swap(&old);
-
-    let mut cluster = files.cluster(Options::single()).await;
-    for (variable, name) in [("CERT_FILE", "tls.pem"), ("KEY_FILE", "tls-key.pem")] {
-        let link = files.path(name);
-        symlink(Path::new("..data").join(name), &link).expect("a link");
-        cluster.member(1).set(&format!("RAFT_TLS_{variable}"), &link.display().to_string());
-    }
-    let mut cluster = started(cluster).await;
-    let (client_addr, peer_addr) = addresses(&mut cluster);
-    let serves = async |ca: &str| {
-        // A new client, so that no earlier connection is reused.
-        let client = Client::dialling(&files.dialer(ca), 1, &client_addr, &peer_addr);
-        client.with_deadline(Duration::from_secs(2)).serves("ready").await
-    };
-    assert!(serves("ca.pem").await && !serves("renewed-ca.pem").await);
-
-    swap(&broken);
-    logs(&mut cluster, 1, "the old ones stay").await;
-    assert!(serves("ca.pem").await);
-    assert_eq!(run(cluster.member(1).command().arg("health")), (true, "SERVING\n".to_owned()));
-    swap(&new);
-    within(Duration::from_secs(20), "the new certificate to be served", async || {
-        if serves("renewed-ca.pem").await { Ok(()) } else { Err("it is not".to_owned()) }
-    })
-    .await;
-    assert!(!serves("ca.pem").await);
-    let told = cluster.member(1).log().matches("the old ones stay").count();
-    assert_eq!(told, 1, "once for all looks");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shared_secret_rejects_non_members_at_peer_port() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = |name: &str, text: &str| write(folder.path(), name, text).display().to_string();
-    let secret = file("secret", "a-secret-of-this-cluster\n");
-    let other = file("other", "a-secret-of-some-other-cluster\n");
-    let options = Options::default().env("RAFT_PEER_SECRET_FILE", secret.clone());
-    let mut cluster = Cluster::start(options).await;
-    let lead = cluster.settled().await;
-    cluster.client(lead.id).surely_put("k", "v").await;
-
-    cluster.join(4, &[lead.id], &[("RAFT_PEER_SECRET_FILE", &other)]);
-    logs(&mut cluster, 4, "another secret than in RAFT_PEER_SECRET_FILE").await;
-    logs(&mut cluster, lead.id, "call refused").await;
-    cluster.member(4).kill();
-    let log = cluster.member(lead.id).log();
-    assert!(!log.contains("a-secret-of"), "secrets are not logged");
-    cluster.member(4).set("RAFT_PEER_SECRET_FILE", &secret);
-    cluster.restart(4);
-    cluster.voters(&[1, 2, 3, 4], lead.id).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

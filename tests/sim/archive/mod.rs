@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use harness::sweep;
 use libtest_mimic::{Failed, Trial};
 use raft_node::archive::{Error, Target, Writer};
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
-
 use world::World;
 
 type Outcome = Result<(), Failed>;
@@ -42,7 +42,8 @@ pub fn trials() -> Vec<Trial> {
 }
 
 fn simulate(seeds: u64, scenario: impl AsyncFn(World)) -> Outcome {
-    (0..seeds).try_for_each(|seed| run(seed, Box::pin(async { scenario(World::new(seed)).await })))
+    sweep::seeds(seeds)
+        .try_for_each(|seed| run(seed, Box::pin(async { scenario(World::new(seed)).await })))
 }
 
 fn run(seed: u64, scenario: Pin<Box<dyn Future<Output = ()> + '_>>) -> Outcome {

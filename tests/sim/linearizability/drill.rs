@@ -1,16 +1,18 @@
 //! Compares the checks of `raft-drill probe` with the linearizability checkers: on generated
 //! traffic of the probe, both must find the same violations.
 
-use super::ledger::{Begun, Expected, Ledger, value};
-use crate::checkers::{
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use harness::checkers::{
     Answer, ClientId, Freshness, History, OperationId, Request, Time, Verdict, register, revisions,
 };
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use raft_node::kv;
 use raft_node::proto::mvccpb;
-use std::cell::Cell;
-use std::time::{Duration, Instant};
+
+use super::ledger::{Begun, Expected, Ledger, value};
 
 /// A planned request, with times in milliseconds. The store is one list of writes; a fault places a
 /// request in that list before its call.

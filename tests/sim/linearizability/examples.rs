@@ -1,14 +1,13 @@
 //! Small histories, each with the error that its test names, or with none.
 
 use bytes::Bytes;
+use harness::checkers::{
+    Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
+};
 use raft_node::kv::{
     Command, CompactionRequest, CompactionResponse, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, DeleteRangeResponse, Error, KeyValue, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
-};
-
-use crate::checkers::{
-    Answer, ClientId, Freshness, History, Outcome, Request, Time, Verdict, register, revisions,
 };
 
 fn bytes(text: &str) -> Bytes {

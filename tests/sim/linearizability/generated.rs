@@ -1,15 +1,16 @@
 //! Random histories of the production store: both checkers accept them, and reject them after one
 //! response is changed.
 
+use harness::checkers::{Verdict, register, revisions};
+use harness::sweep;
 use raft_node::testpoints;
 
-use crate::checkers::{Verdict, register, revisions};
 use crate::components::{self, store};
 
 const SEEDS: u64 = 120;
 
 fn store_histories_are_accepted_with_and_without_log() {
-    for seed in 0..SEEDS {
+    for seed in sweep::seeds(SEEDS) {
         store::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
 }
@@ -17,7 +18,7 @@ fn store_histories_are_accepted_with_and_without_log() {
 /// Most are decided; where too many writes are unanswered the search may give up, but never err.
 fn unanswered_writes_are_inferred_from_effects_without_log() {
     let mut decided = 0;
-    for seed in 0..SEEDS {
+    for seed in sweep::seeds(SEEDS) {
         let told = store::tell(seed).expect("the copies agree");
         match revisions::check(&told.history, None) {
             Verdict::Linearizable => decided += 1,
@@ -25,19 +26,21 @@ fn unanswered_writes_are_inferred_from_effects_without_log() {
             Verdict::Violation(what) => panic!("seed {seed}: {what}"),
         }
     }
-    assert!(decided * 10 >= SEEDS * 9, "only {decided} of {SEEDS} were decided");
+    let seeds = sweep::size(SEEDS);
+    assert!(decided >= seeds * 9 / 10, "only {decided} of {seeds} were decided");
 }
 
 fn one_altered_response_is_rejected() {
     let mut registers = 0;
-    for seed in 0..SEEDS {
+    for seed in sweep::seeds(SEEDS) {
         let mut told = store::tell(seed).expect("the copies agree");
         assert!(store::spoil(&mut told, seed), "there is always something to alter");
         let verdict = revisions::check(&told.history, Some(&told.log));
         assert!(matches!(verdict, Verdict::Violation(_)), "seed {seed}: {verdict:?}");
         registers += u64::from(register::check(&told.history) != Verdict::Linearizable);
     }
-    assert!(registers > 0, "values that nobody wrote are seen without revisions too");
+    let is_seen = registers > 0 || !sweep::is_whole();
+    assert!(is_seen, "values that nobody wrote are seen without revisions too");
 }
 
 fn every_store_mutant_is_killed() {
@@ -47,7 +50,7 @@ fn every_store_mutant_is_killed() {
 }
 
 fn only_changes_that_lose_quorum_are_refused() {
-    for seed in 0..300 {
+    for seed in sweep::seeds(300) {
         components::quorum::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::QUORUM {
@@ -56,7 +59,7 @@ fn only_changes_that_lose_quorum_are_refused() {
 }
 
 fn undecodable_data_is_neither_proposed_nor_adopted() {
-    for seed in 0..200 {
+    for seed in sweep::seeds(200) {
         components::poison::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::POISON {
@@ -65,7 +68,7 @@ fn undecodable_data_is_neither_proposed_nor_adopted() {
 }
 
 fn peer_is_identified_by_its_first_directory_id() {
-    for seed in 0..100 {
+    for seed in sweep::seeds(100) {
         components::callers::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::CALLERS {
@@ -74,7 +77,7 @@ fn peer_is_identified_by_its_first_directory_id() {
 }
 
 fn rebuilt_member_does_not_confuse_old_proposals_with_new() {
-    for seed in 0..100 {
+    for seed in sweep::seeds(100) {
         components::rebuild::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::REBUILD {
@@ -83,7 +86,7 @@ fn rebuilt_member_does_not_confuse_old_proposals_with_new() {
 }
 
 fn users_have_exactly_the_permissions_of_their_roles() {
-    for seed in 0..100 {
+    for seed in sweep::seeds(100) {
         components::users::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
     for mutant in components::USERS {
@@ -114,12 +117,12 @@ trials![
     store_histories_are_accepted_with_and_without_log,
     unanswered_writes_are_inferred_from_effects_without_log,
     one_altered_response_is_rejected,
-    every_store_mutant_is_killed,
+    every_store_mutant_is_killed => sweep::of_mutants,
     only_changes_that_lose_quorum_are_refused,
     undecodable_data_is_neither_proposed_nor_adopted,
     peer_is_identified_by_its_first_directory_id,
     rebuilt_member_does_not_confuse_old_proposals_with_new,
     users_have_exactly_the_permissions_of_their_roles,
-    every_disk_space_mutant_is_killed,
-    components_reach_their_coverage_marks,
+    every_disk_space_mutant_is_killed => sweep::of_mutants,
+    components_reach_their_coverage_marks => sweep::whole_only,
 ];

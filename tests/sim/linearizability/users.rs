@@ -2,14 +2,13 @@
 //! names, or with none.
 
 use bytes::Bytes;
+use harness::checkers::{
+    Accounts, Answer, ClientId, Freshness, History, Request, Sender, Time, Verdict, revisions,
+};
 use raft_node::kv::{
     AuthAnswer, AuthRequest, AuthResponse, Command, Compare, CompareResult, CompareTarget, Error,
     KeyValue, Permission, PermissionKind, PutRequest, PutResponse, RangeRequest, RangeResponse,
     Response, TxnRequest, TxnResponse,
-};
-
-use crate::checkers::{
-    Accounts, Answer, ClientId, Freshness, History, Request, Sender, Time, Verdict, revisions,
 };
 
 /// A history under construction, with its log. Ann may read and write `k` from the beginning.

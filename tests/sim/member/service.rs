@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 
 use futures_util::FutureExt;
+use harness::checkers::{Answer, Freshness, OperationId, Request, Sender, Time};
 use raft_node::kv::{Command, Error as Refusal, Response, Store};
 use raft_node::node::{
     Applied, Event, Handle, ProposalReply, Replies, ReplyChannels, RequestError,
@@ -16,7 +17,6 @@ use raft_node::server::{
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use crate::checkers::{Answer, Freshness, OperationId, Request, Sender, Time};
 use crate::member::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::clients::What;

@@ -1,7 +1,7 @@
 //! Model checking of the production `RaftNode`, in all states of small clusters.
 //!
-//! A plain `cargo test` runs each search with a limit, and each mutant of the core until it is
-//! found. `cargo test --test sim -- model check|mutants|list` are the long forms.
+//! The tests run each search with a limit, and each mutant of the core until it is
+//! found. `just model check|mutants|list` are the long forms.
 
 mod bounds;
 pub mod command;

@@ -19,7 +19,7 @@ pub struct Preset {
     pub name: &'static str,
     pub what: &'static str,
     pub rules: Rules,
-    /// Enough states to reach all goals, in a plain `cargo test`.
+    /// Enough states to reach all goals, in a whole sweep.
     pub states: usize,
     pub goals: &'static [Goal],
     pub marks: &'static [Mark],

@@ -1,5 +1,6 @@
-//! The tests that a plain `cargo test` runs.
+//! The tests of the model checker.
 
+use harness::sweep;
 use libtest_mimic::{Failed, Trial};
 use raft_node::testpoints::Mutant;
 
@@ -18,18 +19,20 @@ pub fn all() -> Vec<Trial> {
     }
     for mutant in mutants::all() {
         let name = format!("model::mutants::{}_is_found", mutant.name());
-        trials.push(Trial::test(name, move || is_found(mutant)));
+        trials.push(sweep::of_mutants(Trial::test(name, move || is_found(mutant))));
     }
     trials
 }
 
 fn keeps_all_invariants(preset: &Preset) -> Result<(), Failed> {
-    let limits = Limits { states: preset.states, threads: 1, mutant: None, progress: None };
+    let states = sweep::size(preset.states as u64) as usize;
+    let limits = Limits { states, threads: 1, mutant: None, progress: None };
     let found = search::run(&preset.rules, limits);
     if let Some(example) = &found.violation {
         return Err(counterexample::tell(&preset.rules, example).into());
     }
-    let missed = preset.missed(&found);
+    // A sample ends before the deep goals.
+    let missed = if sweep::is_whole() { preset.missed(&found) } else { Vec::new() };
     if missed.is_empty() { Ok(()) } else { Err(format!("never met: {missed:?}").into()) }
 }
 

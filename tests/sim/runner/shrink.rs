@@ -119,7 +119,7 @@ fn place(violation: &str) -> &str {
 
 /// The command that reproduces `run`.
 pub fn command(run: &Run) -> String {
-    let mut words = format!("cargo test --test sim -- seed {}", run.seed);
+    let mut words = format!("cargo test-optimised --test sim -- seed {}", run.seed);
     let mut add = |word: String| write!(words, " {word}").expect("a string takes all");
     if run.length == Length::Short {
         add("--short".to_owned());

@@ -1,6 +1,7 @@
-//! The tests that a plain `cargo test` runs: a sweep of short runs, one seed twice, and a known
+//! The tests of the simulation: a sweep of short runs, one seed twice, and a known
 //! mutant that must be found.
 
+use harness::sweep::{of_mutants, whole_only};
 use libtest_mimic::{Failed, Trial};
 use raft_node::testpoints::{self, Mutant};
 
@@ -10,13 +11,14 @@ use crate::plan::Length;
 use crate::run::Run;
 use crate::runner::own_trials;
 use crate::runner::shrink;
-use crate::runner::sweep::Sweep;
+use crate::runner::sweep::{Found, Sweep};
 use crate::starts;
 use crate::versions;
 use crate::workloads::locks;
 
 /// Enough to reach every mark, and few enough to run quickly.
 const SEEDS: u64 = 300;
+const SAMPLE_SEEDS: u64 = 4;
 
 /// The tests of this binary.
 pub fn all() -> Vec<Trial> {
@@ -24,9 +26,24 @@ pub fn all() -> Vec<Trial> {
         Trial::test("test_points_are_enabled", || {
             if testpoints::ENABLED { Ok(()) } else { Err("no marks and no mutants".into()) }
         }),
-        Trial::test("three_hundred_seeds_break_no_invariant", sweep),
+        Trial::test("first_seeds_break_no_invariant", || sweep(SAMPLE_SEEDS).map(drop)),
+        of_mutants(Trial::test(
+            "dedicated_trials_kill_their_mutants",
+            own_trials::dedicated_trials_kill_their_mutants,
+        )),
+    ];
+    all.extend(long_trials().into_iter().map(whole_only));
+    all.extend(starts::trials());
+    all
+}
+
+/// Each simulates whole members for several seeds.
+fn long_trials() -> Vec<Trial> {
+    vec![
+        Trial::test("three_hundred_seeds_break_no_invariant", whole_sweep),
         Trial::test("same_seed_gives_same_trace", one_run),
         Trial::test("a_run_ends_although_a_request_is_never_answered", comes_to_an_end),
+        Trial::test("failing_seed_is_found_shrunk_and_replayed", shrinks),
         Trial::test(
             "loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast",
             hosts::loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast,
@@ -35,10 +52,6 @@ pub fn all() -> Vec<Trial> {
         Trial::test(
             "impostor_cannot_partition_members",
             hostile::impostor_cannot_partition_members,
-        ),
-        Trial::test(
-            "repeated_calls_never_give_a_lock_two_owners",
-            locks::repeated_calls_never_give_a_lock_two_owners,
         ),
         Trial::test(
             "forged_snapshot_cannot_exhaust_indexes",
@@ -53,6 +66,10 @@ pub fn all() -> Vec<Trial> {
             hostile::forged_leader_transfer_has_no_effect,
         ),
         Trial::test(
+            "repeated_calls_never_give_a_lock_two_owners",
+            locks::repeated_calls_never_give_a_lock_two_owners,
+        ),
+        Trial::test(
             "unknown_command_halts_apply_on_outdated_members",
             versions::unknown_command_halts_apply_on_outdated_members,
         ),
@@ -64,20 +81,13 @@ pub fn all() -> Vec<Trial> {
             "outdated_member_bounds_its_log_and_resumes_after_snapshot",
             versions::outdated_member_bounds_its_log_and_resumes_after_snapshot,
         ),
-        Trial::test(
-            "dedicated_trials_kill_their_mutants",
-            own_trials::dedicated_trials_kill_their_mutants,
-        ),
-        Trial::test("failing_seed_is_found_shrunk_and_replayed", shrinks),
-    ];
-    all.extend(starts::trials());
-    all
+    ]
 }
 
-fn sweep() -> Result<(), Failed> {
+fn sweep(seeds: u64) -> Result<Found, Failed> {
     let sweep = Sweep {
         from: 0,
-        seeds: SEEDS,
+        seeds,
         threads: 2,
         time_max: None,
         length: Length::Short,
@@ -90,6 +100,12 @@ fn sweep() -> Result<(), Failed> {
         let command = shrink::command(&Run::of(*seed, Length::Short));
         return Err(format!("seed {seed}: {violation}\nagain: {command}").into());
     }
+    Ok(found)
+}
+
+/// Also checks that the seeds reach every rare path.
+fn whole_sweep() -> Result<(), Failed> {
+    let found = sweep(SEEDS)?;
     let stats = &found.stats;
     if [stats.denied, stats.outdated, stats.watches_denied].contains(&0) {
         return Err(format!("users may do whatever they like: {stats:?}").into());

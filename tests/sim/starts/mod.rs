@@ -65,9 +65,10 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         snapshots::learner_that_is_not_ahead_never_campaigns,
         snapshots::member_that_joined_between_snapshots_is_elected,
         snapshots::dead_learner_does_not_block_a_restart,
-        neighbours::neighbouring_clusters_neither_split_nor_stop,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
     ];
-    all.into_iter().map(|(name, test)| Trial::test(format!("starts::{name}"), test))
+    let long = trials![neighbours::neighbouring_clusters_neither_split_nor_stop,];
+    let trial = |(name, test)| Trial::test(format!("starts::{name}"), test);
+    all.into_iter().map(trial).chain(long.into_iter().map(trial).map(harness::sweep::whole_only))
 }

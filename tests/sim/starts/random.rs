@@ -1,19 +1,20 @@
 //! Clusters of random shapes, in which random sets of directories are emptied, rolled back and
 //! cloned.
 
+use harness::sweep;
 use libtest_mimic::Failed;
 
 use super::process::LATEST;
 use super::world::{Color, World};
 
-/// Seeds of each test. `START_SEEDS` sets another number.
+/// Seeds of each test in a whole sweep. `START_SEEDS` sets another number.
 pub(super) fn seeds() -> u64 {
     std::env::var("START_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number of seeds"))
 }
 
 /// Runs `story` with many seeds.
 pub(super) fn with_seeds(seeds: u64, story: fn(u64) -> Result<(), Failed>) -> Result<(), Failed> {
-    (0..seeds).try_for_each(|seed| {
+    sweep::seeds(seeds).try_for_each(|seed| {
         let named =
             |failed: Failed| format!("seed {seed}: {}", failed.message().unwrap_or_default());
         Ok(story(seed).map_err(named)?)

@@ -2,7 +2,7 @@
 //! another member when one fails, and record their history.
 
 use bytes::Bytes;
-
+use harness::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
 use raft_node::kv::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     Envelope, Origin, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -10,7 +10,6 @@ use raft_node::kv::{
 use raft_node::node::{Applied, Event, RequestError};
 use raft_node::raft::DirectoryId;
 
-use crate::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
 use crate::member::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::leases::LeaseRequest;

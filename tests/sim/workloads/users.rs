@@ -6,9 +6,9 @@
 //! on every member.
 
 use bytes::Bytes;
+use harness::checkers::{Request, Sender};
 use raft_node::kv::{AuthRequest, Command, Permission, PermissionKind};
 
-use crate::checkers::{Request, Sender};
 use crate::plan::{Plan, stream};
 use crate::rng::Rng;
 use crate::simulator::Simulator;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use harness::checkers::Sender;
 use raft_node::kv::{
     Command, Event, EventKind, KeySet, KeyValue, LogPosition, Machine, RangeRequest, Store,
 };
@@ -22,7 +23,6 @@ use raft_node::server::{
     Error, Kinds, NO_WATCH, SharedEvent, WatchLimits, WatchRequest, WatchResponse, WatchStream,
 };
 
-use crate::checkers::Sender;
 use crate::log::Log;
 use crate::member::process::Process;
 use crate::member::service;

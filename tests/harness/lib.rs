@@ -1,0 +1,91 @@
+//! Real `raft-node` processes on loopback, the network between them, clients, and the check of
+//! their history.
+//!
+//! Nothing here sleeps to let something happen: a test waits for a condition, with a limit that is
+//! generous enough for a busy machine, and its error names the condition. A check that depends on
+//! timing belongs to a serial suite, and is repeated if the host stalled ([`despite_stalls`]). When
+//! a test fails, the logs of all members are printed.
+
+#![allow(missing_docs, reason = "public only to the suites, and many names say it all")]
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "for whoever reads the test's output"
+)]
+
+pub mod bulk;
+#[path = "../../src/net/tls/testing.rs"]
+pub mod certificates;
+pub mod checkers;
+pub mod client;
+pub mod cluster;
+pub mod compose;
+pub mod etcd;
+pub mod history;
+pub mod http;
+pub mod lab;
+pub mod latency;
+#[path = "../../src/bin/raft-drill/launch.rs"]
+pub mod launch;
+pub mod link;
+pub mod load;
+pub mod member;
+pub mod mount;
+mod ports;
+pub mod programs;
+pub mod silent;
+pub mod stalls;
+pub mod steps;
+pub mod sweep;
+pub mod tls;
+pub mod trials;
+pub mod usage;
+
+use std::time::{Duration, Instant};
+
+pub use client::Client;
+pub use cluster::{Cluster, Options};
+pub use load::Load;
+pub use member::Member;
+pub use ports::free_port;
+pub use stalls::despite_stalls;
+
+/// The timeout for conditions that should hold almost at once.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The polling interval for conditions.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// Polls `look` until it succeeds, and returns its value. The error of `look` describes what it saw
+/// instead, for the failure message.
+pub async fn eventually<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
+    within(PATIENCE, what, look).await
+}
+
+/// [`eventually`], with another limit.
+pub async fn within<T>(
+    limit: Duration,
+    what: &str,
+    look: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
+    in_time(limit, what, look).await.unwrap_or_else(|late| panic!("{late}"))
+}
+
+/// [`within`], for an attempt of [`despite_stalls`]: an error says what took longer.
+pub async fn in_time<T>(
+    limit: Duration,
+    what: &str,
+    mut look: impl AsyncFnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let start = Instant::now();
+    loop {
+        let seen = match look().await {
+            Ok(found) => return Ok(found),
+            Err(seen) => seen,
+        };
+        if start.elapsed() >= limit {
+            return Err(format!("waited {limit:?} for {what}; last seen: {seen}"));
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}

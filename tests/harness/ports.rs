@@ -1,0 +1,52 @@
+//! Loopback ports for the processes of a test, which no other test gets.
+
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+use tokio::net::TcpSocket;
+
+/// Test processes claim ports in blocks. All are below the ephemeral range, so that no outgoing
+/// connection takes the port of a member that is down.
+const BLOCK_PORTS: u16 = 1000;
+const FIRST_PORT: u16 = 10_000;
+const BLOCKS: u16 = 22;
+
+/// The ports that this process has not handed out yet, and the lock files of its blocks.
+static CLAIMED: Mutex<(Range<u16>, Vec<File>)> = Mutex::new((0..0, Vec::new()));
+
+/// A loopback port that is free now, and that this process never hands out again.
+pub fn free_port() -> u16 {
+    let (unused, locks) = &mut *CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        if let Some(port) = unused.find(|port| is_free(*port)) {
+            return port;
+        }
+        // The tests that run at once may need more than the usual soft limit of 1,024.
+        super::silent::take_descriptors();
+        let (first, lock) = claim_block();
+        *unused = first..first + BLOCK_PORTS;
+        locks.push(lock);
+    }
+}
+
+/// Binds without listening: a child that another test is starting inherits the socket for a moment,
+/// and a listening one would keep the member from its port.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("an option of every socket");
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok()
+}
+
+/// The first port of a block that no process has claimed, and its lock file.
+fn claim_block() -> (u16, File) {
+    for block in 0..BLOCKS {
+        let path = std::env::temp_dir().join(format!("raft-node-tests-ports-{block}.lock"));
+        let lock = File::options().create(true).append(true).open(path);
+        if let Ok(lock) = lock.and_then(|lock| Ok(lock.try_lock().map(|()| lock)?)) {
+            return (FIRST_PORT + block * BLOCK_PORTS, lock);
+        }
+    }
+    panic!("other test processes have claimed all {BLOCKS} blocks of ports");
+}

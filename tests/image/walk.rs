@@ -1,0 +1,93 @@
+//! The commands of the README's quick start, with the output that it shows.
+
+use std::path::Path;
+use std::process::Command;
+
+use harness::compose::containers::Containers;
+use harness::compose::docker::{PROJECT, built_before, has_wait, typed};
+
+const README: &str = include_str!("../../README.md");
+const IGNORE_FILE: &str = include_str!("../../.dockerignore");
+
+const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
+const LEADS: &str = " leads in term ";
+
+/// Twice in a row: the second time begins with node1 stopped, and with the data of the first. Then
+/// the teardown, after which the ids of an earlier cluster are gone.
+pub async fn twice(containers: &mut Containers) {
+    containers.clear().expect("nothing in the way");
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path().join(PROJECT);
+    std::fs::create_dir(&directory).expect("a directory");
+    copy_sources(&directory);
+    let first = walk(containers, &directory).await;
+    let second = walk(containers, &directory).await;
+    assert!([first, second].concat().is_sorted_by(|a, b| a < b), "terms {first:?}, {second:?}");
+
+    std::fs::write(directory.join(".env"), "NODE1_ID=6\nNODE2_ID=7\n").expect("a file");
+    let teardown = README.split('`').find(|code| code.contains(" down --volumes"));
+    run(teardown.expect("the README has a teardown"), &directory);
+    walk(containers, &directory).await;
+    containers.settled().await;
+}
+
+/// The terms before and after the stop.
+async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
+    let block = README.split("```console").nth(1).and_then(|rest| rest.split("\n```").next());
+    let mut terms = Vec::new();
+    for step in block.expect("the README begins with the walk").split("\n$ ").skip(1) {
+        let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
+        println!("    $ {command}");
+        if command.contains(" up ") {
+            up(containers, command, directory).await;
+            continue;
+        }
+        let printed = run(command, directory);
+        let Some((leader, term)) = printed.split_once(LEADS) else {
+            assert_eq!(printed, shown, "{command}");
+            continue;
+        };
+        // Either of the others may win.
+        assert_eq!(leader == "node1", shown.starts_with("node1"), "{printed}, not {shown}");
+        terms.push(term.parse().expect("a term"));
+    }
+    let terms: [u64; 2] = terms.try_into().expect("the walk asks twice who leads");
+    // The README shows these lines too.
+    let log = run("docker compose logs", directory);
+    for words in [
+        "ready to serve client requests",
+        "console=\"http://127.0.0.1:22379/\"",
+        "node1 is the leader (term ",
+        "; writes resumed after ",
+    ] {
+        assert!(README.contains(words), "{words}");
+        assert!(log.contains(words), "{words} in {log}");
+    }
+    assert!(terms[0] < terms[1], "no election: {terms:?}");
+    terms
+}
+
+/// All that the walk reads of a clone. The work tree itself may have the `.env` of another cluster.
+fn copy_sources(directory: &Path) {
+    let context = IGNORE_FILE.lines().filter_map(|line| line.strip_prefix('!'));
+    let mut copy = Command::new("cp");
+    copy.args(["--archive", "--parents", "docker-compose.yml", "Dockerfile", ".dockerignore"]);
+    assert!(copy.args(context).arg(directory).status().expect("cp runs").success());
+}
+
+/// As typed, with the layers that the start of the suite has left in docker's cache. An image that
+/// `NODE_IMAGE` names is not rebuilt. For docker-compose 1.29 this does what `--wait` does.
+async fn up(containers: &Containers, command: &str, directory: &Path) {
+    let build = if built_before().is_some() { "--no-build" } else { "--build" };
+    let command = command.replace("--build", build);
+    if has_wait() {
+        run(&command, directory);
+    } else {
+        run(&command.replace("--wait", "--detach"), directory);
+        containers.docker_says(&containers.ids(), "healthy").await;
+    }
+}
+
+fn run(command: &str, directory: &Path) -> String {
+    typed(command, directory, &SHELL).unwrap_or_else(|error| panic!("{error}"))
+}

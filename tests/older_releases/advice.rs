@@ -1,0 +1,18 @@
+//! The advice for a cluster of mixed releases.
+
+use harness::steps::browser::Browser;
+use harness::steps::console::advised;
+use harness::{Cluster, Options};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver and the earlier release"]
+async fn member_of_the_earlier_release_is_advised() {
+    let browser = Browser::start().await;
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    cluster.settled().await;
+    advised(&browser, cluster.member(1), "versions", "node3 runs 0.1.0").await;
+}

@@ -1,0 +1,71 @@
+//! Planned changes of the members, during which no request waits longer than for an election.
+
+use std::time::Duration;
+
+use harness::{Cluster, Load, Options, despite_stalls};
+
+/// A planned change costs at most a hand-over, about 50 ms; the rest is margin for a busy machine.
+const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
+
+fn planned(gap: Duration) -> Result<(), String> {
+    if gap < PLANNED_GAP_MAX { Ok(()) } else { Err(format!("no write for {gap:?}")) }
+}
+
+pub async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() {
+    despite_stalls(grow_and_shrink).await;
+}
+
+async fn grow_and_shrink() -> Result<(), String> {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let traffic = Load::start(cluster.clients());
+    traffic.acknowledged(100).await;
+    cluster.join(4, &[1, 2, 3], &[]);
+    cluster.voters(&[1, 2, 3, 4], 1).await;
+    cluster.join(5, &[4], &[]);
+    cluster.voters(&[1, 2, 3, 4, 5], 2).await;
+    cluster.settled().await;
+    traffic.acknowledged(100).await;
+    cluster.client(5).surely_put("from", "the fifth").await;
+    for gone in [5, 4] {
+        cluster.remove(gone, 1).await;
+        cluster.ended_as_removed(gone).await;
+        traffic.acknowledged(100).await;
+    }
+    cluster.voters(&[1, 2, 3], 3).await;
+    let outcome = traffic.stop().await;
+    let gap = outcome.history.longest_gap();
+    outcome.judge(&mut cluster).await;
+    cluster.with_logs(planned(gap))
+}
+
+pub async fn removed_leader_hands_over_and_exits() {
+    despite_stalls(remove_the_leader).await;
+}
+
+async fn remove_the_leader() -> Result<(), String> {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    cluster.join(4, &[1], &[]);
+    cluster.voters(&[1, 2, 3, 4], 1).await;
+    let old = cluster.settled().await;
+    let traffic = Load::start(cluster.clients());
+    traffic.acknowledged(100).await;
+    let other = cluster.others(old.id)[0];
+    cluster.remove(old.id, other).await;
+    cluster.ended_as_removed(old.id).await;
+    let new = cluster.settled().await;
+    assert!(new.id != old.id, "{old:?} was followed by {new:?}");
+    traffic.acknowledged(100).await;
+    let outcome = traffic.stop().await;
+    let gap = outcome.history.longest_gap();
+    outcome.judge(&mut cluster).await;
+    cluster.with_logs(planned(gap))?;
+
+    // However often it restarts, it exits and disturbs no member.
+    for _ in 0..2 {
+        cluster.restart(old.id);
+        cluster.ended_as_removed(old.id).await;
+    }
+    let still = cluster.settled().await;
+    let disturbed = || format!("{still:?} followed {new:?}");
+    cluster.with_logs((still == new).then_some(()).ok_or_else(disturbed))
+}

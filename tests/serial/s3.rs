@@ -1,0 +1,150 @@
+//! The archive in a real S3 server on loopback, with static keys: the `weed` that `WEED` names.
+
+use std::fs;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use harness::etcd::Etcd;
+use harness::steps::archive::{
+    INTERVAL, archived, command, delete_a_prefix, keys, restore, restore_cluster,
+};
+use harness::{Client, Cluster, Load, Options, despite_stalls, free_port, within};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+const URL: &str = "s3://archive/a/prefix";
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
+const IDENTITIES: &str = r#"{"identities": [{"name": "test", "actions": ["Admin"],
+    "credentials": [{"accessKey": "id", "secretKey": "secret"}]}]}"#;
+
+struct Server {
+    process: Child,
+    endpoint: String,
+    _folder: TempDir,
+}
+
+impl Server {
+    async fn start() -> Self {
+        let folder = tempfile::tempdir().expect("a folder");
+        fs::write(folder.path().join("s3.json"), IDENTITIES).expect("a file");
+        let mut weed = Command::new(std::env::var_os("WEED").expect("WEED names the server"));
+        weed.current_dir(&folder).stdout(Stdio::null()).stderr(Stdio::null());
+        weed.args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"]);
+        weed.args(["-master.peers=none", "-master.telemetry=false", "-volume.max=50"]);
+        weed.args(["-master.volumeSizeLimitMB=64", "-s3", "-s3.config=s3.json"]);
+        let port = free_port();
+        weed.args([&format!("-s3.port={port}"), "-s3.port.iceberg=0"]);
+        for part in ["master", "volume", "filer"] {
+            weed.arg(format!("-{part}.port={}", free_port()));
+        }
+        for part in ["master", "volume", "filer", "s3"] {
+            weed.arg(format!("-{part}.port.grpc={}", free_port()));
+        }
+        let (process, endpoint) =
+            (weed.spawn().expect("it runs"), format!("http://127.0.0.1:{port}"));
+        let server = Self { process, endpoint, _folder: folder };
+        server.put("archive", "").await;
+        server.put("archive/unrelated", "the first object allocates the volumes").await;
+        server
+    }
+
+    async fn put(&self, path: &str, body: &str) {
+        within(Duration::from_mins(2), "the S3 server", async || {
+            let output = Command::new("curl")
+                .args(["-sS", "--fail-with-body", "--noproxy", "*", "-XPUT", "--user", "id:secret"])
+                .args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-HContent-Type: text/plain"])
+                .arg(format!("-Hx-amz-content-sha256: {}", sha256(body)))
+                .args(["--data", body, &format!("{}/{path}", self.endpoint)])
+                .output()
+                .expect("curl runs");
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).expect("the server runs");
+    }
+
+    fn options(&self) -> Options {
+        Options::default()
+            .patient()
+            .env("RAFT_ARCHIVE_URL", URL)
+            .env(INTERVAL, UPLOAD_INTERVAL.as_millis().to_string())
+            .env("AWS_ENDPOINT_URL", &self.endpoint)
+            .env("AWS_ACCESS_KEY_ID", "id")
+            .env("AWS_SECRET_ACCESS_KEY", "secret")
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        drop(self.process.kill().and_then(|()| self.process.wait()));
+    }
+}
+
+fn sha256(text: &str) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+/// Lets the load go on for two intervals.
+async fn two_intervals(load: &Load) {
+    let began = Instant::now();
+    while began.elapsed() < 2 * UPLOAD_INTERVAL {
+        load.acknowledged(1).await;
+    }
+}
+
+pub async fn loss_of_all_disks_costs_at_most_two_intervals() {
+    despite_stalls(async || {
+        let server = Server::start().await;
+        let mut cluster = Cluster::start(server.options()).await;
+        archived(&mut cluster, 1).await;
+        let load = Load::paced(cluster.clients(), Duration::from_millis(10));
+        load.acknowledged(200).await;
+        let old = cluster.settled().await;
+        cluster.kill(old.id);
+        let leader = cluster.replaced(old).await.id;
+        cluster.restart(old.id);
+        load.acknowledged(200).await;
+        server.signal(Signal::STOP);
+        two_intervals(&load).await;
+        server.signal(Signal::CONT);
+        let revision = cluster.client(leader).put("outage", "over").await.expect("a write");
+        archived(&mut cluster, revision).await;
+
+        let revision = cluster.client(leader).put("last", "safe").await.expect("a write");
+        let expected = keys(cluster.client(leader), revision).await;
+        two_intervals(&load).await;
+        for id in cluster.ids() {
+            cluster.kill(id);
+        }
+        drop(load.stop().await);
+        let (_, listing) = command(&mut cluster, &["list"]);
+        assert!(
+            listing.matches("restorable").count() == 1 && !listing.contains("GAP"),
+            "{listing}"
+        );
+        if restore(&mut cluster, "latest").1 < revision {
+            return Err(format!("revision {revision} is lost: {listing}"));
+        }
+        restore_cluster(&mut cluster, &format!("{URL}?revision={revision}")).await;
+        assert_eq!(keys(cluster.client(1), 0).await, expected);
+        Ok(())
+    })
+    .await;
+}
+
+pub async fn etcd_starts_from_the_second_before_a_deletion() {
+    let server = Server::start().await;
+    let mut cluster = Cluster::start(server.options()).await;
+    let (before, revision) = delete_a_prefix(&mut cluster).await;
+    let etcd = Etcd::restored(&restore(&mut cluster, &before).0, 1_000_000_000).await;
+    let restored = keys(&Client::new(1, &etcd.client_addr, &etcd.peer_addr), 0).await;
+    assert_eq!((restored.len(), restored), (20, keys(cluster.client(1), revision).await));
+
+    cluster.member(1).set("AWS_SECRET_ACCESS_KEY", "mistyped");
+    let (code, text) = command(&mut cluster, &["list"]);
+    assert!(code == 74 && text.contains("403") && !text.contains("mistyped"), "{text}");
+}

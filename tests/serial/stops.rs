@@ -1,0 +1,90 @@
+//! Planned stops: the hand-over, and its lines in the log.
+
+use std::time::{Duration, Instant};
+
+use harness::steps::logs::{lines, logged};
+use harness::{Cluster, Load, Options, despite_stalls};
+
+/// A hand-over takes milliseconds; without one, an election timeout would pass. The limit has a
+/// margin for busy machines.
+const GAP_MAX: Duration = Duration::from_secs(2);
+
+pub async fn start_and_planned_stop_take_few_lines() {
+    despite_stalls(async || {
+        let mut cluster = Cluster::start(Options::default().patient()).await;
+        let old = cluster.settled().await.id;
+        for id in cluster.ids() {
+            let console = format!("console=\"http://{}/\"", cluster.member(id).client_addr);
+            logged(&mut cluster, id, &["ready to serve", &console]).await;
+        }
+        cluster.stop(old).await;
+        let new = cluster.settled().await;
+        let line = format!("node{} is the leader (term {})", new.id, new.term);
+        for id in cluster.others(old) {
+            let told = logged(&mut cluster, id, &[&line]).await;
+            let cause = format!(": node{old} handed over; writes resumed after ");
+            // Up to six for the start, and three for the failover.
+            if lines(&mut cluster, id, &["INFO"]).len() > 9
+                || told.contains(&cause) != (id == new.id)
+            {
+                return Err(cluster.member(id).log());
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
+pub async fn stopped_leader_hands_over_without_election_timeout() {
+    despite_stalls(stop_three_leaders).await;
+}
+
+async fn stop_three_leaders() -> Result<(), String> {
+    // With these long timeouts, only a hand-over can elect a leader in time.
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let traffic = Load::start(cluster.clients());
+    let mut wrong: Vec<String> = Vec::new();
+    let mut hold = |holds: bool, otherwise: String| wrong.extend((!holds).then_some(otherwise));
+    for _ in 0..3 {
+        traffic.acknowledged(100).await;
+        let old = cluster.settled().await;
+        let start = Instant::now();
+        cluster.stop(old.id).await;
+        let took = start.elapsed();
+        hold(took < Duration::from_secs(5), format!("the stop took {took:?}"));
+        let new = cluster.settled().await;
+        hold(new.term == old.term + 1, format!("more than one election, {old:?} to {new:?}"));
+        traffic.acknowledged(100).await;
+        cluster.restart(old.id);
+        let still = cluster.settled().await;
+        hold(still == new, format!("the return caused an election, {new:?} to {still:?}"));
+    }
+    let outcome = traffic.stop().await;
+    let gap = outcome.history.longest_gap();
+    outcome.judge(&mut cluster).await;
+    hold(gap < GAP_MAX, format!("no write was acknowledged for {gap:?}"));
+    cluster.with_logs(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
+}
+
+pub async fn peers_log_stop_as_info_and_crash_as_warning() {
+    let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::transport=debug");
+    let mut cluster = Cluster::start(options).await;
+    let lead = cluster.settled().await.id;
+    let [second, third] = cluster.others(lead)[..] else { panic!("three members") };
+    despite_stalls(async || {
+        cluster.settled().await;
+        cluster.member(third).logged(&format!("peer connected peer={lead}")).await;
+        let before = cluster.member(third).log().len();
+        cluster.stop(lead).await;
+        cluster.settled_among(&[second, third]).await;
+        let log = cluster.member(third).log().split_off(before);
+        cluster.member(lead).start();
+        let of_peer = |line: &str| line.contains("INFO") && line.contains(&format!(" peer={lead}"));
+        let is_calm =
+            log.contains(&format!("INFO node{lead} has disconnected")) && !log.lines().any(of_peer);
+        if is_calm && !log.contains("WARN") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    cluster.kill(second);
+    cluster.member(third).logged(&format!("WARN peer connection broke peer={second}")).await;
+}

@@ -1,0 +1,89 @@
+//! The first election, a killed leader, and a leader without a quorum.
+
+use std::time::Duration;
+
+use harness::{Client, Cluster, Load, Options, PATIENCE, eventually, within};
+
+/// Without a leader, a request waits a moment for one and is then refused.
+const REFUSED_WITHIN: Duration = Duration::from_secs(5);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crashed_leader_is_replaced_and_returns() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    let traffic = Load::start(cluster.clients());
+    for _ in 0..3 {
+        traffic.acknowledged(100).await;
+        let old = cluster.settled().await;
+        cluster.kill(old.id);
+        let new = cluster.settled().await;
+        assert!(new.id != old.id && new.term > old.term, "{old:?} was followed by {new:?}");
+        traffic.acknowledged(100).await;
+        cluster.restart(old.id);
+        cluster.settled().await;
+        cluster.caught_up(old.id, new.id).await;
+    }
+    traffic.acknowledged(100).await;
+    traffic.stop().await.judge(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_forms_in_any_start_order() {
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    cluster.member(2).start();
+    let alone = cluster.client(2).clone();
+    eventually("a lone member to be alive", async || {
+        if alone.serves("").await { Ok(()) } else { Err("it is not".to_owned()) }
+    })
+    .await;
+    assert!(!alone.serves("ready").await, "a lone member of three is ready for nothing");
+    assert!(alone.with_deadline(Duration::from_secs(20)).put("k", "v").await.is_err());
+    cluster.member(3).start();
+    cluster.settled().await;
+    cluster.client(3).surely_put("k", "v").await;
+    cluster.member(1).start();
+    cluster.settled().await;
+    assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn minority_refuses_writes_and_linearizable_reads() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("k", "before").await;
+    let lead = cluster.settled().await;
+    let others = cluster.others(lead.id);
+    for id in &others {
+        cluster.kill(*id);
+    }
+    let alone = cluster.client(lead.id).clone();
+    steps_down(&alone).await;
+    // Refused promptly, not only at the client's deadline.
+    let impatient = alone.with_deadline(REFUSED_WITHIN);
+    let write = impatient.put("k", "lost").await.expect_err("no majority");
+    let read = impatient.get("k").await.expect_err("no majority");
+    for status in [&write, &read] {
+        assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
+        assert!(status.message().starts_with("etcdserver: "), "{status:?}");
+    }
+    let local = alone.get_local("k").await.expect("its own data needs nobody");
+    assert_eq!(&local.kvs[0].value[..], b"before");
+    for id in others {
+        cluster.restart(id);
+    }
+    cluster.settled().await;
+    for id in cluster.ids() {
+        cluster.client(id).surely_put("k", "after").await;
+    }
+}
+
+/// Waits until a leader without a quorum reports that it has stepped down.
+async fn steps_down(leader: &Client) {
+    within(PATIENCE, "the leader to see that it leads nobody", async || {
+        let status = leader.status().await.map_err(|status| status.to_string())?;
+        if leader.serves("leader").await || leader.serves("ready").await || status.leader != 0 {
+            return Err(format!("it takes {} for the leader", status.leader));
+        }
+        Ok(())
+    })
+    .await;
+    assert!(leader.serves("").await, "it is alive all the same");
+}

@@ -1,0 +1,85 @@
+//! Data directories of earlier formats (`tests/fixtures`).
+
+use std::fs;
+use std::path::Path;
+
+use harness::steps::inspections::inspected;
+use harness::steps::leases::keep_alive;
+use harness::steps::users::done;
+use harness::{Cluster, Options};
+use raft_node::proto::etcdserverpb as pb;
+use serde_json::json;
+
+/// Copies a fixture to `directory`, and gives each segment its length again.
+fn unpack(format: &str, directory: &Path) {
+    const LENGTH_AT: usize = 0x51;
+    fs::create_dir_all(directory).expect("create");
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(format);
+    for entry in fs::read_dir(fixture).expect("a fixture") {
+        let entry = entry.expect("an entry");
+        let mut bytes = fs::read(entry.path()).expect("a file");
+        if entry.file_name().to_string_lossy().starts_with("wal-") {
+            let length = bytes[LENGTH_AT..].first_chunk().expect("a start");
+            bytes.resize(u64::from_le_bytes(*length) as usize, 0);
+        }
+        fs::write(directory.join(entry.file_name()), bytes).expect("write");
+    }
+}
+
+/// A member that serves a fixture, after the content that all fixtures share was checked.
+async fn opened(format: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let directory = cluster.member(1).data_dir.clone();
+    unpack(format, &directory);
+    let (code, found) = inspected(&directory.display().to_string());
+    assert_eq!((code, &found["log"]["removed_ids"]), (Some(0), &json!([2, 3])), "{found:#}");
+    assert_eq!(found["snapshots"][0]["members"][1]["id"], 2, "{found:#}");
+    let mut expected = vec![("history".to_owned(), "three".to_owned(), 47)];
+    expected.extend((10..50).map(|n| (format!("key{n}"), n.to_string().repeat(100), n - 4)));
+    let others = [("last", "x", 48), ("leased", "x", 5), ("txn", "yes", 47)];
+    expected.extend(others.map(|(key, value, at)| (key.to_owned(), value.to_owned(), at)));
+    // The second start reads a log that both releases wrote.
+    for next in [49, 50] {
+        cluster.restart(1);
+        cluster.settled().await;
+        let read = async |revision| {
+            let (key, range_end) = ("a".into(), "u".into());
+            let request = pb::RangeRequest { key, range_end, revision, ..Default::default() };
+            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+            let kvs = cluster.client(1).range(request).await.ok()?.kvs;
+            Some(kvs.iter().map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect())
+        };
+        assert_eq!(read(0).await.as_ref(), Some(&expected));
+        assert_eq!(read(3).await, Some(vec![("history".to_owned(), "two".to_owned(), 3)]));
+        assert_eq!(read(2).await, None, "it is compacted");
+        assert_eq!(cluster.client(1).put("written", "now").await.expect("a write"), next);
+        cluster.kill(1);
+    }
+    cluster.restart(1);
+    cluster.settled().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_392f18e_opens_with_all_data() {
+    opened("392f18e").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_c4bd72d_opens_with_all_data() {
+    has_lease_and_user(opened("c4bd72d").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_fb6fc0d_opens_with_all_data() {
+    has_lease_and_user(opened("fb6fc0d").await).await;
+}
+
+async fn has_lease_and_user(mut cluster: Cluster) {
+    let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
+    assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));
+    let user = done(&mut cluster, 1, "auth/user/get", "", r#"{"name":"ann"}"#).await;
+    assert!(user.contains(r#""roles":["app"]"#), "{user}");
+    let role = done(&mut cluster, 1, "auth/role/get", "", r#"{"role":"app"}"#).await;
+    assert!(role.contains(r#""key":"a2V5""#), "{role}");
+}

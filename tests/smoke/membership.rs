@@ -1,0 +1,35 @@
+//! Members that join and leave.
+
+use harness::{Cluster, Options};
+
+/// The member missed its removal, and learns of it from the others when it returns.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_removed_while_down_exits_on_return() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let lead = cluster.settled().await;
+    let away = cluster.others(lead.id)[0];
+    cluster.kill(away);
+    cluster.remove(away, lead.id).await;
+    let new = cluster.settled().await;
+    cluster.restart(away);
+    cluster.ended_as_removed(away).await;
+    assert_eq!(cluster.settled().await, new, "it disturbed nobody");
+}
+
+/// The removed member joined later, so its address is only in the log, and its vote is needed until
+/// the cluster has left the joint configuration.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_member_of_two_is_removed_although_it_joined_later() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join(2, &[1], &[]);
+    cluster.voters(&[1, 2], 1).await;
+    cluster.settled().await;
+    cluster.remove(2, 1).await;
+    cluster.ended_as_removed(2).await;
+    cluster.voters(&[1], 1).await;
+    cluster.client(1).surely_put("alone", "again").await;
+    cluster.stop(1).await;
+    cluster.restart(1);
+    cluster.settled().await;
+    assert_eq!(cluster.client(1).sure_value("alone").await, Some(b"again".to_vec()));
+}

@@ -1,0 +1,51 @@
+//! The README's quick start, with processes in the place of containers.
+
+use std::process::Command;
+
+use harness::{Cluster, Options, eventually, programs};
+
+/// The output of a command that must succeed.
+fn printed(command: &mut Command) -> String {
+    let output = command.output().expect("the program is built");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// Runs `raft-drill` against member `id`.
+fn drill(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
+    let endpoint = &cluster.member(id).client_addr;
+    printed(Command::new(programs::drill()).args(words).args(["--endpoints", endpoint]))
+}
+
+async fn node1_leads(cluster: &mut Cluster) -> u64 {
+    eventually("node1 to lead", async || {
+        let lead = cluster.settled().await;
+        if lead.id == 1 { Ok(lead.term) } else { Err(format!("{lead:?}")) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stop_of_node1_forces_an_election_and_keeps_the_key() {
+    let mut cluster = Cluster::prepare(Options::default().patient()).await;
+    cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
+    for id in cluster.ids() {
+        cluster.member(id).start();
+    }
+    let term = node1_leads(&mut cluster).await;
+    assert_eq!(drill(&mut cluster, 2, &["leader"]), format!("node1 leads in term {term}"));
+    assert_eq!(drill(&mut cluster, 1, &["put", "greeting", "hello"]), "OK");
+
+    cluster.stop(1).await;
+    let next = cluster.settled().await;
+    assert!(next.id != 1 && next.term > term, "{next:?} followed term {term}");
+    let leads = format!("node{} leads in term {}", next.id, next.term);
+    assert_eq!(drill(&mut cluster, 2, &["leader"]), leads);
+    for id in [2, 3] {
+        assert_eq!(printed(cluster.member(id).command().arg("health")), "SERVING");
+    }
+    assert_eq!(drill(&mut cluster, 3, &["get", "greeting"]), "hello");
+
+    cluster.restart(1);
+    assert!(node1_leads(&mut cluster).await > next.term);
+}

@@ -1,0 +1,121 @@
+//! Users, TLS and the secret of the peers.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use harness::certificates::{Authority, write};
+use harness::steps::tls::{addresses, logs, run, started};
+use harness::steps::users::{PUT, call, done, login, refused, with_users};
+use harness::tls::Files;
+use harness::{Client, Cluster, Options, eventually, within};
+use tokio::io::AsyncWriteExt;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
+    let (mut cluster, lead) = with_users(Options::default().patient()).await;
+    let root = login(&mut cluster, 1, "root").await;
+    let ann = login(&mut cluster, 1, "ann").await;
+    for id in [1, 2, 3] {
+        done(&mut cluster, id, "kv/put", &ann, PUT).await;
+        let nobody = call(&mut cluster, id, "kv/put", "", PUT).await;
+        assert_eq!(nobody.status, 400, "{}", nobody.body);
+    }
+
+    cluster.kill(lead);
+    cluster.restart(lead);
+    for id in [1, 2, 3] {
+        eventually("the member to be ready", async || {
+            if cluster.client(id).serves("ready").await { Ok(()) } else { Err(id.to_string()) }
+        })
+        .await;
+        eventually("the token to count again", async || {
+            let answer = call(&mut cluster, id, "kv/put", &ann, PUT).await;
+            if answer.status == 200 { Ok(()) } else { Err(answer.body) }
+        })
+        .await;
+    }
+
+    let [one, other] = cluster.others(lead)[..] else { panic!("three members") };
+    done(&mut cluster, one, "auth/user/revoke", &root, r#"{"name":"ann","role":"a"}"#).await;
+    for id in [lead, other] {
+        refused(&mut cluster, id, "kv/put", &ann, 403).await;
+        refused(&mut cluster, id, "kv/range", &ann, 403).await;
+    }
+    done(&mut cluster, other, "auth/user/delete", &root, r#"{"name":"ann"}"#).await;
+    refused(&mut cluster, one, "kv/put", &ann, 401).await;
+}
+
+/// As Kubernetes does it: the files are links into a folder that is itself a link, which is moved.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_are_renewed_while_a_member_runs() {
+    let files = Files::new();
+    let folder = |name: &str, authority: &Authority| {
+        let folder = files.path(name);
+        std::fs::create_dir(&folder).expect("a folder");
+        authority.issue("node1", &["127.0.0.1"]).write(&folder, "tls");
+        folder
+    };
+    let renewed = Authority::new("renewed");
+    write(files.folder.path(), "renewed-ca.pem", &renewed.pem);
+    let (old, new) = (folder("old", &files.authority), folder("new", &renewed));
+    let broken = files.path("broken");
+    std::fs::create_dir(&broken).expect("a folder");
+    let data = files.path("..data");
+    let swap = |to: &Path| {
+        let next = files.path("..next");
+        symlink(to, &next).expect("a link");
+        std::fs::rename(next, &data).expect("the link moves at once");
+    };
+    swap(&old);
+
+    let mut cluster = files.cluster(Options::single()).await;
+    for (variable, name) in [("CERT_FILE", "tls.pem"), ("KEY_FILE", "tls-key.pem")] {
+        let link = files.path(name);
+        symlink(Path::new("..data").join(name), &link).expect("a link");
+        cluster.member(1).set(&format!("RAFT_TLS_{variable}"), &link.display().to_string());
+    }
+    let mut cluster = started(cluster).await;
+    let (client_addr, peer_addr) = addresses(&mut cluster);
+    let serves = async |ca: &str| {
+        // A new client, so that no earlier connection is reused.
+        let client = Client::dialling(&files.dialer(ca), 1, &client_addr, &peer_addr);
+        client.with_deadline(Duration::from_secs(2)).serves("ready").await
+    };
+    assert!(serves("ca.pem").await && !serves("renewed-ca.pem").await);
+
+    swap(&broken);
+    logs(&mut cluster, 1, "the old ones stay").await;
+    assert!(serves("ca.pem").await);
+    assert_eq!(run(cluster.member(1).command().arg("health")), (true, "SERVING\n".to_owned()));
+    swap(&new);
+    within(Duration::from_secs(20), "the new certificate to be served", async || {
+        if serves("renewed-ca.pem").await { Ok(()) } else { Err("it is not".to_owned()) }
+    })
+    .await;
+    assert!(!serves("ca.pem").await);
+    let told = cluster.member(1).log().matches("the old ones stay").count();
+    assert_eq!(told, 1, "once for all looks");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_secret_rejects_non_members_at_peer_port() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = |name: &str, text: &str| write(folder.path(), name, text).display().to_string();
+    let secret = file("secret", "a-secret-of-this-cluster\n");
+    let other = file("other", "a-secret-of-some-other-cluster\n");
+    let options = Options::default().env("RAFT_PEER_SECRET_FILE", secret.clone());
+    let mut cluster = Cluster::start(options).await;
+    let lead = cluster.settled().await;
+    cluster.client(lead.id).surely_put("k", "v").await;
+
+    cluster.join(4, &[lead.id], &[("RAFT_PEER_SECRET_FILE", &other)]);
+    logs(&mut cluster, 4, "another secret than in RAFT_PEER_SECRET_FILE").await;
+    logs(&mut cluster, lead.id, "call refused").await;
+    cluster.member(4).kill();
+    let log = cluster.member(lead.id).log();
+    assert!(!log.contains("a-secret-of"), "secrets are not logged");
+    cluster.member(4).set("RAFT_PEER_SECRET_FILE", &secret);
+    cluster.restart(4);
+    cluster.voters(&[1, 2, 3, 4], lead.id).await;
+}
