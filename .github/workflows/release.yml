@@ -1,5 +1,5 @@
-# Publishes a tagged version: binaries, Debian packages and the chart as a release, and both images
-# and the chart in a registry.
+# Publishes a tagged version that passes every test: binaries, Debian packages and the chart as a
+# release, and both images and the chart in a registry.
 #
 # The repository needs the variable REGISTRY, a host and a lower-case path such as
 # registry.example.com/team. For a registry other than GitHub's it also needs the secrets
@@ -36,8 +36,12 @@ jobs:
           : "${REGISTRY:?set this variable in the repository}"
           echo "version=$version" >>"$GITHUB_OUTPUT"
 
-  build:
+  tests:
     needs: check
+    uses: ./.github/workflows/tests.yml
+
+  build:
+    needs: [check, tests]
     strategy:
       matrix:
         include:

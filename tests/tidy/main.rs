@@ -1,6 +1,6 @@
 //! Checks rules that the compiler does not: the dependencies between modules, names that are banned
-//! in pure modules, the sizes of files, module heads, links in the docs, and the names of
-//! variables.
+//! in pure modules, the sizes of files, module heads, links in the docs, the names of
+//! variables, and the tiers of the tests.
 //!
 //! Each rule is a function from text to findings, with samples that break it, so that a rule that
 //! finds nothing any more fails its own test. The rules read files and the output of
@@ -16,6 +16,7 @@ mod layout;
 mod links;
 mod packages;
 mod spawns;
+mod tiers;
 mod tree;
 mod variables;
 mod versions;
@@ -135,4 +136,24 @@ fn ignored_tests_name_the_tool_that_they_need() {
 #[test]
 fn suites_with_their_own_harness_have_no_test_attributes() {
     report("tests that never run", &layout::tests_without_harness(&Tree::read()));
+}
+
+#[test]
+fn every_suite_belongs_to_one_stage() {
+    report("suites and stages (CONTRIBUTING.md)", &tiers::suites_have_one_stage(&Tree::read()));
+}
+
+#[test]
+fn every_stage_is_scheduled_once() {
+    report("the schedule of .ci/run", &tiers::stages_are_scheduled_once(&Tree::read()));
+}
+
+#[test]
+fn quick_tier_has_few_process_tests() {
+    report("the quick tier (CONTRIBUTING.md)", &tiers::quick_tier_is_small(&Tree::read()));
+}
+
+#[test]
+fn timed_tests_are_in_serial_suites() {
+    report("tests that need the machine alone", &tiers::timed_tests_are_serial(&Tree::read()));
 }

@@ -1,0 +1,176 @@
+# The set-up of a stage, and the builds and tools that several stages need; sourced, never run.
+# Each `need_*` is quick if its result exists, so a stage names all that it needs and can run alone.
+# shellcheck shell=bash
+set -euo pipefail
+exec </dev/null
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=.ci/lib.sh
+. .ci/lib.sh
+# shellcheck source=.ci/cache.sh
+. .ci/cache.sh
+
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_NET_RETRY=5
+# Nobody needs protoc to build this: a build that looks for it fails here.
+export PROTOC=/nonexistent
+
+scratch=$(mktemp -d)
+has_containers=false
+finish() {
+    ! "$has_containers" || compose_down || true
+    rm -rf "$scratch"
+}
+trap finish EXIT
+
+# ---- cargo
+
+# The manifest has the profiles and the features.
+DEPENDENCIES=dependencies/$({ rustc -vV && cat Cargo.lock Cargo.toml; } | sha256sum | cut -c 1-16)
+
+# copy_build FROM TO: between target folders, without the linked programs at their top.
+copy_build() {
+    mkdir -p "$2/debug"
+    cp -a "$1"/debug/{.fingerprint,build,deps} "$2/debug"
+}
+
+# use_target NAME [FOLDER]: cargo locks its target folder, so stages that compile at the same time
+# have one each. A new one begins with the dependencies of an earlier run, or with those of `tests`.
+use_target() {
+    local name
+    export CARGO_TARGET_DIR=${2:-$PWD/target/ci/$1}
+    [[ ! -d $CARGO_TARGET_DIR ]] || return 0
+    for name in "$1" tests; do
+        if [[ -e $CI_CACHE/$DEPENDENCIES/$name/.complete ]]; then
+            copy_build "$CI_CACHE/$DEPENDENCIES/$name" "$CARGO_TARGET_DIR"
+            return
+        fi
+    done
+}
+
+# cargo judges our own packages by the times of their files, and could take the build of another
+# clone for up to date. So none of them is kept.
+copy_dependencies() {
+    copy_build "$CARGO_TARGET_DIR" "$1"
+    quietly cargo clean --locked --target-dir "$1" --package raft-node --package harness
+}
+
+# keep_dependencies: after a build, for the next run. Those of unused lock files go after a week.
+keep_dependencies() {
+    cached "$DEPENDENCIES/${CARGO_TARGET_DIR##*/}" copy_dependencies
+    touch "$CI_CACHE/$DEPENDENCIES"
+    find "$CI_CACHE/dependencies" -mindepth 1 -maxdepth 1 -mtime +7 -exec rm -rf {} +
+}
+
+# run_suites SUITE... [-- ARGUMENT...]: optimised, with whole sweeps and the tests that need a tool.
+# tests/tidy reads the stages' calls, to give each suite one stage.
+run_suites() {
+    local targets=()
+    while (($#)) && [[ $1 != -- ]]; do
+        targets+=("--test=$1")
+        shift
+    done
+    run_tests "${targets[@]}" -- --include-ignored "${@:2}"
+}
+
+# run_tests ARGUMENT...: `cargo test-optimised`, which must not select no test at all.
+run_tests() {
+    use_target tests
+    cargo test-optimised --locked --no-fail-fast "$@" 2>&1 | tee "$scratch/tests.log"
+    ! grep -q '^test result: ok. 0 passed' "$scratch/tests.log" || die "a suite has run no test"
+}
+
+# need_release VARIABLE COMMIT: exports the path of that commit's `raft-node`.
+need_release() {
+    cached "releases/$2" build_release "$2"
+    export "$1=$FOLDER/raft-node"
+}
+
+build_release() (
+    git cat-file -e "$1^{commit}" 2>/dev/null || [[ -z ${CI:-} ]] || git fetch --quiet --unshallow
+    use_target tests "$scratch/target-$1"
+    EARLIER_TARGET=$CARGO_TARGET_DIR .ci/earlier-release "$scratch/built-$1" "$1"
+    mkdir "$2"
+    find "$scratch/built-$1" -name raft-node -exec mv {} "$2" \;
+)
+
+need_previous_release() { need_release PREVIOUS_NODE 9b9d9b0; }
+
+# ---- tools
+
+need_debian_tools() {
+    need_packages chromium chromium-driver curl etcd-client g++ haproxy iproute2 openssl \
+        python3-venv systemd util-linux valgrind
+}
+
+fetch_etcd() { quietly .ci/fetch-etcd "${!#}" "${@:1:$#-1}"; }
+
+# Real etcd, as Debian's sid had it when it was first fetched.
+need_etcd() {
+    cached tools/etcd-sid fetch_etcd
+    export ETCD=$FOLDER/usr/bin/etcd
+    note "$("$ETCD" --version | sed -n 1p) to compare with"
+}
+
+unpack_prometheus() (
+    cd "$scratch"
+    apt-get download prometheus >/dev/null 2>&1 ||
+        { quietly apt-get update && quietly apt-get download prometheus; }
+    dpkg-deb --extract prometheus_*.deb "$1"
+)
+
+# Unpacked and not installed: the package would start a server.
+need_prometheus() {
+    cached "tools/prometheus-debian-$(cut -d . -f 1 /etc/debian_version)" unpack_prometheus
+    PATH=$PATH:$FOLDER/usr/bin
+}
+
+# A real S3 server, which the tests of the archive start on loopback.
+need_weed() {
+    conda_tools seaweedfs=4.18
+    export WEED=$FOLDER/bin/weed
+}
+
+# ---- docker
+
+# The README's `docker compose`. On a machine without that plugin, only this stage sees one.
+need_compose_v2() {
+    if ! docker compose version >/dev/null 2>&1; then
+        conda_tools docker-compose=2.40.1
+        mkdir -p "$scratch/docker/cli-plugins"
+        ln -s "$FOLDER/bin/docker-compose" "$scratch/docker/cli-plugins"
+        local config=${DOCKER_CONFIG:-$HOME/.docker}/config.json
+        [[ ! -e $config ]] || cp "$config" "$scratch/docker"
+        export DOCKER_CONFIG=$scratch/docker
+    fi
+    note "$(docker compose version), engine $(docker version --format '{{.Server.Version}}')"
+}
+
+# In the project of tests/harness/compose.
+compose() { find_compose && "${COMPOSE[@]}" --project-name raft-node-test "$@"; }
+compose_down() { compose down --volumes --remove-orphans --timeout 0 >/dev/null 2>&1; }
+
+# Builds the image `raft-node`; docker's own cache keeps the layer of the dependencies. The binary
+# that ships is then SHIPPED_NODE.
+need_image() {
+    local container
+    need_compose_v2
+    .ci/standin-images
+    unset NODE_IMAGE
+    NODE_REVISION=$(git rev-parse HEAD 2>/dev/null || echo unknown)
+    export NODE_REVISION SHIPPED_NODE=$scratch/raft-node
+    quietly compose build image
+    container=$(docker create raft-node)
+    docker cp --quiet "$container:/raft-node" "$SHIPPED_NODE"
+    docker rm --volumes "$container" >/dev/null
+}
+
+# For a stage that starts the cluster of the compose file. The names of its containers and networks
+# are the users' own, so only CI removes what holds them.
+need_containers() {
+    need_image
+    has_containers=true
+    compose_down
+    [[ ${CI:-} == true ]] || return 0
+    docker rm --force --volumes node{1..6} >/dev/null 2>&1 || true
+    docker network rm raft_peers raft_clients >/dev/null 2>&1 || true
+}

@@ -1,0 +1,48 @@
+# Runs `.ci/run --all` every night, on request, and before a release.
+name: tests
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  all:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      # The upgrade tests build earlier releases from the history.
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      # The stages install Debian's packages, and the runner is Ubuntu. So they run in a container,
+      # which has a docker engine of its own and may create namespaces and mounts.
+      - name: All stages
+        run: |
+          docker run --interactive --rm --privileged --init --env CI=true \
+            --volume /var/lib/docker --volume "$PWD:/src" --workdir /src \
+            --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
+            rust:1.95-bookworm bash -eu <<'END'
+          apt-get update
+          apt-get install --yes docker.io docker-compose procps python3
+          rustup component add clippy rustfmt
+          git config --global safe.directory /src
+          # A control group with processes can give no controller to the containers below it.
+          mkdir /sys/fs/cgroup/stages
+          xargs --max-args 1 </sys/fs/cgroup/cgroup.procs >/sys/fs/cgroup/stages/cgroup.procs || :
+          dockerd >/var/log/dockerd.log 2>&1 </dev/null &
+          timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
+          .ci/run --all
+          END
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs
+          path: target/ci/logs/

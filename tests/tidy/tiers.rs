@@ -1,0 +1,212 @@
+//! The tiers of tests: each suite has one stage, each stage has one place in the schedule, and the
+//! quick tier stays small.
+
+use std::collections::BTreeMap;
+
+use crate::tree::{File, Finding, Tree};
+
+const PROCESS_TESTS_MAX: usize = 40;
+
+/// The suites that `cargo test` runs, and so the stage `quick`.
+const QUICK: [&str; 6] = ["embed", "parsers", "sim", "smoke", "tidy", "tiers"];
+
+/// Quick suites of which `cargo test` runs a sample. Their stage runs the whole.
+const SAMPLED: [&str; 2] = ["parsers", "sim"];
+
+/// The only quick suite that may start processes.
+const SMOKE: &str = "tests/smoke/";
+
+const STAGES: &str = ".ci/stages/";
+const SCHEDULE: &str = ".ci/schedule";
+
+/// A test target of the package.
+struct Suite<'a> {
+    name: &'a str,
+    /// The folder of its root, with a final `/`.
+    folder: &'a str,
+    runs_by_default: bool,
+    has_own_harness: bool,
+}
+
+/// The suites of the manifest, and those that cargo finds by their paths.
+fn suites(tree: &Tree) -> Vec<Suite<'_>> {
+    let manifest = tree.get("Cargo.toml").map_or("", |file| &file.text);
+    let mut suites = BTreeMap::new();
+    for path in tree.files().map(|file| file.path.as_str()) {
+        let rest = path.strip_prefix("tests/").unwrap_or_default();
+        let name = rest.strip_suffix("/main.rs").or_else(|| rest.strip_suffix(".rs"));
+        if let Some(name) = name.filter(|name| !name.contains('/')) {
+            let folder = path.trim_end_matches("main.rs");
+            let suite = Suite { name, folder, runs_by_default: true, has_own_harness: false };
+            suites.insert(name, suite);
+        }
+    }
+    for target in manifest.split("\n[").filter(|target| target.starts_with("[test]]")) {
+        let value = |key| target.split_once(&format!("\n{key} = \""))?.1.split('"').next();
+        let (Some(name), Some(path)) = (value("name"), value("path")) else { continue };
+        let suite = Suite {
+            name,
+            folder: &path[..path.rfind('/').map_or(0, |slash| slash + 1)],
+            runs_by_default: !target.contains("\ntest = false"),
+            has_own_harness: target.contains("\nharness = false"),
+        };
+        suites.insert(name, suite);
+    }
+    suites.into_values().collect()
+}
+
+fn stages(tree: &Tree) -> impl Iterator<Item = (&str, &File)> {
+    tree.files().filter_map(|file| Some((file.path.strip_prefix(STAGES)?, file)))
+}
+
+/// The suites that a stage gives to `run_suites`, of `.ci/stage.sh`.
+fn suites_of(stage: &File) -> impl Iterator<Item = &str> {
+    let calls = stage.text.lines().filter_map(|line| line.strip_prefix("run_suites "));
+    calls.flat_map(|words| words.split_whitespace().take_while(|word| *word != "--"))
+}
+
+/// A suite without a stage never runs, and one that `cargo test` runs by accident slows it down.
+pub fn suites_have_one_stage(tree: &Tree) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for suite in suites(tree) {
+        let name = suite.name;
+        let mut find = |what| findings.push(File::new(suite.folder, "").finding(0, what));
+        let is_quick = QUICK.contains(&name);
+        if suite.runs_by_default != is_quick {
+            find(format!("{name} needs `test = {is_quick}` in Cargo.toml"));
+        }
+        let mut owners: Vec<&str> = stages(tree)
+            .filter(|(_, stage)| suites_of(stage).any(|other| other == name))
+            .map(|(stage, _)| stage)
+            .collect();
+        if is_quick && !SAMPLED.contains(&name) {
+            owners.push("quick");
+        }
+        if owners.len() != 1 {
+            find(format!("{name} must belong to one stage in {STAGES}, and has {owners:?}"));
+        }
+    }
+    findings
+}
+
+pub fn stages_are_scheduled_once(tree: &Tree) -> Vec<Finding> {
+    let schedule = tree.get(SCHEDULE).expect("the schedule is in the tree");
+    let rounds = schedule.text.lines().filter(|line| !line.starts_with('#'));
+    // The first word of a round is its tier.
+    let words = rounds.flat_map(|round| round.split_whitespace().skip(1));
+    let mut counts: BTreeMap<&str, usize> = stages(tree).map(|(name, _)| (name, 0)).collect();
+    let mut findings = Vec::new();
+    for name in words.filter(|word| !["|", "&"].contains(word)) {
+        match counts.get_mut(name) {
+            Some(count) => *count += 1,
+            None => findings.push(schedule.finding(0, format!("{STAGES}{name} is missing"))),
+        }
+    }
+    let wrong = counts.into_iter().filter(|(_, count)| *count != 1);
+    let finding = |(name, count)| schedule.finding(0, format!("{name} stands here {count} times"));
+    findings.extend(wrong.map(finding));
+    findings
+}
+
+fn files_of<'a>(tree: &'a Tree, folder: &'a str) -> impl Iterator<Item = &'a File> {
+    tree.files().filter(move |file| file.is_rust() && file.path.starts_with(folder))
+}
+
+pub fn quick_tier_is_small(tree: &Tree) -> Vec<Finding> {
+    let is_test =
+        |line: &&str| line.trim() == "#[test]" || line.trim().starts_with("#[tokio::test");
+    let count = files_of(tree, SMOKE).flat_map(|file| file.text.lines()).filter(is_test).count();
+    let mut findings = Vec::new();
+    if count > PROCESS_TESTS_MAX {
+        let what = format!("{count} tests, {PROCESS_TESTS_MAX} allowed: move one to tests/cluster");
+        findings.push(File::new(SMOKE, "").finding(0, what));
+    }
+    // Tidy itself holds these words.
+    let others = suites(tree).into_iter().filter(|suite| suite.runs_by_default);
+    for suite in others.filter(|suite| ![SMOKE, "tests/tidy/"].contains(&suite.folder)) {
+        let starts = files_of(tree, suite.folder).filter(|file| starts_processes(&file.text));
+        findings.extend(starts.map(|file| file.finding(0, "starts processes outside tests/smoke")));
+    }
+    findings
+}
+
+/// Whether a file names a program of the package, or more of the harness than its pure parts.
+fn starts_processes(text: &str) -> bool {
+    let is_pure = |rest: &str| rest.starts_with("checkers") || rest.starts_with("sweep");
+    text.contains("CARGO_BIN_EXE") || !text.split("harness::").skip(1).all(is_pure)
+}
+
+/// The meter of `despite_stalls` would excuse a failure by the load of the neighbouring tests.
+pub fn timed_tests_are_serial(tree: &Tree) -> Vec<Finding> {
+    let is_parallel =
+        |suite: &Suite| !suite.has_own_harness && !["tidy", "harness_tests"].contains(&suite.name);
+    let files = suites(tree).into_iter().filter(is_parallel).flat_map(|s| files_of(tree, s.folder));
+    let timed = files.filter(|file| file.text.contains("despite_stalls"));
+    timed
+        .map(|file| file.finding(0, "move the test with `despite_stalls` to tests/serial"))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOW: (&str, &str) =
+        ("Cargo.toml", "\n[[test]]\nname = \"slow\"\npath = \"tests/slow/main.rs\"\ntest = false");
+
+    #[test]
+    fn suite_needs_exactly_one_stage() {
+        let count = |first, second| {
+            let files = [SLOW, (".ci/stages/a", first), (".ci/stages/b", second)];
+            suites_have_one_stage(&Tree::of(&files)).len()
+        };
+        assert_eq!(count("run_suites other slow -- --skip x", ""), 0);
+        assert_eq!(count("run_suites other -- slow", "# run_suites slow"), 1);
+        assert_eq!(count("run_suites slow", "run_suites slow"), 1);
+    }
+
+    #[test]
+    fn only_listed_suites_run_by_default() {
+        let count = |path, stage| {
+            suites_have_one_stage(&Tree::of(&[(path, ""), (".ci/stages/a", stage)])).len()
+        };
+        assert_eq!(count("tests/smoke/main.rs", ""), 0);
+        assert_eq!(count("tests/smoke/main.rs", "run_suites smoke"), 1);
+        assert_eq!(count("tests/new/main.rs", "run_suites new"), 1);
+        assert_eq!(count("tests/new.rs", "run_suites new"), 1);
+        assert_eq!(count("tests/sim/main.rs", "run_suites sim"), 0);
+        assert_eq!(count("tests/sim/main.rs", ""), 1);
+    }
+
+    #[test]
+    fn stage_needs_exactly_one_place_in_the_schedule() {
+        let count = |schedule| {
+            let files = [(SCHEDULE, schedule), (".ci/stages/a", ""), (".ci/stages/b", "")];
+            stages_are_scheduled_once(&Tree::of(&files)).len()
+        };
+        assert_eq!(count("# a\nlanding a | b"), 0);
+        assert_eq!(count("landing a"), 1);
+        assert_eq!(count("landing a & b\nrelease b"), 1);
+        assert_eq!(count("landing a b c"), 1);
+    }
+
+    #[test]
+    fn process_tests_of_the_quick_tier_are_capped() {
+        let count = |path, text: &str| quick_tier_is_small(&Tree::of(&[(path, text)])).len();
+        let tests = |count| "#[tokio::test]\n".repeat(count);
+        assert_eq!(count("tests/smoke/main.rs", &tests(PROCESS_TESTS_MAX)), 0);
+        assert_eq!(count("tests/smoke/main.rs", &tests(PROCESS_TESTS_MAX + 1)), 1);
+        assert_eq!(count("tests/sim/main.rs", "use harness::checkers::History;"), 0);
+        assert_eq!(count("tests/sim/main.rs", "use harness::Cluster;"), 1);
+    }
+
+    #[test]
+    fn timed_test_in_a_parallel_suite_is_found() {
+        let count = |manifest: &str| {
+            let files = [("Cargo.toml", manifest), ("tests/slow/a.rs", "despite_stalls(test)")];
+            timed_tests_are_serial(&Tree::of(&files)).len()
+        };
+        assert_eq!(count(&format!("{}\nharness = false", SLOW.1)), 0);
+        assert_eq!(count(SLOW.1), 1);
+    }
+}
