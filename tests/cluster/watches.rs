@@ -1,4 +1,4 @@
-//! Watches at every member, through the crash of the leader and of their own member.
+//! Watches through the stop and the crash of their own member.
 
 use std::time::Duration;
 

@@ -19,6 +19,7 @@ pub struct Files {
 
 impl Files {
     /// Writes the CA to `ca.pem`, and the certificate and key of a client, `alice`.
+    #[expect(clippy::new_without_default, reason = "it writes files")]
     pub fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let authority = Authority::new("authority");

@@ -9,7 +9,6 @@ use harness::steps::tls::{addresses, logs, run, started};
 use harness::steps::users::{PUT, call, done, login, refused, with_users};
 use harness::tls::Files;
 use harness::{Client, Cluster, Options, eventually, within};
-use tokio::io::AsyncWriteExt;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_and_revocation_apply_on_all_members_and_after_restarts() {

@@ -1,5 +1,4 @@
-//! SIGTERM and SIGINT: leadership is transferred, requests in progress are completed, and the exit
-//! code is 0.
+//! SIGTERM and SIGINT: requests in progress are completed, and the exit code is 0.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

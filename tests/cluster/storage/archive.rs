@@ -1,4 +1,4 @@
-//! The archive with real members and the real commands: in a directory, and in an S3 server.
+//! The archive with real members and the real commands, in a directory.
 
 use std::fs;
 

@@ -209,14 +209,9 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
         }
     });
     // Once its log is blocked it is not ready, but still live: a restart would not help.
-    within(Duration::from_mins(2), "member 2 to wait for room", async || match harness::http::get(
-        &addr, "/readyz",
-    )
-    .await
-    .status
-    {
-        200 => Err("it is ready".to_owned()),
-        _ => Ok(()),
+    within(Duration::from_mins(2), "member 2 to wait for room", async || {
+        let is_ready = harness::http::get(&addr, "/readyz").await.status == 200;
+        if is_ready { Err("it is ready".to_owned()) } else { Ok(()) }
     })
     .await;
     assert_eq!(gauge(&addr, "raft_node_disk_full").await, 1);

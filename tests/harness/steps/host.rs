@@ -46,6 +46,7 @@ impl Host {
     }
 
     /// Another host with the same directory.
+    #[must_use]
     pub fn sharing(&self, name: &str) -> Self {
         let mut other = Self::new(self.data_dir.parent().expect("a root"), name);
         other.data_dir.clone_from(&self.data_dir);
