@@ -160,7 +160,7 @@ need_image() {
     export NODE_REVISION SHIPPED_NODE=$scratch/raft-node
     quietly compose build image
     container=$(docker create raft-node)
-    docker cp --quiet "$container:/raft-node" "$SHIPPED_NODE"
+    docker cp "$container:/raft-node" "$SHIPPED_NODE" >/dev/null
     docker rm --volumes "$container" >/dev/null
 }
 

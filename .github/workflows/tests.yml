@@ -25,22 +25,24 @@ jobs:
       # The stages install Debian's packages, and the runner is Ubuntu. So they run in a container,
       # which has a docker engine of its own and may create namespaces and mounts.
       - name: All stages
+        timeout-minutes: 170
+        env:
+          SCRIPT: |
+            apt-get update
+            apt-get install --yes docker.io docker-compose procps python3
+            rustup component add clippy rustfmt
+            git config --global safe.directory /src
+            # A control group with processes can give no controller to the containers below it.
+            cd /sys/fs/cgroup && mkdir stages
+            xargs --max-args 1 <cgroup.procs >stages/cgroup.procs || true
+            dockerd >/var/log/dockerd.log 2>&1 &
+            timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
+            /src/.ci/run --all
         run: |
-          docker run --interactive --rm --privileged --init --env CI=true \
-            --volume /var/lib/docker --volume "$PWD:/src" --workdir /src \
+          docker run --rm --privileged --init --env CI=true --env DEBIAN_FRONTEND=noninteractive \
+            --volume /var/lib/docker --volume "$PWD:/src" \
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
-            rust:1.95-bookworm bash -eu <<'END'
-          apt-get update
-          apt-get install --yes docker.io docker-compose procps python3
-          rustup component add clippy rustfmt
-          git config --global safe.directory /src
-          # A control group with processes can give no controller to the containers below it.
-          mkdir /sys/fs/cgroup/stages
-          xargs --max-args 1 </sys/fs/cgroup/cgroup.procs >/sys/fs/cgroup/stages/cgroup.procs || :
-          dockerd >/var/log/dockerd.log 2>&1 </dev/null &
-          timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
-          .ci/run --all
-          END
+            rust:1.95-bookworm bash -euc "$SCRIPT"
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

@@ -61,14 +61,20 @@ fn stages(tree: &Tree) -> impl Iterator<Item = (&str, &File)> {
 
 /// The suites that a stage gives to `run_suites`, of `.ci/stage.sh`.
 fn suites_of(stage: &File) -> impl Iterator<Item = &str> {
-    let calls = stage.text.lines().filter_map(|line| line.strip_prefix("run_suites "));
-    calls.flat_map(|words| words.split_whitespace().take_while(|word| *word != "--"))
+    let calls = stage.text.lines().filter_map(|line| line.trim().strip_prefix("run_suites "));
+    let is_suite = |word: &&str| *word != "--" && !word.starts_with('#');
+    calls.flat_map(move |words| words.split_whitespace().take_while(is_suite))
 }
 
 /// A suite without a stage never runs, and one that `cargo test` runs by accident slows it down.
 pub fn suites_have_one_stage(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for suite in suites(tree) {
+    let suites = suites(tree);
+    for (_, stage) in stages(tree) {
+        let unknown = suites_of(stage).filter(|name| suites.iter().all(|one| one.name != *name));
+        findings.extend(unknown.map(|name| stage.finding(0, format!("{name} is no suite"))));
+    }
+    for suite in suites {
         let name = suite.name;
         let mut find = |what| findings.push(File::new(suite.folder, "").finding(0, what));
         let is_quick = QUICK.contains(&name);
@@ -160,9 +166,10 @@ mod tests {
             let files = [SLOW, (".ci/stages/a", first), (".ci/stages/b", second)];
             suites_have_one_stage(&Tree::of(&files)).len()
         };
-        assert_eq!(count("run_suites other slow -- --skip x", ""), 0);
-        assert_eq!(count("run_suites other -- slow", "# run_suites slow"), 1);
-        assert_eq!(count("run_suites slow", "run_suites slow"), 1);
+        assert_eq!(count("run_suites slow -- --skip x", ""), 0);
+        assert_eq!(count("run_suites slow mistyped", ""), 1);
+        assert_eq!(count("run_suites # slow", "# run_suites slow"), 1);
+        assert_eq!(count("run_suites slow", "  run_suites slow"), 1);
     }
 
     #[test]
