@@ -87,7 +87,7 @@ need_release() {
 
 build_release() (
     git cat-file -e "$1^{commit}" 2>/dev/null || [[ -z ${CI:-} ]] || git fetch --quiet --unshallow
-    use_target tests "$scratch/target-$1"
+    use_target tests "$scratch/releases-target"
     EARLIER_TARGET=$CARGO_TARGET_DIR .ci/earlier-release "$scratch/built-$1" "$1"
     mkdir "$2"
     find "$scratch/built-$1" -name raft-node -exec mv {} "$2" \;
