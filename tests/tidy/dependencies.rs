@@ -80,7 +80,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("net", &[METRICS, &["platform"]]),
     ("telemetry", &[&["proto"]]),
     ("backup", &[&["kv", "proto"]]),
-    ("archive", &[METRICS, &["kv", "backup", "config"]]),
+    ("archive", &[METRICS, &["kv", "backup", "config", "platform::threads"]]),
     (
         "start",
         &[
@@ -103,7 +103,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             RAFT_TYPES,
             &["storage", "backup", "archive", "api", "net", "config", "process"],
             DRY_RUN,
-            &["admin::advice"],
+            &["admin::advice", "proto"],
         ],
     ),
     ("compat", &[&["config", "net::address"]]),
