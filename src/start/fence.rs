@@ -20,6 +20,13 @@ pub(crate) fn explain(config: &Config, id: NodeId, fence: &Fence) -> String {
             "{directory} lacks entries that this member acknowledged to {witness}: its volume was \
              rolled back"
         ),
+        FenceReason::Superseded if side(fence) == Some(Newer::There) => format!(
+            "{witness} shows that the cluster has rebuilt node {id} since it used {directory}, so \
+             this directory is out of date and there are two histories of the member. {newer}. \
+             Nothing was deleted. Start the member with its present directory, or move the \
+             contents of {directory} away and start it again. See \"Two histories\" in \
+             docs/recovery.md"
+        ),
         FenceReason::Superseded => format!(
             "{witness} shows that the cluster knows node {id} with another data directory than \
              {directory}: this one began empty or from a backup, or is out of date, so there are \
@@ -52,7 +59,7 @@ pub(crate) fn explain(config: &Config, id: NodeId, fence: &Fence) -> String {
         ),
         FenceReason::Replaced => format!(
             "{witness} is in a cluster that was restored from a backup, and has replaced the one \
-             of {directory}. {newer}, but this directory may be the only copy of the writes after \
+             of {directory}. {newer}, and this directory may be the only copy of the writes after \
              the backup. To join the restored cluster, move the contents of {directory} away and \
              start the member again. To undo the restore, stop that cluster for good, and delete \
              {file}. See \"An old machine after a restore\" in docs/recovery.md"
@@ -70,11 +77,22 @@ fn witness(fence: &Fence) -> String {
     named.unwrap_or_else(|| "a peer".to_owned())
 }
 
+/// Release 0.2.0 recorded `Here` for a superseded directory without evidence.
+fn side(fence: &Fence) -> Option<Newer> {
+    fence.witness.as_ref().map(|witness| match (fence.reason, witness.newer) {
+        (FenceReason::Superseded, Newer::Here) => Newer::Unknown,
+        (_, newer) => newer,
+    })
+}
+
 fn newer(fence: &Fence) -> &'static str {
-    match fence.witness.as_ref().map(|witness| witness.newer) {
+    match side(fence) {
         Some(Newer::Here) => "This side has the newer data",
         Some(Newer::There) => "The other side has the newer data",
-        Some(Newer::Unknown) => "`raft-node inspect` shows which side has the newer data",
+        Some(Newer::Unknown) => {
+            "It is not known which side has the newer data (`raft-node inspect` shows each \
+             directory's revision and keys)"
+        }
         None => {
             "An earlier release wrote this fence, perhaps because of another cluster (see \
              \"Another cluster\" in docs/recovery.md). `raft-node inspect` shows which side has \

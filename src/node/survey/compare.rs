@@ -128,16 +128,30 @@ fn differ_on_a_third(one: &Report, other: &Report) -> bool {
 pub(super) fn newer(reason: FenceReason, member: &Report, witness: &Report) -> Newer {
     let here_if = |is_here| if is_here { Newer::Here } else { Newer::There };
     match reason {
-        // Otherwise it is a directory that the cluster has replaced since.
-        FenceReason::Superseded => {
-            here_if(witness.superseded_by.is_some() || !member.shares_a_directory(witness))
-        }
+        FenceReason::Superseded if is_outdated(member, witness) => Newer::There,
+        // The logs of two histories cannot be compared, and each may have later writes.
+        FenceReason::Superseded | FenceReason::Replaced => Newer::Unknown,
         FenceReason::ClusterLeft => witness.forced_at.map_or(Newer::Unknown, |first| {
             here_if(member.last.index >= first.index || member.last.term >= first.term)
         }),
-        FenceReason::Cloned => here_if(member.last > witness.last && !member.has_left(witness)),
+        FenceReason::Cloned if member.has_left(witness) || member.last == witness.last => {
+            Newer::Unknown
+        }
+        FenceReason::Cloned => here_if(member.last > witness.last),
         _ => Newer::There,
     }
+}
+
+/// Whether `member` has an earlier directory of the history of `witness`. After all disks were
+/// replaced the two share no directory, but a history keeps its origin.
+fn is_outdated(member: &Report, witness: &Report) -> bool {
+    let has_same_origin = member.origin_ms != 0 && member.origin_ms == witness.origin_ms;
+    let known = witness.directories.get(&member.id);
+    let was_rebuilt = known.is_some_and(|known| known.lost() > member.directory.lost());
+    member.cluster_id == witness.cluster_id
+        && (has_same_origin || member.shares_a_directory(witness))
+        && was_rebuilt
+        && member.last <= witness.last
 }
 
 /// Whether the two have committed entries that no single log contains.

@@ -100,3 +100,21 @@ fn left_member_knows_whether_it_has_entries_beyond_the_fork() {
         assert_eq!(compare::newer(FenceReason::ClusterLeft, &left, &forced), newer);
     }
 }
+
+#[test]
+fn newer_side_is_named_only_within_one_history() {
+    let old = report(1, 100, [11, 12, 13]);
+    let rebuilt = |random| DirectoryId::new(1, random).0;
+    let at =
+        |index, report| Report { last: EntryId { term: Term(1), index: Index(index) }, ..report };
+    let rotated = [21, 22, 23].map(rebuilt);
+    for (witness, newer, case) in [
+        (at(20, report(2, 100, [rebuilt(21), 12, 13])), Newer::There, "one disk was replaced"),
+        (at(20, report(2, 100, rotated)), Newer::There, "all disks were replaced"),
+        (at(5, report(2, 100, rotated)), Newer::Unknown, "the witness has not caught up"),
+        (at(20, report(2, 50, rotated)), Newer::Unknown, "another history with rebuilt members"),
+        (at(5, report(2, 50, [21, 22, 23])), Newer::Unknown, "an older history"),
+    ] {
+        assert_eq!(compare::newer(FenceReason::Superseded, &old, &witness), newer, "{case}");
+    }
+}

@@ -68,7 +68,7 @@ pub enum Newer {
     Here,
     /// The other side.
     There,
-    /// The witness is of a release that does not say.
+    /// The reports do not show it.
     Unknown,
 }
 

@@ -130,7 +130,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     for id in [1, 2] {
         cluster.member(id).clear_log();
         cluster.restart(id);
-        assert_fenced(cluster.member(id), "This side has the newer data").await;
+        assert_fenced(cluster.member(id), "It is not known which side has the newer data").await;
     }
     let inspected = cluster.member(1).command().arg("inspect").output().expect("run inspect");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("fenced         superseded"));

@@ -74,7 +74,7 @@ async fn restored_quorum_outlives_an_old_machine() {
     cluster.settled_among(&[1, 2]).await;
     cluster.client(1).surely_put("new", "data").await;
     cluster.restart(3);
-    assert_fenced(cluster.member(3), "The other side has the newer data").await;
+    assert_fenced(cluster.member(3), "the only copy of the writes after the backup").await;
     let witnesses = [1, 2].map(|id| format!("member {id} at {}", cluster.member(id).peer_addr));
     let log = cluster.member(3).log();
     assert!(witnesses.iter().any(|witness| log.contains(witness)), "{log}");
