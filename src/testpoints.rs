@@ -342,6 +342,10 @@ instruments! {
         WritersUnpaced = "writes push the entries that a follower needs out of the log",
         LaggardLogDropped = "a follower that is briefly silent after a snapshot loses its log",
         StuckLaggardAwaited = "writers are paced for a follower that makes no progress",
+
+        // Joins.
+        JoinTokenIgnored = "an empty member joins a cluster with another token",
+        OwnClusterNotPreferred = "an empty member joins another cluster although its own lists it",
     }
 }
 

@@ -51,6 +51,8 @@ struct MemberOfCluster {
     silent_why: Option<String>,
     /// It announced its stop before it fell silent.
     stopped: bool,
+    /// It is silent because it has lost its data, and asks to be rebuilt.
+    awaits_rebuild: bool,
     /// Earlier periods in which it was unreachable.
     outages: Vec<OutageView>,
     report: Option<Report>,
@@ -149,11 +151,16 @@ fn cluster(view: &ClusterView, admin: &Admin, seen: &mut Seen) -> Cluster {
         compact_revision: server.handle().with_store(Store::compacted_revision),
         alarms: server.known_alarms().into_iter().map(|alarm| alarm_name(alarm.kind)).collect(),
         advice: advice::of(admin, view),
-        members: view.members.iter().map(|view| member(view, overview, seen)).collect(),
+        members: view.members.iter().map(|one| member(view, one, overview, seen)).collect(),
     }
 }
 
-fn member(view: &MemberView, overview: &Overview, seen: &mut Seen) -> MemberOfCluster {
+fn member(
+    cluster: &ClusterView,
+    view: &MemberView,
+    overview: &Overview,
+    seen: &mut Seen,
+) -> MemberOfCluster {
     let MemberView { member, report, load, silent, has_stopped, .. } = view;
     let seen_ms = seen.entry(member.id).or_default();
     let samples = load.counted_after(*seen_ms);
@@ -169,6 +176,7 @@ fn member(view: &MemberView, overview: &Overview, seen: &mut Seen) -> MemberOfCl
         silent_ms: silent.as_ref().map(|(time, _)| time.as_millis() as u64),
         silent_why: silent.as_ref().map(|(_, why)| why.clone()),
         stopped: *has_stopped,
+        awaits_rebuild: cluster.awaits_rebuild(view),
         outages: outages.map(outage).collect(),
         report: report.as_deref().map(shown),
         samples: samples.into_iter().map(load_view).collect(),

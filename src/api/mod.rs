@@ -38,7 +38,7 @@ pub use etcd::snapshot::Snapshots;
 pub use peer::leader::{lease_requests, lease_times};
 pub use peer::registration::RequestVote;
 pub use pipeline::audit::AuditLog;
-pub(crate) use pipeline::http_server::serve_http;
+pub(crate) use pipeline::http_server::{Protocols, serve_http, serve_protocols};
 pub use pipeline::observer::CallLogs;
 pub use pipeline::origin::Names;
 pub use pipeline::router::Multiplexer;

@@ -16,6 +16,7 @@
 //! | `passwords`, one for two cores | hashes passwords | work, bounded | clients |
 //! | `clients` | runtime of the client port: gRPC and HTTP | sockets | clients |
 //! | `handshakes`, for each port with TLS | TLS handshakes | sockets | new connections |
+//! | `stand-in`, while a start waits | the client port: probes, advice, the console | sockets | clients |
 //! | `offer`, only before an import of etcd's data | the peer port | sockets | peers |
 //! | `archive`, if that is on | the archive's uploader | applied entries, in a ring buffer | applier |
 //! | `scrub` | searches the data directory for damage | – | – |
@@ -87,6 +88,7 @@ mod serve;
 mod settings;
 mod signals;
 mod snapshots;
+mod stand_in;
 mod starter;
 mod stop;
 mod supervisor;

@@ -1,4 +1,4 @@
-//! Assembles a node. First the listeners are bound, so that a wrong address is reported before
+//! Assembles a node. First the peer port is bound, so that a wrong address is reported before
 //! anything changes. Then the data directory is read, and then the threads are started, beginning
 //! with those for the disk.
 
@@ -15,7 +15,7 @@ use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
 use crate::start::capacity::quota;
-use crate::start::listeners::Listeners;
+use crate::start::listeners::{ClientListeners, listen_for_peers};
 use crate::start::security::Security;
 use crate::telemetry::metrics::Metrics;
 
@@ -26,6 +26,7 @@ use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
 };
+use super::stand_in::StandIn;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::start::open::{Opened, open};
@@ -44,6 +45,8 @@ pub struct Node {
     verdict: watch::Receiver<Option<Verdict>>,
     metrics: Arc<Metrics>,
     pub(super) clients: Clients,
+    /// Keep the client port open, if the member goes on with another directory.
+    pub(super) spare_listeners: Option<ClientListeners>,
     pub(super) consensus: Consensus,
     pub(super) workers: Workers,
     pub(super) archive: Option<archive::Running>,
@@ -58,11 +61,12 @@ impl Node {
         security: &Security,
         bootstrap: Bootstrap,
         host: &Host,
+        clients: ClientListeners,
+        stand_in: StandIn,
     ) -> Result<Self, StartError> {
         let archive = archive::Prepared::new(config)?;
-        let Listeners { clients, peers } =
-            Listeners::bind(config)?.with_peers(&config.more_peer_listen)?;
-        let clients = clients.with_sockets(&config.client_port.sockets)?;
+        let peers = listen_for_peers(config, &config.more_peer_listen)?;
+        let spare_listeners = Some(clients.try_clone()?);
         let attributes = Attributes {
             name: config.node_name.clone(),
             client_addr: config.published_client_addrs(clients.first_port().unwrap_or_default()),
@@ -74,7 +78,8 @@ impl Node {
         let (membership, own) = (replayed.restored.membership().clone(), directories.own());
         unused::warn_of(config, identity, &membership);
 
-        let (metrics, disk_space) = (Arc::new(new_metrics(config, identity)), DiskSpace::default());
+        let (metrics, disk_space) =
+            (Arc::new(new_metrics(config, identity.node_id())), DiskSpace::default());
         let (watchdog, (replies, callers)) = (Watchdog::new(), mpsc::unbounded_channel());
         let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
         let leases: Vec<_> = replayed.machine.store().leases().collect();
@@ -85,8 +90,11 @@ impl Node {
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
-        let (status, status_seen) =
-            watch::channel(Arc::new(first_status(config, identity, bootstrap)));
+        let (status, status_seen) = watch::channel(Arc::new(first_status(
+            config,
+            identity.node_id(),
+            bootstrap.cluster_id,
+        )));
         let (survey, verdict) =
             SurveyParts::new(identity, bootstrap, &disk, own, host.is_private())?;
         let handle = Handle::new(
@@ -174,6 +182,7 @@ impl Node {
         };
         let consensus =
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
+        drop(stand_in);
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
         Ok(Self {
@@ -181,6 +190,7 @@ impl Node {
             verdict,
             metrics,
             clients,
+            spare_listeners,
             consensus,
             workers,
             archive,

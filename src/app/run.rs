@@ -100,7 +100,7 @@ fn run_node(
         Err(signal) => info!(signal, "stopping"),
         Ok(Verdict::Removed) => info!("removed from the cluster: stopping"),
         Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
-            return node.abandon(config, identity, fence).map(Some);
+            return starter.abandon(node, fence).map(Some);
         }
         // No orderly shutdown: this member must send nothing more.
         Ok(Verdict::Fenced(fence)) => fatal(config, identity, &StartError::Fenced(fence)),

@@ -20,7 +20,7 @@ use crate::config::{AutoCompaction, ClientPort, Config, Endpoint, FullConfig};
 use crate::gateway;
 use crate::net::dial;
 use crate::net::listener::{
-    ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits, remote_addr,
+    ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits, Socket, remote_addr,
 };
 use crate::net::tls::PresentedCertificate;
 use crate::node::client::reply_batcher::{self, ReplyBatch};
@@ -34,6 +34,7 @@ use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::security::Security;
+use crate::start::sponsors::Token;
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Tracer;
@@ -105,6 +106,7 @@ impl Consensus {
         let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
+        let token_hash = Token::of(config, identity).map(|token| token.0);
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
@@ -138,7 +140,7 @@ impl Consensus {
                 );
                 // This is the only place that sets it.
                 let _ = peer_calls.set(transport.calls());
-                let membership = inbox.membership(handle);
+                let membership = inbox.membership(handle).with_token_hash(token_hash);
                 let votes = inbox.vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
@@ -219,12 +221,7 @@ impl Clients {
         let runtime = runtime(clients_runtime(config.client_threads))?;
         let addresses = Addresses::of(&listeners);
         let ClientListeners { sockets, metrics: for_metrics } = listeners;
-        let (connections, limits) = client_port_limits(config, metrics);
-        let mut incoming = Incoming::without_sockets(connections, limits, client_connection)
-            .with_tls("clients", security.clients.clone())?;
-        for (socket, encryption) in sockets {
-            incoming = incoming.with_socket(&runtime, socket, encryption)?;
-        }
+        let incoming = client_port(&runtime, config, sockets, metrics, security)?;
         let names = allowed_names(config);
         runtime.spawn(publish::publish(handle.clone(), attributes));
         if config.preferred_leader {
@@ -333,7 +330,7 @@ impl Clients {
 }
 
 /// The calls in JSON: etcd's, and those of the console.
-fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum::Router {
+pub(super) fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum::Router {
     if !config.client_port.has_gateway {
         return axum::Router::new();
     }
@@ -341,7 +338,14 @@ fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum::Router {
     api::console::router(calls.server().clone()).merge(gateway::router(calls, message_bytes_max))
 }
 
-fn client_port_limits(config: &Config, metrics: &Metrics) -> (Connections, IntakeLimits) {
+/// The connections to the client port.
+pub(super) fn client_port(
+    runtime: &Runtime,
+    config: &Config,
+    sockets: Vec<(Socket, Encryption)>,
+    metrics: &Metrics,
+    security: &Security,
+) -> Result<Incoming<ClientConnection>, SystemError> {
     let limits = &config.client_limits;
     let connections = Connections::of_clients(
         limits.connections,
@@ -351,7 +355,13 @@ fn client_port_limits(config: &Config, metrics: &Metrics) -> (Connections, Intak
     );
     let opening = Duration::from_millis(limits.opening_timeout_ms);
     let unread = Duration::from_millis(limits.unread_timeout_ms);
-    (connections, IntakeLimits::of_clients(limits.connections_per_s, opening, unread))
+    let limits = IntakeLimits::of_clients(limits.connections_per_s, opening, unread);
+    let mut incoming = Incoming::without_sockets(connections, limits, client_connection)
+        .with_tls("clients", security.clients.clone())?;
+    for (socket, encryption) in sockets {
+        incoming = incoming.with_socket(runtime, socket, encryption)?;
+    }
+    Ok(incoming)
 }
 
 /// An embedded member has no guard, since the memory of the process is not its own.
@@ -480,7 +490,7 @@ fn lease_ttl_min_s(config: &Config) -> i64 {
     i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(server::LEASE_TTL_MIN_S)
 }
 
-fn schemes(config: &Config) -> api::Schemes {
+pub(super) fn schemes(config: &Config) -> api::Schemes {
     api::Schemes {
         peers: api::Scheme::of(config.peer_tls.is_some()),
         clients: api::Scheme::of(config.client_tls.is_some()),
@@ -489,7 +499,7 @@ fn schemes(config: &Config) -> api::Schemes {
 
 /// The host names by which browsers may call this member: its own, and those that the operator
 /// lists.
-fn allowed_names(config: &FullConfig) -> api::Names {
+pub(super) fn allowed_names(config: &FullConfig) -> api::Names {
     let ClientPort { allowed_origins, plain_http_hosts, .. } = &config.client_port;
     api::Names::new(config.client_advertise.host(), &config.allowed_hosts)
         .narrowed(allowed_origins.clone(), plain_http_hosts.clone())

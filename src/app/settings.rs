@@ -80,9 +80,9 @@ fn addresses(
 }
 
 /// The metrics, with their constant values for this member.
-pub(super) fn new_metrics(config: &Config, identity: &Identity) -> Metrics {
+pub(super) fn new_metrics(config: &Config, id: NodeId) -> Metrics {
     let constants = metrics::Constants {
-        server_id: format!("{:x}", identity.id),
+        server_id: format!("{:x}", id.get()),
         server_version: api::VERSION,
         cluster_version: api::CLUSTER_VERSION,
     };
@@ -166,10 +166,10 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-pub(super) fn first_status(config: &Config, identity: &Identity, bootstrap: &Bootstrap) -> Status {
+pub(super) fn first_status(config: &Config, node_id: NodeId, cluster_id: u64) -> Status {
     Status {
-        node_id: identity.node_id(),
-        cluster_id: bootstrap.cluster_id,
+        node_id,
+        cluster_id,
         name: config.node_name.as_str().into(),
         role: Role::Follower,
         term: Term::default(),
@@ -185,6 +185,7 @@ pub(super) fn first_status(config: &Config, identity: &Identity, bootstrap: &Boo
         leader_confirmed: false,
         applied_at_start: false,
         lacks_data: true,
+        is_intact: true,
         disk_stalled: false,
         halted_before: None,
         shutting_down: false,

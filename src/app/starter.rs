@@ -1,6 +1,8 @@
 //! The sequence that starts a member, in a process of its own or embedded: read the certificates,
-//! identify the member, find its cluster, and start the node.
+//! identify the member, find its cluster, and start the node. A [`StandIn`] answers at the client
+//! port meanwhile.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 
 use tokio::runtime::{Builder, Runtime};
@@ -8,13 +10,16 @@ use tokio::runtime::{Builder, Runtime};
 use crate::config::{Config, FullConfig};
 use crate::platform::threads::runtime;
 use crate::start::identify::identify;
+use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
 use crate::start::wipe::Lost;
 use crate::start::{self, Bootstrap, Identity, StartError, join};
+use crate::storage::{Fence, RealDisk};
 
 use super::authentication;
 use super::host::Host;
 use super::node::Node;
+use super::stand_in::{Phase, StandIn};
 
 /// Runs the steps that wait for other members, which may take for ever.
 pub(super) trait Wait {
@@ -56,6 +61,8 @@ pub(super) struct Starter<'a> {
     pub(super) identity: Identity,
     security: Security,
     host: Host,
+    /// The client port, while no node has it.
+    listeners: Cell<Option<ClientListeners>>,
 }
 
 impl<'a> Starter<'a> {
@@ -65,8 +72,14 @@ impl<'a> Starter<'a> {
         waiter: &mut W,
     ) -> Result<Self, Abort<W::Signal>> {
         let security = Security::load(config, authentication::faults(config))?;
+        // A failure is reported later. The cause may be an etcd that still runs, which the import
+        // explains better.
+        let listeners = ClientListeners::bind(config).ok();
+        let stand_in =
+            StandIn::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
         let identity = waiter.wait(identify(config, &security)).map_err(Abort::Signalled)??;
-        Ok(Self { config, identity, security, host })
+        drop(stand_in);
+        Ok(Self { config, identity, security, host, listeners: Cell::new(listeners) })
     }
 
     /// Starts a node in the cluster that has just taken the member back, or else in the one that
@@ -76,15 +89,27 @@ impl<'a> Starter<'a> {
         rejoined: Option<Bootstrap>,
         waiter: &mut W,
     ) -> Result<Node, Abort<W::Signal>> {
-        let Self { config, identity, security, host } = self;
-        let found = async {
-            match rejoined {
-                Some(bootstrap) => Ok(bootstrap),
-                None => start::find_cluster(config, identity, security).await,
-            }
+        let Self { config, identity, security, host, .. } = self;
+        let listeners = self.take_listeners()?;
+        let bootstrap = if let Some(bootstrap) = rejoined {
+            bootstrap
+        } else {
+            let stand_in = self.stand_in(&listeners, Phase::FindCluster(identity.node_id()))?;
+            let found = start::find_cluster(config, identity, security, stand_in.awaited());
+            waiter.wait(found).map_err(Abort::Signalled)?.inspect_err(|_| {
+                self.listeners.set(listeners.try_clone().ok());
+            })?
         };
-        let bootstrap = waiter.wait(found).map_err(Abort::Signalled)??;
-        Ok(Node::assemble(config, identity, security, bootstrap, host)?)
+        let stand_in = self.stand_in(&listeners, Phase::Open(identity.node_id()))?;
+        let clients = listeners.try_clone().map_err(StartError::from)?;
+        let node = Node::assemble(config, identity, security, bootstrap, host, clients, stand_in);
+        Ok(node.inspect_err(|_| self.listeners.set(Some(listeners)))?)
+    }
+
+    /// Ends a node whose `fence` asks for a rebuild. Returns its directory if that may be wiped.
+    pub(super) fn abandon(&self, mut node: Node, fence: Fence) -> Result<Lost, StartError> {
+        self.listeners.set(node.spare_listeners.take());
+        node.abandon(self.config, &self.identity, fence)
     }
 
     /// Asks the cluster to take the member back with an empty directory.
@@ -93,8 +118,25 @@ impl<'a> Starter<'a> {
         lost: &Lost,
         waiter: &mut W,
     ) -> Result<Bootstrap, Abort<W::Signal>> {
-        let asked = join::rejoin(self.config, &self.identity, &self.security, lost);
+        let Self { config, identity, security, .. } = self;
+        let listeners = self.take_listeners()?;
+        let stand_in = self.stand_in(&listeners, Phase::FindCluster(identity.node_id()))?;
+        self.listeners.set(Some(listeners));
+        let asked = join::rejoin(config, identity, security, lost, stand_in.awaited());
         Ok(waiter.wait(asked).map_err(Abort::Signalled)??)
+    }
+
+    fn take_listeners(&self) -> Result<ClientListeners, StartError> {
+        if let Some(listeners) = self.listeners.take() {
+            return Ok(listeners);
+        }
+        // A Unix socket may lie in the data directory. Opening the directory reports an error.
+        drop(RealDisk::open(&self.config.data_dir));
+        ClientListeners::bind(self.config)
+    }
+
+    fn stand_in(&self, listeners: &ClientListeners, phase: Phase) -> Result<StandIn, StartError> {
+        StandIn::start(self.config, &self.security, &self.host, Some(listeners), phase)
     }
 }
 

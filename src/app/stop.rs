@@ -74,6 +74,7 @@ impl Node {
     /// one can start in this process. Only the graceful end of a process does not wait for that.
     pub(super) fn end(self, shutdown: Shutdown) {
         let Self { handle, mut clients, consensus, workers, archive, host, .. } = self;
+        drop(self.spare_listeners);
         let deadline = match shutdown {
             Shutdown::Graceful(grace) => {
                 let began = Instant::now();

@@ -150,7 +150,7 @@ impl Run {
             let end = match self.wait(node.verdict()) {
                 Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
                     self.presence.set(State::Changing);
-                    let lost = node.abandon(config, identity, fence).map_err(Abort::Failed);
+                    let lost = starter.abandon(node, fence).map_err(Abort::Failed);
                     let rejoined = lost.and_then(|lost| starter.rejoin(&lost, self));
                     node = match rejoined.and_then(|cluster| starter.start(Some(cluster), self)) {
                         Ok(node) => node,

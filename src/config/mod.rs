@@ -270,6 +270,13 @@ impl Config {
         hash.finish().max(1)
     }
 
+    /// Whether `RAFT_CLUSTER_TOKEN` differs from its default.
+    pub(crate) fn has_cluster_token(&self) -> bool {
+        let is_default =
+            |one: &Variable| one.name == "RAFT_CLUSTER_TOKEN" && one.default == self.cluster_token;
+        !VARIABLES.iter().any(is_default)
+    }
+
     /// Where this machine reaches the client port.
     pub fn client_loopback(&self) -> HostPort {
         reachable(self.client_listen)

@@ -477,6 +477,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
             applied_at_start,
             lacks_data,
+            is_intact: self.replica.is_intact(),
             disk_stalled,
             halted_before,
             shutting_down,

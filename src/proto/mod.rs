@@ -63,6 +63,9 @@ pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 /// The metadata of a `TransferRequest` that has the id of the next leader, if an operator chose it.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 
+/// The metadata of a `NodeList` that has the hash of the cluster's token, if the member knows it.
+pub(crate) const TOKEN_KEY: &str = "raft-cluster-token";
+
 /// The services of the peer port, encoded for reflection.
 pub const PEER_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/peer_descriptors.bin"));

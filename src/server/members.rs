@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::net::address::HostPort;
-use crate::node::{Handle, Member, NoStore, RequestError, SharedStore};
+use crate::node::{Handle, Member, NoStore, RequestError, SharedStore, clock};
 use crate::raft::{
     Change, ChangeError, Configuration, DirectoryId, NodeId, TargetRole, Term, is_current,
 };
@@ -38,6 +38,7 @@ pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Syn
 pub struct Membership<S = SharedStore> {
     handle: Handle<S>,
     known_directory: KnownDirectory,
+    token_hash: Option<u64>,
 }
 
 /// The data that can still be read from a lost directory. Both fields are empty if it had no data.
@@ -87,7 +88,7 @@ impl From<RequestError> for NotRegistered {
 impl<S> Membership<S> {
     /// The membership of the cluster of `handle`'s node.
     pub fn new(handle: Handle<S>) -> Self {
-        Self { handle, known_directory: Arc::new(|_| None) }
+        Self { handle, known_directory: Arc::new(|_| None), token_hash: None }
     }
 
     /// Enables the detection of members that have lost their data.
@@ -96,9 +97,19 @@ impl<S> Membership<S> {
         Self { known_directory, ..self }
     }
 
+    /// Sets the hash of the cluster's token, which a node compares before it joins.
+    pub(crate) fn with_token_hash(self, token_hash: Option<u64>) -> Self {
+        Self { token_hash, ..self }
+    }
+
+    pub(crate) fn token_hash(&self) -> Option<u64> {
+        self.token_hash
+    }
+
     /// The same membership, for the consensus thread.
     pub(crate) fn without_store(self) -> Membership<NoStore> {
-        Membership { handle: self.handle.without_store(), known_directory: self.known_directory }
+        let Self { handle, known_directory, token_hash } = self;
+        Membership { handle: handle.without_store(), known_directory, token_hash }
     }
 
     /// The node.
@@ -188,6 +199,14 @@ impl<S> Membership<S> {
         }
     }
 
+    /// Records that member `id` waits for a rebuild. Its peer port is closed meanwhile, so only its
+    /// requests show that it runs.
+    pub(crate) fn note_rejoin_request(&self, id: NodeId, address: &HostPort) {
+        if self.list().iter().any(|member| member.id == id && member.peer_addr == *address) {
+            self.handle.conditions().rejoining_peers.insert(id.get(), clock::unix_ms());
+        }
+    }
+
     /// Checks that `id` is a member, and at `address`.
     pub async fn check_address(&self, id: NodeId, address: &HostPort) -> Result<(), NotRegistered> {
         self.handle.read_index().await?;
@@ -222,6 +241,7 @@ impl<S> Membership<S> {
             return Err(NotRegistered::MembersEmptied(emptied));
         }
         self.change_when_ready(Change::Rejoin { id, directory }).await?;
+        self.handle.conditions().rejoining_peers.remove(&id.get());
         // This member has applied the change, so its term is not lower than that of the entry.
         let configuration = self.handle.membership();
         let named = configuration.directories.get(&id).copied();

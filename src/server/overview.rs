@@ -94,6 +94,16 @@ pub struct ClusterView {
     pub members: Vec<MemberView>,
 }
 
+impl ClusterView {
+    /// Whether `view` is of a member that is silent only because it waits for a rebuild.
+    pub(crate) fn awaits_rebuild(&self, view: &MemberView) -> bool {
+        let present = self.members.iter().filter(|other| other.silent.is_none());
+        let mut reports = present.filter_map(|other| other.report.as_ref());
+        let id = view.member.id.get();
+        view.silent.is_some() && reports.any(|one| one.conditions.rejoining_peers.contains_key(&id))
+    }
+}
+
 /// A time in which a member was not reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outage {

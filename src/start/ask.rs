@@ -2,10 +2,12 @@
 //! too.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::net::address::HostPort;
 use crate::net::backoff::Backoff;
+use crate::sync::MutexExt;
 use crate::transport::CallTimeouts;
 
 /// A response may need a leader and a quorum.
@@ -16,13 +18,33 @@ pub(super) const TIMEOUTS: CallTimeouts =
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// What a start waits for, as the predicate of a sentence about the member. The advice shows it.
+/// Clones share the text.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Awaited(Arc<Mutex<String>>);
+
+impl Awaited {
+    pub(crate) fn set(&self, predicate: impl Into<String>) {
+        *self.0.locked() = predicate.into();
+    }
+
+    pub(crate) fn get(&self) -> String {
+        self.0.locked().clone()
+    }
+}
+
+/// The pauses between rounds without an answer.
+pub(super) fn backoff() -> Backoff {
+    Backoff::new(BACKOFF_MIN, BACKOFF_MAX)
+}
+
 /// The first answer to `ask`, and who gave it. `log` gets each failure of an address once.
 pub(super) async fn in_turn<T>(
     addrs: &[HostPort],
     ask: impl AsyncFn(&HostPort) -> Result<T, String>,
     log: impl Fn(&HostPort, &str),
 ) -> (&HostPort, T) {
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let mut backoff = backoff();
     let mut logged = BTreeSet::new();
     loop {
         for addr in addrs {

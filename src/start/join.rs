@@ -1,6 +1,6 @@
 //! Asks a running cluster to accept this node.
 //!
-//! The node sends a join request to one known member after the other until one accepts it. The
+//! The node sends a join request to one of its [`sponsors`] after the other until one accepts it. The
 //! response contains the id of the cluster and its members. The node begins with an empty
 //! configuration, so it can neither vote nor campaign. The leader connects to it and sends it the
 //! log. Once it has data, later starts need no request.
@@ -9,7 +9,7 @@
 //! of a new directory (`raft::rejoin`). If it is restarted after that was accepted, but before it
 //! has data, it repeats the request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -24,12 +24,13 @@ use crate::raft::{DirectoryId, NodeId, Term};
 use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
 use crate::transport::Callee;
 
-use super::ask;
+use super::ask::{self, Awaited};
 use super::bootstrap::Bootstrap;
 use super::error::StartError;
 use super::identity::Identity;
-use super::listeners::Listeners;
+use super::listeners::listen_for_peers;
 use super::security::Security;
+use super::sponsors::{self, Token};
 use super::wipe::Lost;
 
 /// How long a member that was accepted before asks for the present members.
@@ -93,9 +94,10 @@ pub(super) async fn join(
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
+    awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
-    check_ports(config)?;
-    let bootstrap = enter(config, identity, security, &identity.join, None).await?;
+    check_port(config)?;
+    let bootstrap = enter(config, identity, security, &identity.join, None, awaited).await?;
     // The directory may have been made before the cluster got another id. The members then tell
     // this one that it has to begin again.
     let made_for = storage::identity(disk)?.map(|owner| owner.cluster_id);
@@ -110,6 +112,7 @@ pub(crate) async fn rejoin(
     identity: &Identity,
     security: &Security,
     lost: &Lost,
+    awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
     let mut new_directory = NewDirectory::without_data(DirectoryId::new(0, rand::random()));
     new_directory.contacts.clone_from(&lost.contacts);
@@ -121,7 +124,7 @@ pub(crate) async fn rejoin(
     // Recently seen addresses come first: the configured ones may be gone.
     let configured = identity.others.iter().filter(|other| !lost.contacts.contains(other));
     let others: Vec<_> = lost.contacts.iter().chain(configured).cloned().collect();
-    enter(config, identity, security, &others, Some(&new_directory)).await
+    enter(config, identity, security, &others, Some(&new_directory), awaited).await
 }
 
 /// Asks again with a directory that was accepted, to learn the present members. `None` if nobody
@@ -132,18 +135,19 @@ pub(super) async fn repeat_rejoin(
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
+    awaited: &Awaited,
 ) -> Result<Option<Bootstrap>, StartError> {
-    check_ports(config)?;
+    check_port(config)?;
     let own = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?.own();
     let new_directory = NewDirectory::without_data(own);
-    let asked = enter(config, identity, security, &identity.others, Some(&new_directory));
+    let asked = enter(config, identity, security, &identity.others, Some(&new_directory), awaited);
     tokio::time::timeout(REPEAT_TIMEOUT, asked).await.ok().transpose()
 }
 
-/// A node that joined and could not listen would be a member that never starts. The ports are
-/// closed again, since nothing is served yet.
-fn check_ports(config: &Config) -> Result<(), StartError> {
-    Listeners::bind(config).map(drop)
+/// A node that joined and could not listen would be a member that never starts. The peer port is
+/// closed again, since nothing is served there yet. The caller holds the client port.
+fn check_port(config: &Config) -> Result<(), StartError> {
+    listen_for_peers(config, &[]).map(drop)
 }
 
 async fn enter(
@@ -152,10 +156,37 @@ async fn enter(
     security: &Security,
     addrs: &[HostPort],
     new_directory: Option<&NewDirectory>,
+    awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
     let request = request(config, identity, new_directory);
     let contacts = new_directory.map(|new| &new.contacts[..]);
-    let (addr, reply) = send(security, addrs, contacts, &request).await;
+    // A cluster id is better evidence than a token. And etcd ignores the token of a member that
+    // joins, so its flags often lack it.
+    let token =
+        Token::of(config, identity).filter(|_| request.cluster == 0 && !identity.is_launched);
+    let goal = if new_directory.is_some() { "rebuild" } else { "accept" };
+    let (mut backoff, mut logged) = (ask::backoff(), BTreeSet::new());
+    awaited.set(format!("waits for its cluster to {goal} it"));
+    let (addr, reply) = 'answered: loop {
+        let (sponsors, mut failures) =
+            sponsors::find(&security.client, identity, token, addrs).await;
+        for addr in sponsors {
+            match send(security, addr, &request).await {
+                Err(status) if !is_final(&status, addr, contacts) => {
+                    failures.insert(0, (addr, status.message().to_owned()));
+                }
+                answer => break 'answered (addr, answer),
+            }
+        }
+        let reasons: Vec<_> = failures.iter().map(|(addr, why)| format!("{addr}: {why}")).collect();
+        awaited.set(format!("waits for its cluster to {goal} it ({})", reasons.join("; ")));
+        for (addr, why) in failures {
+            if logged.insert((addr, why.clone())) {
+                warn!(%addr, why, "not accepted yet; retrying");
+            }
+        }
+        tokio::time::sleep(backoff.wait()).await;
+    };
     let refused = |why: &str| StartError::JoinRefused { addr: addr.clone(), why: why.to_owned() };
     let reply = reply.map_err(|status| refused(status.message()))?;
     let facts = Facts {
@@ -206,28 +237,16 @@ fn request(
     }
 }
 
-/// Sends `request` until a member accepts it, or refuses it for good.
-async fn send<'a>(
+async fn send(
     security: &Security,
-    addrs: &'a [HostPort],
-    contacts: Option<&[HostPort]>,
+    addr: &HostPort,
     request: &wire::JoinRequest,
-) -> (&'a HostPort, Result<wire::JoinReply, Status>) {
-    let ask = async |addr: &HostPort| {
-        let reply = security.client.call_peer(
-            Callee::Address(addr),
-            ask::TIMEOUTS,
-            async |channel, metadata| {
-                let request = Request::from_parts(metadata, Extensions::new(), request.clone());
-                Ok(MembershipClient::new(channel).join(request).await?.into_inner())
-            },
-        );
-        match reply.await {
-            Err(status) if !is_final(&status, addr, contacts) => Err(status.message().to_owned()),
-            answer => Ok(answer),
-        }
+) -> Result<wire::JoinReply, Status> {
+    let call = async |channel, metadata| {
+        let request = Request::from_parts(metadata, Extensions::new(), request.clone());
+        Ok(MembershipClient::new(channel).join(request).await?.into_inner())
     };
-    ask::in_turn(addrs, ask, |addr, why| warn!(%addr, why, "not accepted yet; retrying")).await
+    security.client.call_peer(Callee::Address(addr), ask::TIMEOUTS, call).await
 }
 
 /// Whether no member would accept the request, now or later. A member that rejoins has `contacts`.

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use crate::config::{Config, Endpoint, Sockets};
+use crate::config::{Config, Endpoint, FullConfig, Sockets};
 use crate::net::listener::{
     self, ConnectionLimits, ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits,
     Socket, remote_addr,
@@ -20,12 +20,6 @@ use super::security::Security;
 const PEER_LISTEN: &str = "RAFT_PEER_LISTEN";
 const CLIENT_LISTEN: &str = "RAFT_CLIENT_LISTEN";
 
-pub(crate) struct Listeners {
-    pub(crate) clients: ClientListeners,
-    /// Never empty.
-    pub(crate) peers: Vec<TcpListener>,
-}
-
 /// The listeners that the runtime for clients serves.
 pub(crate) struct ClientListeners {
     /// Never empty.
@@ -34,8 +28,28 @@ pub(crate) struct ClientListeners {
 }
 
 impl ClientListeners {
+    pub(crate) fn bind(config: &FullConfig) -> Result<Self, StartError> {
+        let sockets = listen_for_clients(config)?;
+        let metrics = listen_all("RAFT_METRICS_LISTEN", &config.metrics_listen)?;
+        Self { sockets, metrics }.with_sockets(&config.client_port.sockets)
+    }
+
+    /// Other descriptors of the same sockets. A port stays open while one server takes it over from
+    /// another, and the kernel holds new connections meanwhile.
+    pub(crate) fn try_clone(&self) -> Result<Self, SystemError> {
+        let failed = |source| SystemError { what: "duplicate a listener", source };
+        let sockets = self.sockets.iter().map(|(socket, how)| Ok((socket.try_clone()?, *how)));
+        let metrics = self.metrics.iter().map(|Endpoint { address, tls }| {
+            Ok(Endpoint { address: address.try_clone()?, tls: *tls })
+        });
+        Ok(Self {
+            sockets: sockets.collect::<Result<_, _>>().map_err(failed)?,
+            metrics: metrics.collect::<Result<_, _>>().map_err(failed)?,
+        })
+    }
+
     /// Adds the Unix sockets.
-    pub(crate) fn with_sockets(mut self, sockets: &Sockets) -> Result<Self, StartError> {
+    fn with_sockets(mut self, sockets: &Sockets) -> Result<Self, StartError> {
         if !sockets.is_tcp_served {
             self.sockets.clear();
         }
@@ -56,22 +70,12 @@ impl ClientListeners {
     }
 }
 
-impl Listeners {
-    pub(crate) fn bind(config: &Config) -> Result<Self, StartError> {
-        let clients = ClientListeners {
-            sockets: listen_for_clients(config)?,
-            metrics: listen_all("RAFT_METRICS_LISTEN", &config.metrics_listen)?,
-        };
-        Ok(Self { clients, peers: vec![listen(PEER_LISTEN, config.peer_listen)?] })
-    }
-
-    /// Adds the other addresses of the peer port.
-    pub(crate) fn with_peers(mut self, addresses: &[SocketAddr]) -> Result<Self, StartError> {
-        for address in addresses {
-            self.peers.push(listen(PEER_LISTEN, *address)?);
-        }
-        Ok(self)
-    }
+/// Binds the peer port, and its `more` addresses.
+pub(crate) fn listen_for_peers(
+    config: &Config,
+    more: &[SocketAddr],
+) -> Result<Vec<TcpListener>, StartError> {
+    [&config.peer_listen].into_iter().chain(more).map(|addr| listen(PEER_LISTEN, *addr)).collect()
 }
 
 /// The connections to the peer port.

@@ -1,7 +1,8 @@
 //! From settings and a data directory to a member that can run (etcd: `etcdserver/bootstrap.go`).
 //!
 //! 1. [`identify`] returns the member's [`Identity`]. An [`import`] of etcd's data comes first.
-//! 2. [`find_cluster`] takes the [`route`](mod@route) for the directory, and may [`join`].
+//! 2. [`find_cluster`] takes the [`route`](mod@route) for the directory, and may [`join`] one of
+//!    its [`sponsors`].
 //! 3. [`open`] replays the directory, after [`restore`] or [`force`] have had their turn.
 //! 4. If the directory is damaged or fenced, now or while the member runs, [`wipe`] says whether
 //!    the member may join again with an empty one.
@@ -26,6 +27,7 @@ pub mod open;
 pub mod restore;
 pub mod route;
 pub(crate) mod security;
+pub mod sponsors;
 pub mod wipe;
 
 use crate::config::{Config, FullConfig};
@@ -35,6 +37,7 @@ use identity::is_launched;
 use route::{Directory, Route, route};
 use security::Security;
 
+pub(crate) use ask::Awaited;
 pub(crate) use bootstrap::Bootstrap;
 pub(crate) use error::list;
 pub use error::{NewClusterError, RestoreError, StartError};
@@ -45,6 +48,7 @@ pub(crate) async fn find_cluster(
     config: &FullConfig,
     identity: &Identity,
     security: &Security,
+    awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
     restore::etcd_directory::check(config, identity)?;
     let disk = RealDisk::open(&config.data_dir)?;
@@ -77,10 +81,10 @@ pub(crate) async fn find_cluster(
         }
         Route::OpenAccepted => Ok(as_configured()),
         Route::RepeatRejoin => {
-            let asked = join::repeat_rejoin(config, identity, security, &disk).await?;
+            let asked = join::repeat_rejoin(config, identity, security, &disk, awaited).await?;
             Ok(asked.unwrap_or_else(as_configured))
         }
-        Route::Join => join::join(config, identity, security, &disk).await,
+        Route::Join => join::join(config, identity, security, &disk, awaited).await,
     }
 }
 

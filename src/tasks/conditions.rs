@@ -41,6 +41,7 @@ async fn record(server: Server, metrics: Arc<Metrics>, security: Security, data_
             .filter_map(|(name, port)| Some((name.to_owned(), port.as_ref()?.expires_s()?)))
             .collect();
         handle.conditions().certificates = certificates;
+        handle.conditions().expire(clock::unix_ms());
         handle.conditions().disk_damaged = metrics.disk_damages.get() > 0;
         let archive = metrics.archive.report().map(|mut report| {
             report.error = report.error.as_ref().map(Conditions::excerpt);

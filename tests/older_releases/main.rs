@@ -42,3 +42,9 @@ async fn rolling_upgrade_from_and_back_to_earlier_release_fb6fc0d() {
 async fn emptied_members_are_rebuilt_from_and_by_earlier_release() {
     scenarios::emptied_members_are_rebuilt(release("FB6FC0D_NODE")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.1.0"]
+async fn members_join_and_are_joined_by_earlier_release() {
+    scenarios::members_join_across_releases(release("EARLIER_NODE")).await;
+}

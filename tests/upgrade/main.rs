@@ -33,3 +33,9 @@ async fn log_segments_are_compatible_with_previous_release() {
 async fn emptied_members_are_rebuilt_from_and_by_previous_release() {
     scenarios::emptied_members_are_rebuilt(release("PREVIOUS_NODE")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release"]
+async fn members_join_and_are_joined_by_previous_release() {
+    scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
+}

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use harness::steps::leases::{grant, keep_alive};
 use harness::steps::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
 use harness::steps::users::{done, login};
-use harness::{Cluster, Load, Options, eventually, load};
+use harness::{Cluster, Load, Options, eventually, free_port, load};
 
 /// Longer than an upgrade of all members takes.
 const LEASE_TTL_S: i64 = 3600;
@@ -171,6 +171,22 @@ pub async fn emptied_members_are_rebuilt(earlier: PathBuf) {
     }
     traffic.stop().await.judge(&mut cluster).await;
     load::same_data(&cluster, &cluster.ids()).await;
+}
+
+/// The earlier release neither names nor compares a token.
+pub async fn members_join_across_releases(earlier: PathBuf) {
+    let options = Options::single().env("RAFT_CLUSTER_TOKEN", "blue");
+    let (mut cluster, _) = of_the_earlier_release(&earlier, options).await;
+    cluster.join(2, &[1], &[]);
+    cluster.voters(&[1, 2], 1).await;
+    // Without a member to ask, it cannot join before it is replaced by the earlier release.
+    cluster.join(3, &[], &[("RAFT_JOIN", &format!("127.0.0.1:{}", free_port()))]);
+    cluster.kill(3);
+    let current = cluster.member(2).peer_addr.clone();
+    cluster.member(3).program = earlier;
+    cluster.member(3).set("RAFT_JOIN", &current);
+    cluster.restart(3);
+    cluster.voters(&[1, 2, 3], 1).await;
 }
 
 pub async fn log_segments_are_compatible(earlier: PathBuf) {

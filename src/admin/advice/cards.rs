@@ -50,6 +50,18 @@ pub(super) const WAITING: Card = Card {
     manual: "docs/recovery.md",
 };
 
+pub(super) const STARTING: Card = Card {
+    kind: "starting",
+    severity: Severity::Critical,
+    title: "This member has not started yet",
+    effect: "This member refuses all requests for data.",
+    remedy: "Wait if the member reads data. Otherwise start the members that are down: only a \
+             quorum can accept or rebuild a member. If a majority has lost its data for good, \
+             force a new cluster or restore a backup.",
+    command: "etcdctl endpoint status -w table",
+    manual: "docs/recovery.md#a-lost-or-damaged-disk",
+};
+
 pub(super) const NOSPACE: Card = Card {
     kind: "nospace",
     severity: Severity::Critical,

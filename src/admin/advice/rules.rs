@@ -58,6 +58,11 @@ impl Facts<'_> {
 
 pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
     let mut advisor = Advisor { facts, advice: Vec::new() };
+    if let Some(awaited) = facts.reports().find_map(|(_, own)| own.conditions.start_awaits.as_ref())
+    {
+        advisor.find(&cards::STARTING, facts.view.by.get(), awaited);
+        return advisor.advice;
+    }
     advisor.quorum();
     advisor.alarms();
     for (view, report) in facts.reports() {
@@ -105,7 +110,7 @@ impl Advisor<'_> {
         let (own, members) = (facts.view.by.get(), &facts.view.members);
         let voters = || members.iter().filter(|view| !view.member.learner);
         let is_empty = |view: &MemberView| {
-            view.report.as_ref().is_some_and(|report| report.conditions.lacks_data)
+            view.report.as_ref().is_some_and(|report| report.conditions.is_empty())
         };
         // A member that is being rebuilt elects no leader.
         let counts =
@@ -118,7 +123,7 @@ impl Advisor<'_> {
             .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
         let lacks_data = facts
             .reports()
-            .any(|(view, report)| report.conditions.lacks_data && view.member.id == facts.view.by);
+            .any(|(view, report)| report.conditions.is_empty() && view.member.id == facts.view.by);
         let card = match (facts.has_leader, present >= needed || is_led) {
             (false, _) if lacks_data => &cards::WAITING,
             (true, true) => &cards::MEMBER_DOWN,
@@ -131,6 +136,8 @@ impl Advisor<'_> {
             let mut serving = facts.reports().filter(|(_, report)| report.ready);
             if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
                 self.find(&cards::FENCED, id, "came up with the data of another history");
+            } else if facts.view.awaits_rebuild(view) {
+                self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
             } else if !facts
                 .alarms
                 .contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
@@ -198,7 +205,7 @@ impl Advisor<'_> {
         if let Some(index) = report.conditions.halted_before {
             return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
         }
-        let card = match (report.conditions.lacks_data, view.lags) {
+        let card = match (report.conditions.is_empty(), view.lags) {
             (true, _) => &cards::REBUILDING,
             (false, true) => &cards::LAGGING,
             (false, false) => return,

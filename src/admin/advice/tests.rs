@@ -113,9 +113,33 @@ fn member_without_data_makes_no_quorum() {
     let advice = [false, true].map(|lacks_data| {
         kinds(&[2], |members| {
             Arc::make_mut(members[0].report.as_mut().unwrap()).leader_confirmed = false;
-            Arc::make_mut(members[1].report.as_mut().unwrap()).conditions.lacks_data = lacks_data;
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            (conditions.lacks_data, conditions.is_intact) = (lacks_data, !lacks_data);
             members[2].silent = Some((Duration::ZERO, String::new()));
         })
     });
     assert!(advice[0] == "no-leader" && advice[1].starts_with("no-quorum"), "{advice:?}");
+}
+
+#[test]
+fn only_a_member_without_its_data_is_being_rebuilt() {
+    let advice = [true, false].map(|is_intact| {
+        with_report(|report| {
+            (report.conditions.lacks_data, report.conditions.is_intact) = (true, is_intact);
+        })
+    });
+    assert_eq!(advice, ["", "rebuilding"]);
+}
+
+#[test]
+fn silent_member_that_asks_to_rejoin_is_not_down() {
+    let advice = [10_000, 40_000].map(|now_ms| {
+        kinds(&[2], |members| {
+            members[2].silent = Some((Duration::ZERO, String::new()));
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            conditions.rejoining_peers.insert(3, 0);
+            conditions.expire(now_ms);
+        })
+    });
+    assert_eq!(advice, ["rebuilding", "member-down"]);
 }

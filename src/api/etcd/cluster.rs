@@ -81,7 +81,10 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         self.context.authorize(&request, Access::Anything).await?;
-        if request.get_ref().linearizable {
+        // Until its start is complete, a member knows only itself, and clients would take that list
+        // for their endpoints.
+        let is_starting = self.membership.handle().conditions().start_awaits.is_some();
+        if request.get_ref().linearizable || is_starting {
             self.membership.list_linearizable().await.map_err(to_status)?;
         }
         let (header, members) = (Some(self.header()), self.members());

@@ -161,6 +161,7 @@ impl Membership for MembershipService {
             {
                 return Err(refusal_to_rejoin(NotRegistered::OtherCluster));
             }
+            self.membership.note_rejoin_request(id, &address);
             self.check_origin(&extensions, id, &address).await?;
             let met = met.into_iter();
             let met =

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tonic::{Code, Request, Response, Status};
 
 use crate::node::NoStore;
+use crate::proto::TOKEN_KEY;
 use crate::proto::node::node_registration_server::{NodeRegistration, NodeRegistrationServer};
 use crate::proto::node::{
     Empty, NodeInfo, NodeList, RegisterResponse, RequestVoteArgs, RequestVoteReply, Signal,
@@ -69,7 +70,11 @@ impl NodeRegistration for Registration {
         let nodes = members
             .map(|member| NodeInfo { id: member.id.to_string(), addr: member.peer_addr })
             .collect();
-        Ok(Response::new(NodeList { nodes }))
+        let mut response = Response::new(NodeList { nodes });
+        if let Some(hash) = self.membership.token_hash() {
+            response.metadata_mut().insert(TOKEN_KEY, hash.into());
+        }
+        Ok(response)
     }
 
     /// Says whether this node is connected to a leader. A leader without a quorum does not count.

@@ -43,7 +43,28 @@ pub async fn serve_http(
     incoming: Incoming<ClientConnection>,
     stopped: impl Future<Output = ()>,
 ) {
-    let builder = builder(incoming.requests_max());
+    serve_protocols(service, incoming, Protocols::All, stopped).await;
+}
+
+/// The versions of HTTP that a port speaks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Protocols {
+    All,
+    /// No gRPC client can connect.
+    Http1,
+}
+
+/// [`serve_http`], for these `protocols`.
+pub(crate) async fn serve_protocols(
+    service: ClientService,
+    incoming: Incoming<ClientConnection>,
+    protocols: Protocols,
+    stopped: impl Future<Output = ()>,
+) {
+    let builder = match protocols {
+        Protocols::All => builder(incoming.requests_max()),
+        Protocols::Http1 => builder(incoming.requests_max()).http1_only(),
+    };
     let connections = GracefulShutdown::new();
     let accepting = async {
         let mut incoming = incoming;

@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::{fs, io, net};
 
@@ -28,7 +29,7 @@ impl Encryption {
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(net::TcpListener),
-    Unix(SocketFile, unix::UnixListener),
+    Unix(Arc<SocketFile>, unix::UnixListener),
 }
 
 /// Removes the file when it is dropped. That has to precede the closing of the socket, after which
@@ -53,7 +54,15 @@ impl Socket {
         }
         let listener = unix::UnixListener::bind(path)?;
         listener.set_nonblocking(true)?;
-        Ok(Self::Unix(SocketFile(path.to_owned()), listener))
+        Ok(Self::Unix(Arc::new(SocketFile(path.to_owned())), listener))
+    }
+
+    /// Another descriptor of the same socket, which listens until both are closed.
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        Ok(match self {
+            Self::Tcp(listener) => Self::Tcp(listener.try_clone()?),
+            Self::Unix(file, listener) => Self::Unix(Arc::clone(file), listener.try_clone()?),
+        })
     }
 
     /// Its address for the log, with the port that the system has chosen for a port 0.
@@ -77,7 +86,7 @@ impl Socket {
 
 pub(super) enum Registered {
     Tcp(TcpListener),
-    Unix { _file: SocketFile, listener: UnixListener },
+    Unix { _file: Arc<SocketFile>, listener: UnixListener },
 }
 
 impl Registered {

@@ -392,6 +392,7 @@ impl<S> Handle<S> {
                 disk_full: self.disk_space.is_short(),
                 disk_stalled: status.disk_stalled,
                 lacks_data: status.lacks_data,
+                is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
                 ..self.conditions().clone()
             },

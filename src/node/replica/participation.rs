@@ -47,10 +47,15 @@ impl<T: Replies> Replica<T> {
     /// Whether the store may differ from every state of the cluster that a client can have seen
     /// here, so that no request for data may be answered.
     pub fn lacks_data(&self) -> bool {
+        mutate!(EmptyStoreServed => return false);
+        !self.is_intact() || !self.takes_part() || self.only_replicates()
+    }
+
+    /// Whether the member needs no rebuild: it has begun with data, or has caught up.
+    pub(crate) fn is_intact(&self) -> bool {
         let has_no_members = || self.raft.membership_at(self.applied).voters.is_empty();
         let is_incomplete = !self.caught_up() && (self.gate.began_empty || has_no_members());
-        mutate!(EmptyStoreServed => return false);
-        is_incomplete || self.rebuilding || !self.takes_part() || self.only_replicates()
+        !is_incomplete && !self.rebuilding
     }
 
     /// The log and the membership now, with the entry at `probe`, or at the commit index if that is

@@ -17,6 +17,10 @@ pub struct Conditions {
     pub(crate) disk_stalled: bool,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
+    /// Its directory has the cluster's data, although it may not serve them yet.
+    pub(crate) is_intact: bool,
+    /// What the start waits for, while there is no node yet.
+    pub(crate) start_awaits: Option<String>,
     /// How much of a snapshot has arrived, while it lacks the data.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
@@ -27,9 +31,23 @@ pub struct Conditions {
     pub(crate) archive: Option<ArchiveReport>,
     /// The members that were last met with the data of another history, each with that process.
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
+    /// The members that ask to be rebuilt, each with the time of its last request.
+    pub(crate) rejoining_peers: BTreeMap<u64, u64>,
 }
 
 impl Conditions {
+    /// Whether the member has to get the cluster's data from its peers.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lacks_data && !self.is_intact
+    }
+
+    /// Forgets the members that have stopped asking to be rebuilt.
+    pub(crate) fn expire(&mut self, now_ms: u64) {
+        /// Longer than a round of requests to members without a quorum.
+        const REJOIN_SILENCE_MS: u64 = 30_000;
+        self.rejoining_peers.retain(|_, asked_ms| now_ms.abs_diff(*asked_ms) < REJOIN_SILENCE_MS);
+    }
+
     /// The start of an error's text. HTTP/2 limits the size of metadata.
     pub(crate) fn excerpt(error: &impl ToString) -> String {
         const CHARS_MAX: usize = 400;

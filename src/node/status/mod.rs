@@ -59,6 +59,8 @@ pub struct Status {
     pub applied_at_start: bool,
     /// Its store is not the cluster's: it began empty and has not caught up, or has to stop.
     pub lacks_data: bool,
+    /// It has begun with data, or has caught up, whether it may serve or not.
+    pub is_intact: bool,
     /// A write has waited for the disk for too long.
     pub disk_stalled: bool,
     /// The entry before which its state machine has halted, because this version does not
@@ -171,6 +173,7 @@ impl Status {
             leader_confirmed: true,
             applied_at_start: true,
             lacks_data: false,
+            is_intact: true,
             disk_stalled: false,
             halted_before: None,
             shutting_down: false,

@@ -19,7 +19,7 @@ use crate::net::address::HostPort;
 use crate::platform::threads::{end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
 use crate::start::error::StartError;
-use crate::start::listeners::{Listeners, peer_port};
+use crate::start::listeners::{listen_for_peers, peer_port};
 use crate::start::security::Security;
 use crate::telemetry::metrics::PortMetrics;
 use crate::transport::{self, CallTimeouts, Callee};
@@ -51,7 +51,7 @@ impl OfferServer {
         etcd: &DataDir,
     ) -> Result<Self, StartError> {
         let (offer, witness) = (etcd.offer(), Witness::of(etcd));
-        let listeners = Listeners::bind(config)?.with_peers(&config.more_peer_listen)?.peers;
+        let listeners = listen_for_peers(config, &config.more_peer_listen)?;
         let runtime = runtime(Builder::new_current_thread())?;
         let incoming = peer_port(&runtime, listeners, PortMetrics::default(), security)?;
         let settings = transport::Config::new(offer.cluster_id, NodeId::from(config.node_id));

@@ -6,6 +6,7 @@ mod corruption;
 pub mod disks;
 pub mod histories;
 pub mod inspections;
+mod joins;
 pub mod lost_disks;
 mod lost_majority;
 mod outsiders;

@@ -12,7 +12,7 @@ use crate::{archive, catch_up, hostile, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
-const TRIALS: [(Mutant, Trial); 68] = [
+const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::FailedSegmentSkipped, archive::failovers_and_failed_requests_leave_no_gap),
     (Mutant::MissingSegmentListed, archive::lost_or_damaged_object_is_never_passed_over),
     (Mutant::LateTimeTrusted, archive::late_entries_refuse_a_restore_by_time),
@@ -37,6 +37,8 @@ const TRIALS: [(Mutant, Trial); 68] = [
     (Mutant::RivalIgnored, scenarios::a_clone_that_reaches_only_a_peer_stops),
     (Mutant::CloneRebuilt, scenarios::an_outdated_clone_does_not_replace_the_original),
     (Mutant::EmptyStoreServed, scenarios::an_emptied_founder_is_rebuilt),
+    (Mutant::JoinTokenIgnored, outsiders::emptied_replacement_returns_to_its_own_cluster),
+    (Mutant::OwnClusterNotPreferred, outsiders::emptied_replacement_returns_to_its_own_cluster),
     (Mutant::UnlistedCompared, outsiders::staging_copy_stops_nobody),
     (Mutant::EmptyFounderClaimed, outsiders::new_cluster_forms_at_a_freed_address),
     (Mutant::JoinerClaimed, outsiders::joiner_at_a_dead_members_address_stops_nobody),

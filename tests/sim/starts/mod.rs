@@ -44,6 +44,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         scenarios::an_outdated_clone_does_not_replace_the_original,
         scenarios::slow_disks_elect_a_stable_leader,
         outsiders::joiner_at_a_freed_address_stops_nobody,
+        outsiders::emptied_replacement_returns_to_its_own_cluster,
         outsiders::staging_copy_stops_nobody,
         outsiders::new_cluster_forms_at_a_freed_address,
         outsiders::joiner_at_a_dead_members_address_stops_nobody,

@@ -6,7 +6,9 @@
 use libtest_mimic::Failed;
 use raft_node::storage::FenceReason;
 
-use super::outsiders::{forced_copy, restore, roll_back_all, serves_data, two_clusters};
+use super::outsiders::{
+    empty_a_replacement, forced_copy, restore, roll_back_all, serves_data, two_clusters,
+};
 use super::random::{assert_one_history, seeds, with_seeds};
 use super::scenarios::ensure;
 use super::world::World;
@@ -21,6 +23,8 @@ enum Step {
     Inherit,
     Mistype,
     Wipe,
+    /// A member that has replaced another loses its disk, with its first-start settings still set.
+    WipeReplacement,
     RollBackSome,
     RollBackAll,
     ForceCopy,
@@ -30,10 +34,22 @@ enum Step {
 
 use Step::{
     Force, ForceCopy, Inherit, Join, Mistype, Remove, Restore, RollBackAll, RollBackSome, Wipe,
+    WipeReplacement,
 };
 
-const ALL: [Step; 10] =
-    [Join, Remove, Inherit, Mistype, Wipe, RollBackSome, RollBackAll, ForceCopy, Force, Restore];
+const ALL: [Step; 11] = [
+    Join,
+    Remove,
+    Inherit,
+    Mistype,
+    Wipe,
+    WipeReplacement,
+    RollBackSome,
+    RollBackAll,
+    ForceCopy,
+    Force,
+    Restore,
+];
 
 pub fn neighbouring_clusters_neither_split_nor_stop() -> Result<(), Failed> {
     with_seeds(seeds() / 2, |seed| {
@@ -103,6 +119,7 @@ fn take(
             world.wipe(one);
             return Ok(vec![one]);
         }
+        WipeReplacement => return Ok(vec![empty_a_replacement(world, [own, other], one)?]),
         RollBackSome => return Ok(roll_back_some(world, own, one)),
         RollBackAll => {
             let delay_ms = world.rng.below(1000);

@@ -3,7 +3,7 @@
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation};
-use raft_node::raft::Change;
+use raft_node::raft::{Change, NodeId};
 use raft_node::storage::FenceReason;
 
 use super::random::{assert_recovers, with_seeds};
@@ -40,6 +40,49 @@ pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
         assert_unharmed(&mut world, [&blue, &green])?;
         let is_logged = [0, joiner].iter().all(|at| world.has_found(*at, Finding::Stranger));
         ensure(is_logged, "the meeting is not logged on both sides")
+    })
+}
+
+/// Replaces `old` by a machine that keeps its first-start settings. Then the `other` cluster gets
+/// the freed address, and the new machine loses its disk. If the tokens differ, its own cluster is
+/// out of reach for a while. Returns its host.
+pub(super) fn empty_a_replacement(
+    world: &mut World,
+    [own, other]: [&mut Vec<usize>; 2],
+    old: usize,
+) -> Result<usize, Failed> {
+    own.retain(|at| *at != old);
+    let (id, freed) = (world.hosts[old].id, world.hosts[old].listens.clone());
+    let new = world.join(&[&[old], &own[..]].concat(), None);
+    world.hosts[new].env.replaces = Some(id);
+    own.push(new);
+    world.settle(own)?;
+    ensure(world.process(new).replica.raft().membership().was_removed(id), "nobody was replaced")?;
+    world.kill(old);
+    // With another id, so that the other cluster could accept the replacement.
+    let heir = world.join(other, Some(freed));
+    world.hosts[heir].id = NodeId::new(100 + heir as u64).expect("positive");
+    other.push(heir);
+    world.settle(other)?;
+    let members = |world: &World| world.process(heir).replica.raft().membership().members();
+    let before = members(world);
+    if world.hosts[new].env.token != world.hosts[heir].env.token {
+        world.cut(&[new], &own[..own.len() - 1]);
+    }
+    world.wipe(new);
+    world.run_ms(3000);
+    world.heal();
+    ensure(members(world) == before, "the other cluster's members have changed")?;
+    Ok(new)
+}
+
+pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
+        let new = empty_a_replacement(&mut world, [&mut blue, &mut green], 0)?;
+        world.settle(&blue)?;
+        world.settle(&green)?;
+        ensure(world.process(new).has(&world.writes(new)[0]), "it lacks its cluster's data")
     })
 }
 

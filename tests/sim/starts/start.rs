@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_node::node::survey::{Lineage, Settings};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::start::route::{Directory, Route, route};
+use raft_node::start::sponsors::{self, Contact, Decision, Token};
 use raft_node::storage::{self, Identity, NewCluster, PeerDirectories, Rejoined};
 
 use super::process::{self, LATEST, Process, TICK_MS};
@@ -22,6 +23,7 @@ pub struct Env {
     pub advertise: String,
     pub peers: Addresses,
     pub join: Vec<String>,
+    pub replaces: Option<NodeId>,
     /// The number of the backup to begin with. It changes the cluster id; its data is not modelled.
     pub restore: Option<u64>,
     /// A confirmed `RAFT_FORCE_NEW_CLUSTER`, which takes effect once.
@@ -30,7 +32,8 @@ pub struct Env {
 
 impl Env {
     pub fn new(token: u64, advertise: &str, peers: Addresses, join: Vec<String>) -> Self {
-        Self { token, advertise: advertise.to_owned(), peers, join, restore: None, forces: false }
+        let advertise = advertise.to_owned();
+        Self { token, advertise, peers, join, replaces: None, restore: None, forces: false }
     }
 
     /// As in production, it depends on the token and the initial members, not on their addresses.
@@ -94,10 +97,25 @@ impl World {
         Some(Sponsor { at: via, config, members })
     }
 
+    /// The sponsors among `addresses` that the production rule lets this host ask.
+    fn sponsors<'a>(&self, at: usize, addresses: impl Iterator<Item = &'a String>) -> Vec<Sponsor> {
+        let (host, addresses) = (&self.hosts[at], addresses.collect::<Vec<_>>());
+        let contact = |address: &&String| {
+            let via = self.reach(at, address)?;
+            let listed = self.process(via).replica.view(LATEST).members.remove(&host.id);
+            let tokens = [Token(self.hosts[via].env.token)].into();
+            Some(Contact { lists_member: listed.as_ref() == Some(&host.env.advertise), tokens })
+        };
+        let contacts: Vec<_> = addresses.iter().map(contact).collect();
+        let decisions = sponsors::decide(Some(Token(host.env.token)), &contacts);
+        let asked = addresses.iter().zip(decisions).filter(|(_, one)| *one == Decision::Ask);
+        asked.filter_map(|(address, _)| self.sponsor(at, address)).collect()
+    }
+
     /// A sponsor that has this host as a member, at its address. Any other refuses it.
     fn own_sponsor(&self, at: usize, addresses: &BTreeSet<String>) -> Option<Sponsor> {
         let host = &self.hosts[at];
-        let mut sponsors = addresses.iter().filter_map(|address| self.sponsor(at, address));
+        let mut sponsors = self.sponsors(at, addresses.iter()).into_iter();
         sponsors.find(|sponsor| sponsor.members.get(&host.id) == Some(&host.env.advertise))
     }
 
@@ -110,11 +128,12 @@ impl World {
 
     fn ask_to_join(&mut self, at: usize, addresses: &[String]) {
         let (id, address) = (self.hosts[at].id, self.hosts[at].env.advertise.clone());
-        let Some(sponsor) = addresses.iter().find_map(|one| self.sponsor(at, one)) else { return };
+        let Some(sponsor) = self.sponsors(at, addresses.iter()).into_iter().next() else { return };
         if sponsor.config.is_member(id) {
             return self.open_accepted(at, sponsor);
         }
-        let role = TargetRole::Voter { replaces: None };
+        let replaces = self.hosts[at].env.replaces.filter(|one| !sponsor.config.was_removed(*one));
+        let role = TargetRole::Voter { replaces };
         self.change(sponsor.at, Change::Add { id, address, role });
     }
 

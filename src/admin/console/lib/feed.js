@@ -44,6 +44,7 @@ import { duration } from "./format.js";
  * @property {boolean} learner
  * @property {number | null} silent_ms
  * @property {string | null} silent_why
+ * @property {boolean} [awaits_rebuild]
  * @property {boolean} stopped it announced its stop
  * @property {{from_ms: number, to_ms: number, stopped: boolean}[]} outages those that have ended
  * @property {Report | null} report
@@ -122,7 +123,9 @@ export function ownName(cluster) {
  * @param {boolean} leads
  * @returns {[words: string, tone: string]}
  */
-export function stateOf({ report, silent_ms: silentMs, stopped, learner }, leads) {
+export function stateOf(member, leads) {
+  const { report, silent_ms: silentMs, stopped, learner } = member;
+  if (member.awaits_rebuild) return ["waits for a rebuild", "warn"];
   if (stopped) return [`stopped ${duration(silentMs ?? 0)} ago`, "warn"];
   if (silentMs !== null) return [`unreachable for ${duration(silentMs)}`, "bad"];
   if (!report) return ["connecting", "warn"];

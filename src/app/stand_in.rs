@@ -1,0 +1,225 @@
+//! Answers at the client port while the start has no node yet.
+//!
+//! The real services run on a [`Handle`] without a driver and without data. So the member is alive
+//! and not ready, requests for data fail with `UNAVAILABLE`, and the advice says what the start
+//! waits for.
+
+use std::sync::{Arc, mpsc as thread_channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::config::FullConfig;
+use crate::node::clock::Watchdog;
+use crate::node::status::conditions::Conditions;
+use crate::node::{Event, Handle, Member, Reply, ReplyChannels, RequestError};
+use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
+use crate::raft::NodeId;
+use crate::start::listeners::ClientListeners;
+use crate::start::security::Security;
+use crate::start::{Awaited, StartError};
+use crate::tasks::metrics_port;
+use crate::{admin, api, server};
+
+use super::host::Host;
+use super::peer_calls::CallsByTransport;
+use super::scrape::scrape;
+use super::serve::{allowed_names, client_port, json_routes, schemes};
+use super::settings::{REQUESTS_MAX, VERSIONS, first_status, limits, new_metrics};
+
+/// How often the watchdog is fed, and the advice follows the start.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long the requests in progress have when a phase ends.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A step of the start.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Phase {
+    Identify,
+    FindCluster(NodeId),
+    Open(NodeId),
+}
+
+impl Phase {
+    /// How long connections wait in the kernel's queue first. Most phases end sooner, and then the
+    /// node answers them.
+    fn delay(self) -> Duration {
+        match self {
+            Self::Identify | Self::FindCluster(_) => Duration::from_millis(250),
+            Self::Open(_) => Duration::from_secs(1),
+        }
+    }
+
+    /// A gRPC client sends a share of its calls to each member that it is connected to, and does
+    /// not repeat a failed write. So a member that only restarts must stay unconnected.
+    fn protocols(self) -> api::Protocols {
+        match self {
+            Self::Identify | Self::FindCluster(_) => api::Protocols::All,
+            Self::Open(_) => api::Protocols::Http1,
+        }
+    }
+
+    fn predicate(self, config: &FullConfig) -> &'static str {
+        match self {
+            Self::Identify if config.etcd_data_dir.is_some() => {
+                "imports etcd's data, or waits for the other members to name its id or their data"
+            }
+            Self::Identify => "waits for the other members to name its id",
+            Self::FindCluster(_) => "looks for its cluster, or reads the backup to begin with",
+            Self::Open(_) => "reads its data directory",
+        }
+    }
+}
+
+/// The server for one phase. It ends when this is dropped.
+pub(super) struct StandIn {
+    awaited: Awaited,
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl StandIn {
+    /// Serves nothing for an embedded member, whose program waits for the start.
+    pub(super) fn start(
+        config: &FullConfig,
+        security: &Security,
+        host: &Host,
+        listeners: Option<&ClientListeners>,
+        phase: Phase,
+    ) -> Result<Self, StartError> {
+        let awaited = Awaited::default();
+        awaited.set(phase.predicate(config));
+        let (Some(listeners), Host::Process) = (listeners, host) else {
+            return Ok(Self { awaited, thread: None });
+        };
+        let parts = Parts {
+            config: config.clone(),
+            security: security.clone(),
+            listeners: listeners.try_clone()?,
+            phase,
+            awaited: awaited.clone(),
+        };
+        let runtime = runtime(Builder::new_current_thread())?;
+        let (end, mut ended) = oneshot::channel();
+        let thread = start_thread("stand-in", move || {
+            let is_due =
+                runtime.block_on(async { timeout(phase.delay(), &mut ended).await.is_err() });
+            if is_due && let Err(error) = parts.serve(&runtime, ended) {
+                warn!(%error, "probes get no answer until the start is complete");
+            }
+            end_runtime(runtime);
+        })?;
+        Ok(Self { awaited, thread: Some((end, thread)) })
+    }
+
+    pub(super) fn awaited(&self) -> &Awaited {
+        &self.awaited
+    }
+}
+
+impl Drop for StandIn {
+    fn drop(&mut self) {
+        if let Some((end, thread)) = self.thread.take() {
+            drop(end);
+            drop(thread.join());
+        }
+    }
+}
+
+struct Parts {
+    config: FullConfig,
+    security: Security,
+    listeners: ClientListeners,
+    phase: Phase,
+    awaited: Awaited,
+}
+
+impl Parts {
+    fn serve(self, runtime: &Runtime, ended: oneshot::Receiver<()>) -> Result<(), SystemError> {
+        let Self { config, security, listeners, phase, awaited } = self;
+        let id = match phase {
+            Phase::Identify => NodeId::from(config.node_id),
+            Phase::FindCluster(id) | Phase::Open(id) => id,
+        };
+        let (requests, requested) = mpsc::channel(REQUESTS_MAX);
+        let (_status, statuses) = watch::channel(Arc::new(first_status(&config, id, 0)));
+        let itself = Member {
+            id,
+            name: config.node_name.clone(),
+            peer_addr: config.peer_advertise.to_string(),
+            client_addrs: vec![config.client_advertise.to_string()],
+            learner: false,
+        };
+        let (watchdog, machine) = (Watchdog::new(), Arc::default());
+        let handle = Handle::new(
+            requests,
+            statuses,
+            watchdog.clone(),
+            machine,
+            vec![itself],
+            limits(&config),
+        );
+        handle.conditions().start_awaits = Some(awaited.get());
+        runtime.spawn(refuse(requested, handle.clone(), watchdog, awaited));
+
+        let memory = server::ResponseMemory::new(0, thread_channel::sync_channel(0).0);
+        let operations = server::Server::new(handle.clone(), memory);
+        let overview =
+            server::Overview::new(handle, Arc::new(CallsByTransport::new(Arc::default())));
+        runtime.spawn(operations.leases().clone().run());
+        runtime.spawn(operations.health().clone().run());
+        runtime.spawn(overview.clone().run());
+        let metrics = Arc::new(new_metrics(&config, id));
+        let scrape = scrape(operations.clone(), &metrics, Arc::default(), security.clone());
+        let pages = admin::router(operations.clone(), overview, VERSIONS, scrape);
+        let tls = security.clients.as_ref();
+        metrics_port::start(runtime, listeners.metrics, &pages, tls, &metrics.clients)?;
+        let incoming = client_port(runtime, &config, listeners.sockets, &metrics, &security)?;
+        let http = |calls| pages.merge(json_routes(&config, calls));
+        let (rpcs, names) = (Arc::clone(&metrics.rpcs), allowed_names(&config));
+        let logs = api::CallLogs::default();
+        let service = api::client_service(operations, http, rpcs, names, schemes(&config), logs)
+            .with_memory(config.client_limits.request_memory_bytes, &metrics);
+        runtime.block_on(async {
+            let (drain, draining) = oneshot::channel::<()>();
+            let stopped = async { drop(draining.await) };
+            let deadline = async {
+                drop(ended.await);
+                drop(drain);
+                tokio::time::sleep(DRAIN_TIMEOUT).await;
+            };
+            tokio::select! {
+                () = api::serve_protocols(service, incoming, phase.protocols(), stopped) => {}
+                () = deadline => {}
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Takes the driver's place: no request finds a leader.
+async fn refuse(
+    mut requests: mpsc::Receiver<Event<ReplyChannels>>,
+    handle: Handle,
+    watchdog: Watchdog,
+    awaited: Awaited,
+) {
+    loop {
+        watchdog.beat();
+        handle.conditions().start_awaits = Some(Conditions::excerpt(&awaited.get()));
+        let reply = match timeout(REFRESH_INTERVAL, requests.recv()).await {
+            Ok(Some(Event::Propose { reply, .. })) => Reply::Proposal(reply),
+            Ok(Some(Event::LeaseTimes { reply, .. })) => Reply::LeaseTimes(reply),
+            Ok(Some(
+                Event::Read { reply } | Event::Transfer { reply, .. } | Event::Change { reply, .. },
+            )) => Reply::<ReplyChannels>::Done(reply),
+            Ok(Some(_)) | Err(_) => continue,
+            Ok(None) => return,
+        };
+        reply.fail(RequestError::NoLeader);
+    }
+}

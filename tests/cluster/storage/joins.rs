@@ -1,0 +1,110 @@
+//! An empty member joins only its own cluster, and says what it waits for. The rule has a table in
+//! `start::sponsors`, and stories in `tests/sim/starts`.
+
+use std::fs;
+
+use harness::steps::console::doctor_says;
+use harness::{Cluster, Options, eventually, free_port, http};
+use raft_node::proto::etcdserverpb as pb;
+use tonic::Code;
+
+use super::histories::{assert_fenced, empty, move_away};
+
+async fn cluster_with_token(token: &str) -> Cluster {
+    let cluster = Cluster::start(Options::single().env("RAFT_CLUSTER_TOKEN", token)).await;
+    cluster.client(1).surely_put("color", token).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_with_another_token_gets_no_join_request() {
+    let (mut blue, mut green) =
+        tokio::join!(cluster_with_token("blue"), cluster_with_token("green"));
+    // The default token says nothing, so this member joins, and cannot vouch for green's token.
+    green.join(2, &[1], &[("RAFT_CLUSTER_TOKEN", "raft")]);
+    green.voters(&[1, 2], 1).await;
+    let mistyped = green.member(2).peer_addr.clone();
+    blue.join(4, &[], &[("RAFT_JOIN", &mistyped), ("RAFT_REPLACES", "1")]);
+    doctor_says(blue.member(4), 1, "a cluster with another RAFT_CLUSTER_TOKEN").await;
+
+    blue.kill(4);
+    let both = format!("{mistyped},{}", blue.member(1).peer_addr);
+    blue.member(4).set("RAFT_JOIN", &both);
+    blue.member(4).unset("RAFT_REPLACES");
+    blue.restart(4);
+    blue.voters(&[1, 4], 1).await;
+    assert_eq!(blue.client(4).sure_value("color").await, Some(b"blue".to_vec()));
+    green.voters(&[1, 2], 1).await;
+
+    // The same way in is open with the right token.
+    green.join(3, &[2], &[]);
+    green.voters(&[1, 2, 3], 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn emptied_member_answers_while_it_waits_for_a_quorum() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("k", "v").await;
+    for id in [2, 3] {
+        cluster.caught_up(id, 1).await;
+    }
+    cluster.kill(2);
+    cluster.kill(3);
+    empty(&mut cluster, 3);
+    let probes = format!("127.0.0.1:{}", free_port());
+    cluster.member(3).set("RAFT_METRICS_LISTEN", &probes);
+    cluster.restart(3);
+    doctor_says(cluster.member(3), 1, "node3 waits for its cluster to rebuild it").await;
+    let addr = cluster.member(3).client_addr.clone();
+    for (path, status) in [("/livez", 200), ("/readyz", 503), ("/health", 503), ("/metrics", 200)] {
+        for port in [&addr, &probes] {
+            assert_eq!(http::get(port, path).await.status, status, "{path} at {port}");
+        }
+    }
+    assert_eq!(http::get(&addr, "/").await.status, 200);
+    let client = cluster.new_client(3);
+    let stale = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    for refusal in [
+        client.kv().range(stale).await.map(drop),
+        client.put("k", "w").await.map(drop),
+        client.members().member_list(pb::MemberListRequest::default()).await.map(drop),
+    ] {
+        assert_eq!(refusal.expect_err("it has no data").code(), Code::Unavailable);
+    }
+    let alive = cluster.member(3).command().args(["health", ""]).output().expect("it runs");
+    assert!(alive.status.success(), "{alive:?}");
+    doctor_says(cluster.member(1), 1, "node3 runs without its data, and asks to be rebuilt").await;
+
+    cluster.restart(2);
+    cluster.settled().await;
+    assert_eq!(cluster.client(3).sure_value("k").await, Some(b"v".to_vec()));
+    doctor_says(cluster.member(3), 0, "sees nothing that needs attention").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("early", "v").await;
+    for id in cluster.ids() {
+        cluster.caught_up(id, cluster.others(id)[0]).await;
+        cluster.kill(id);
+        move_away(&mut cluster, id);
+        cluster.restart(id);
+        cluster.member(id).logged("begins again with an empty directory").await;
+        cluster.settled().await;
+        // A rebuilt directory learns the origin of its history from its peers.
+        let origin =
+            |cluster: &mut Cluster, id| fs::read(cluster.member(id).data_dir.join("origin")).ok();
+        eventually("the origin", async || {
+            let [own, peer] = [id, id % 3 + 1].map(|id| origin(&mut cluster, id));
+            if own == peer { Ok(()) } else { Err(format!("{own:?} and {peer:?}")) }
+        })
+        .await;
+    }
+    cluster.kill(1);
+    empty(&mut cluster, 1);
+    fs::rename(cluster.root().join("kept 1"), &cluster.member(1).data_dir).expect("put it back");
+    cluster.restart(1);
+    assert_fenced(cluster.member(1), "The other side has the newer data").await;
+    assert!(!cluster.member(1).log().contains("for good"), "the live cluster must go on");
+}
