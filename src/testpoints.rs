@@ -346,6 +346,19 @@ instruments! {
         // Joins.
         JoinTokenIgnored = "an empty member joins a cluster with another token",
         OwnClusterNotPreferred = "an empty member joins another cluster although its own lists it",
+
+        // Space.
+        KeptValueUncharged = "a put with `ignore_value` is charged only for what it carries",
+        KeptValueCannotGrow = "a kept value is charged as if no other command could enlarge it",
+        InFlightUncounted = "commands in flight do not count against the quota",
+        WindowUnbounded = "each member puts all of the free quota in flight",
+        CancelledWriteUncharged = "a command stops counting when its caller leaves",
+        TimedOutWriteUncharged = "a command stops counting when its outcome is unknown",
+        TombstonesCounted = "the tombstones of the compacted revision count against the quota",
+        HeldHistoryCounted = "compacted history that a reader keeps counts against the quota",
+        HeldHistoryUnbounded = "a reader keeps any amount of compacted history",
+        SmallMemberSilent = "a member beyond its quota raises no alarm before it refuses a write",
+        AlarmClearedByLargerMember = "a leader clears another member's alarm by its own quota",
     }
 }
 

@@ -19,6 +19,7 @@
 //! | `stand-in`, while a start waits | the client port: probes, advice, the console | sockets | clients |
 //! | `offer`, only before an import of etcd's data | the peer port | sockets | peers |
 //! | `archive`, if that is on | the archive's uploader | applied entries, in a ring buffer | applier |
+//! | `loading`, `memory`, under a memory limit | watch the memory during and after the start | – | – |
 //! | `scrub` | searches the data directory for damage | – | – |
 //! | `certificates` | reloads the files for TLS | – | – |
 //! | `stop` | waits for the other threads when the node stops | – | – |
@@ -33,7 +34,7 @@
 //! | `server::LeaseBatcher` | sends lease requests to the leader, in batches |
 //! | `server::Hub` | delivers new events to the matching watches |
 //! | `server::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
-//! | `keep_alarms`, `compare_data` | raises and clears alarms; compares the members' data |
+//! | `keep_alarms`, `compare_data` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_automatically` | compacts history, if that is configured |
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |

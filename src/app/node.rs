@@ -31,8 +31,8 @@ use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::start::open::{Opened, open};
 use crate::start::{Bootstrap, Identity};
-use crate::tasks::archive;
 use crate::tasks::survey::SurveyParts;
+use crate::tasks::{archive, memory_guard};
 
 /// Maximum number of peer messages queued for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
@@ -72,6 +72,8 @@ impl Node {
             client_addr: config.published_client_addrs(clients.first_port().unwrap_or_default()),
         };
         let disk = open_disk(&config.data_dir)?;
+        let loading = matches!(host, Host::Process).then(|| memory_guard::watch_loading(config));
+        let loading = loading.transpose()?;
         let log_sizes = host.log_sizes(disk.total_bytes()?);
         let Opened { replayed, directories, ref bootstrap, left } =
             open(config, identity, security, bootstrap, &disk, log_sizes)?;
@@ -85,7 +87,7 @@ impl Node {
         let leases: Vec<_> = replayed.machine.store().leases().collect();
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
         let quota = quota(config);
-        let staging = Staging::beside(&replayed.machine, host.staging_limit(quota.bytes_min));
+        let staging = Staging::beside(&replayed.machine, host.staging_limit(quota.costly_bytes));
         let machine = Arc::new(RwLock::new(replayed.machine));
         let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
@@ -182,7 +184,7 @@ impl Node {
         };
         let consensus =
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
-        drop(stand_in);
+        drop((stand_in, loading));
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
         Ok(Self {

@@ -22,7 +22,7 @@ pub(super) fn scrape(
         let handle = operations.handle();
         handle.with_store(|store| {
             metrics.db_size_bytes.set(store.size_bytes());
-            metrics.db_size_in_use_bytes.set(store.size_in_use_bytes());
+            metrics.db_size_in_use_bytes.set(store.sizes().used);
             metrics.revision.set(store.revision());
             metrics.compact_revision.set(store.compacted_revision());
             let kv::OperationCounts { puts, deletes, ranges, txns } = store.operations();
@@ -44,7 +44,7 @@ pub(super) fn scrape(
         metrics::mirror(&metrics.responses.refused, responses.refused());
         let reserved_bytes = i64::try_from(responses.reserved_bytes()).unwrap_or(i64::MAX);
         metrics.responses.memory_bytes.set(reserved_bytes);
-        metrics.quota_bytes.set(handle.quota_bytes());
+        metrics.quota_bytes.set(handle.space().level().quota_bytes);
         metrics.disk_free_bytes.set(handle.disk_space().free_bytes());
         metrics.disk_full.set(i64::from(handle.disk_space().is_short()));
         let counts = peer_calls.get().map(PeerCalls::counts).unwrap_or_default();

@@ -240,6 +240,7 @@ impl Clients {
         let operations = operations.with_transfers(Arc::clone(&calls) as _);
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
+        let operations = operations.with_overview(overview.clone());
         let (tokens, passwords) = (
             authentication::tokens(&runtime, config, security.client.clone())?,
             authentication::passwords(config)?,

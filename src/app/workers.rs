@@ -98,7 +98,7 @@ impl Workers {
             persister: persister.clone(),
             done: completions.clone(),
             metrics: Arc::clone(&metrics),
-            demand,
+            demand: demand.clone(),
         };
         let log = Persister::new(wal, snapshots.clone()).with_disk_space(disk_space.clone());
         let log = Arc::new(Mutex::new(log));
@@ -123,6 +123,7 @@ impl Workers {
             snapshotter: to_snapshotter,
             done: completions,
             replies,
+            demand,
         };
         let back = persister.clone();
         let (applier_advice, applier_host) = (advice.clone(), host.clone());

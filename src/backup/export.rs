@@ -20,6 +20,8 @@ pub struct Export {
     scan: LiveScan,
     /// Ordered by id, as in the file.
     leases: Vec<LeaseState>,
+    /// The progress through the leases, once the keys of a pass are written.
+    tail: Option<Tail>,
     /// The buckets for users and roles.
     auth: [(&'static str, schema::Entries); 3],
     index: u64,
@@ -29,6 +31,14 @@ pub struct Export {
     last_row: i64,
     pages: Pages,
     stage: Stage,
+}
+
+#[derive(Debug)]
+struct Tail {
+    /// The root page of the keys.
+    keys: u64,
+    leases: Tree,
+    leases_done: usize,
 }
 
 #[derive(Debug)]
@@ -43,11 +53,13 @@ impl Export {
     /// Begins to export the current revision of `store`. `index` and `term` are those of the last
     /// applied entry.
     pub fn new(store: &Store, index: u64, term: u64) -> Self {
-        let mut leases: Vec<LeaseState> = store.leases().collect();
+        let mut leases = Vec::with_capacity(store.lease_count());
+        leases.extend(store.leases());
         leases.sort_unstable_by_key(|lease| lease.id.0.to_be_bytes());
         Self {
             scan: LiveScan::new(store),
             leases,
+            tail: None,
             auth: schema::auth(store.auth()),
             index,
             term,
@@ -71,7 +83,7 @@ impl Export {
     ///
     /// # Errors
     ///
-    /// [`SnapshotError::Replaced`] if a snapshot from another member has replaced the store.
+    /// If a snapshot from another member has replaced the store, or the history was freed.
     pub fn step(&mut self, store: &Store, keys_max: usize) -> Result<Option<Bytes>, SnapshotError> {
         if matches!(self.stage, Stage::Done(_)) {
             return Ok(None);
@@ -82,7 +94,7 @@ impl Export {
             *last_row = kv.mod_revision;
             keys.push_change(at, schema::key_value(kv), pages);
         })?;
-        let end = if scanned { Some(self.finish()) } else { None };
+        let end = if scanned { self.step_tail(keys_max.max(1)) } else { None };
         match (&self.stage, end) {
             (Stage::Measure, Some(meta)) => {
                 self.scan.rewind();
@@ -103,19 +115,38 @@ impl Export {
         Ok(Some(std::mem::replace(bytes, next).into()))
     }
 
-    /// Writes the pages after the keys.
-    fn finish(&mut self) -> Meta {
+    /// Writes up to `leases_max` more leases, and after the last one the rest of the file.
+    fn step_tail(&mut self, leases_max: usize) -> Option<Meta> {
+        let mut tail = self.tail.take().unwrap_or_else(|| Tail {
+            keys: self.finish_keys(),
+            leases: Tree::default(),
+            leases_done: 0,
+        });
+        for lease in self.leases.iter().skip(tail.leases_done).take(leases_max) {
+            tail.leases.push(&lease.id.0.to_be_bytes(), schema::lease(*lease), 0, &mut self.pages);
+            tail.leases_done += 1;
+        }
+        if tail.leases_done < self.leases.len() {
+            self.tail = Some(tail);
+            return None;
+        }
+        let leases = tail.leases.finish(&mut self.pages);
+        Some(self.finish(tail.keys, leases))
+    }
+
+    /// Returns the root page of the keys.
+    fn finish_keys(&mut self) -> u64 {
         let pages = &mut self.pages;
         // `etcdutl` takes the revision of a file from its last row.
         if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < self.scan.revision() {
             self.keys.push(&schema::deletion(self.scan.revision()), Vec::new(), 0, pages);
         }
-        let keys = std::mem::take(&mut self.keys).finish(pages);
-        let mut leases = Tree::default();
-        for lease in &self.leases {
-            leases.push(&lease.id.0.to_be_bytes(), schema::lease(*lease), 0, pages);
-        }
-        let leases = leases.finish(pages);
+        std::mem::take(&mut self.keys).finish(pages)
+    }
+
+    /// Writes the pages after the `keys` and the `leases`, which are root pages.
+    fn finish(&mut self, keys: u64, leases: u64) -> Meta {
+        let pages = &mut self.pages;
         let mut facts = Tree::default();
         for (name, value) in schema::meta(self.scan.revision(), self.index, self.term) {
             facts.push(name.as_bytes(), value, 0, pages);

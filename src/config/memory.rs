@@ -17,7 +17,7 @@ const FULL_BYTES: u64 = 8 << 30;
 /// The memory to plan besides 1.5 times the data.
 const BASE_BYTES: u64 = 128 << 20;
 
-/// Data of any shape fit into this multiple of their size. That allows more under a small limit.
+/// Keys of any shape fit into this multiple of their size. That allows more under a small limit.
 const MEMORY_PER_DATA_MAX: u64 = 4;
 
 const QUOTA: &str = "RAFT_QUOTA_BYTES";
@@ -76,7 +76,12 @@ impl MemoryLimit {
         Some(quota)
     }
 
-    /// The part of `quota_bytes` that data of any shape may use. `least` is as in [`Self::quota`].
+    /// Whether the quota follows this limit.
+    pub(crate) fn sets_quota(self) -> bool {
+        self.bytes.is_some() && !self.is_quota_set
+    }
+
+    /// The part of `quota_bytes` that keys of any shape may use. `least` is as in [`Self::quota`].
     pub(crate) fn quota_bytes_min(self, quota_bytes: u64, least: u64) -> u64 {
         let limit = self.bytes.filter(|_| !self.is_quota_set).unwrap_or(u64::MAX);
         (limit / MEMORY_PER_DATA_MAX).max(least).min(quota_bytes)

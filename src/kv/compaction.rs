@@ -8,6 +8,10 @@
 //!
 //! A step iterates over the list of changes, not over the keys. Each change up to the target has
 //! replaced the previous version of its key, so that version can be discarded.
+//!
+//! A second cursor runs ahead over the same list, waits for no reader, and only counts what is
+//! discarded. The quota ignores those bytes, so neither a slow reader nor the remaining tombstones
+//! keep a store full.
 
 use crate::testpoints::{Mark, mark, mutate};
 
@@ -26,6 +30,7 @@ impl Store {
             return Err(Error::FutureRevision);
         }
         self.compacted = revision;
+        self.discarded.release_tombstones();
         Ok(())
     }
 
@@ -35,9 +40,32 @@ impl Store {
             || self.changes.get(self.next_at(self.compacted)).is_some()
     }
 
-    /// Whether a reader keeps compacted history in memory.
-    pub(crate) fn is_compaction_held(&self) -> bool {
-        self.pins.lowest().is_some_and(|pin| pin < self.compacted)
+    /// Revokes the pins at which physical compaction waits. False if there are none.
+    pub(super) fn revoke_oldest_pins(&mut self) -> bool {
+        let is_reached = |pin: &i64| *pin < self.compacted && *pin <= self.changes.first();
+        self.pins.lowest().filter(is_reached).map(|pin| self.pins.revoke_upto(pin)).is_some()
+    }
+
+    /// The next compacted change whose effect on the [sizes](Self::sizes) is not counted yet.
+    pub(super) fn next_uncounted(&self) -> Option<(Revision, Change)> {
+        let at = self.discarded.next.unwrap_or(Revision { main: self.changes.first(), sub: 0 });
+        self.changes.get(at).filter(|_| at.main <= self.compacted).map(|change| (at, change))
+    }
+
+    /// Counts up to `budget` changes. It stays ahead of a sweep with the same budget.
+    fn count_step(&mut self, budget: usize) -> bool {
+        for _ in 0..budget {
+            let Some((at, change)) = self.next_uncounted() else { return true };
+            if let Change::Of(number) = change {
+                let record = self.index.numbered(number).expect("a listed change has a record");
+                self.discarded.count(record, at, self.compacted);
+            }
+            let is_last = at.sub as usize + 1 == self.changes.count(at.main);
+            let next = Revision { sub: at.sub + 1, ..at };
+            self.discarded.next =
+                Some(if is_last { Revision { main: at.main + 1, sub: 0 } } else { next });
+        }
+        false
     }
 
     /// The physical part: examines up to `budget` changes, or else defragments the remaining
@@ -45,9 +73,10 @@ impl Store {
     /// freed later.
     pub(super) fn compact_step(&mut self, budget: usize) -> bool {
         let before_bytes = self.size_in_use_bytes();
+        let is_counted = self.count_step(budget);
         let is_swept = self.sweep_step(budget);
         self.defrag.note_freed(before_bytes - self.size_in_use_bytes());
-        is_swept && self.defrag.step(&mut self.index, budget)
+        is_counted && is_swept && self.defrag.step(&mut self.index, budget)
     }
 
     fn sweep_step(&mut self, budget: usize) -> bool {
@@ -62,7 +91,7 @@ impl Store {
             match self.changes.front() {
                 Some((at, change)) if at.main < target => {
                     if let Change::Of(number) = change {
-                        self.index.trim(number, at, true);
+                        self.discarded.note_freed(self.index.trim(number, at, true));
                     }
                     self.changes.pop();
                     continue;
@@ -78,7 +107,7 @@ impl Store {
                 return true;
             };
             if let Change::Of(number) = change {
-                self.index.trim(number, at, tombstone_too);
+                self.discarded.note_freed(self.index.trim(number, at, tombstone_too));
             }
             self.swept = Revision { main: target, sub: at.sub + 1 };
         }

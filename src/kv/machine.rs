@@ -1,8 +1,7 @@
 //! The replicated state machine (Raft §2): applies commands to the store and returns their
 //! outcomes.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use crate::sync::MutexExt;
 use crate::testpoints::mutate;
@@ -11,12 +10,12 @@ use super::auth::{self, AuthResponse, AuthSwitch, Envelope};
 use super::command::Command;
 use super::corruption::HashCheck;
 use super::error::Error;
+use super::figures::StoreFigures;
 use super::read::answer::{AT_ONCE_KEYS, Answer};
 use super::read::found::Found;
 use super::read::hash::{HashCheckScan, HashScan};
 use super::read::outline::{Notes, Outline};
 use super::store::Store;
-use super::store::pins::Pins;
 use super::types::{
     AlarmResponse, CompactionResponse, HashCheckResponse, HashReportResponse,
     LeaseCheckpointResponse, LeaseGrantResponse, LeaseRevokeResponse, Response,
@@ -30,47 +29,6 @@ pub struct LogPosition {
     pub term: u64,
     /// Its index.
     pub index: u64,
-}
-
-/// The revision and the size of a store, readable without its lock. Clones share the values.
-#[derive(Clone, Debug, Default)]
-pub struct StoreFigures(Arc<Figures>);
-
-#[derive(Debug, Default)]
-struct Figures {
-    revision: AtomicI64,
-    size_bytes: AtomicU64,
-    surcharge_bytes: AtomicU64,
-    is_unused: AtomicBool,
-}
-
-impl StoreFigures {
-    /// The [revision](Store::revision) of the store.
-    pub fn revision(&self) -> i64 {
-        self.0.revision.load(Ordering::Relaxed)
-    }
-
-    /// The [size](Store::size_bytes) of the store.
-    pub fn size_bytes(&self) -> u64 {
-        self.0.size_bytes.load(Ordering::Relaxed)
-    }
-
-    /// The [surcharge](Store::surcharge_bytes) of the store.
-    pub(crate) fn surcharge_bytes(&self) -> u64 {
-        self.0.surcharge_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Whether the store [is unused](Store::is_unused).
-    pub(crate) fn is_unused(&self) -> bool {
-        self.0.is_unused.load(Ordering::Relaxed)
-    }
-
-    fn follow(&self, store: &Store) {
-        self.0.is_unused.store(store.is_unused(), Ordering::Relaxed);
-        self.0.revision.store(store.revision(), Ordering::Relaxed);
-        self.0.surcharge_bytes.store(store.surcharge_bytes(), Ordering::Relaxed);
-        self.0.size_bytes.store(store.size_bytes(), Ordering::Relaxed);
-    }
 }
 
 /// The owner of the store, and the only way to change it.
@@ -242,9 +200,9 @@ impl Machine {
         is_done
     }
 
-    /// Lets compaction proceed. To every reader, the store looks as if a snapshot had replaced it.
-    pub(crate) fn revoke_pins(&mut self) {
-        self.store.pins = Pins::default();
+    /// Ends the readers for which physical compaction waits. False if there are none.
+    pub(crate) fn revoke_oldest_pins(&mut self) -> bool {
+        self.store.revoke_oldest_pins()
     }
 
     /// The scan with which this member computes its hash for the check in progress. None if it was

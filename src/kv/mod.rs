@@ -49,6 +49,7 @@
 //!   like any other such pair.
 
 mod command;
+mod figures;
 mod machine;
 mod types;
 
@@ -61,6 +62,7 @@ mod corruption;
 mod store;
 
 // Reads and commands.
+mod charge;
 mod compaction;
 mod lease;
 mod read;
@@ -86,8 +88,9 @@ pub(crate) use command::validate::TXN_OPS_CEILING;
 pub use command::validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
 pub use command::write_request::WriteRequest;
 pub use error::Error;
+pub use figures::StoreFigures;
 pub use lease::{LEASE_TTL_MAX_S, LeaseChange};
-pub use machine::{LogPosition, Machine, StoreFigures};
+pub use machine::{LogPosition, Machine};
 pub use read::answer::{Answer, AnswerLost, AnswerScan, Estimate};
 pub use read::found::{Found, KeyValueRef, Piece};
 pub use read::hash::{HashCheckScan, HashScan, StoreHash};
@@ -100,6 +103,7 @@ pub use snapshot::live::{LiveKeys, LiveSnapshot};
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use store::Store;
 pub use store::counts::OperationCounts;
+pub(crate) use store::sizes::Sizes;
 pub use types::{
     Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, CompactionRequest,
     CompactionResponse, Compare, CompareResult, CompareTarget, DeleteRangeRequest,

@@ -80,7 +80,8 @@ pub(super) fn plan<'a>(store: &Store, request: &'a TxnRequest) -> Result<Plan<'a
     checked.map(|()| plan)
 }
 
-fn choose<'a>(store: &Store, request: &'a TxnRequest) -> Plan<'a> {
+/// Evaluates the comparisons.
+pub(super) fn choose<'a>(store: &Store, request: &'a TxnRequest) -> Plan<'a> {
     let succeeded = request.compare.iter().all(|compare| holds(store, compare));
     let ops = if succeeded { &request.success } else { &request.failure };
     let step = |op: &'a RequestOp| match op {

@@ -6,6 +6,7 @@
 //! | [`driver`], [`event`], [`clock`] | the event loop, its inputs and outputs, and its ticks |
 //! | `workers` | the threads that write the log, apply it, and write snapshots |
 //! | `client` | the side of the callers: [`Handle`], admission control, batching |
+//! | `space` | whether there is room: the quota, commands in flight, the alarm, held history |
 //! | [`survey`] | whether a member may take part with the data directory that it has |
 //! | [`replay`] | rebuilding a member from its data directory |
 //! | [`status`] | the state that probes, metrics, the log and the status page show |
@@ -22,6 +23,7 @@ pub mod event;
 mod for_tests;
 pub mod replay;
 pub mod replica;
+pub(crate) mod space;
 pub mod status;
 pub mod survey;
 pub mod workers;

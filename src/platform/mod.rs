@@ -8,6 +8,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 
@@ -78,11 +79,23 @@ mod system {
     }
 }
 
-/// The resident set size of this process, if the system reports it.
-pub(crate) fn resident_bytes() -> Option<u64> {
-    let sizes = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = sizes.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+/// Reads the resident set size of this process. The file stays open, because a flood of connections
+/// can use up the descriptors just when memory is short.
+pub(crate) struct Resident(io::Result<File>);
+
+impl Resident {
+    pub(crate) fn open() -> Self {
+        Self(File::open("/proc/self/statm"))
+    }
+
+    pub(crate) fn bytes(&self) -> io::Result<u64> {
+        let file = self.0.as_ref().map_err(io::Error::kind)?;
+        let mut sizes = [0; 128];
+        let length = file.read_at(&mut sizes, 0)?;
+        let sizes = String::from_utf8_lossy(&sizes[..length]);
+        let pages = sizes.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
+        Ok(pages.ok_or(io::ErrorKind::InvalidData)? * rustix::param::page_size() as u64)
+    }
 }
 
 /// The size of a file system.

@@ -1,20 +1,28 @@
 //! Alarms: requests of clients to raise, clear and list them, and the alarm that a member raises
 //! when the data reaches its quota.
 //!
-//! Unlike in etcd, the member that raised this alarm, or the leader, clears it once a compaction
-//! has freed space, so no operator has to. While more than an eighth of the quota is free, a single
-//! request that exceeds the rest is rejected without an alarm.
+//! Unlike in etcd, that alarm clears itself once a compaction has freed space, so no operator has
+//! to. `node::space` has the rules.
 
 use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::kv::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse, Store};
+use crate::kv::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse};
+use crate::node::space::Raiser;
+use crate::raft::NodeId;
 
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// How often a member checks whether to clear its alarm, or to repeat a failed request.
+/// How often a member looks at its space, or repeats a failed request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same while writes are refused.
+const ALARMED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a compaction that has made room waits for the end of the alarm.
+const CLEARING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Server {
     /// Raises or clears an alarm.
@@ -43,66 +51,100 @@ impl Server {
         self.handle().with_store(|store| store.is_corrupt(own))
     }
 
-    /// Raises an alarm when a request was rejected because of the quota, and clears alarms that are
-    /// no longer needed. Never returns.
+    /// Raises the alarm when this member is full, clears alarms that are no longer needed, and
+    /// bounds the history that readers keep. Never returns.
     pub async fn keep_alarms(self) {
-        let member = self.handle().status().node_id.get();
-        let mut refused = false;
+        let (handle, mut has_refused) = (self.handle(), false);
         loop {
-            let notified = self.handle().over_quota().notified();
-            refused |= tokio::time::timeout(POLL_INTERVAL, notified).await.is_ok();
-            let Some((action, alarm)) = self.alarm_due(member, refused) else {
-                refused = false;
-                continue;
+            let pause = if handle.space().level().has_alarm {
+                ALARMED_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
             };
-            let request = AlarmRequest { action, alarm, automatic: true };
-            match self.alarm(&Caller::member(), request).await {
-                Ok(_) if action == AlarmAction::Raise => {
-                    let largest_prefixes = self.largest_prefixes().await;
-                    warn!(
-                        quota_bytes = self.handle().quota_bytes(),
-                        largest_prefixes,
-                        "alarm NOSPACE: the data has reached the quota. Writes are refused until \
-                         keys are deleted and history is compacted"
-                    );
-                }
-                Ok(_) => info!(member = alarm.member, kind = ?alarm.kind, "alarm cleared"),
-                // It is repeated after the next interval.
-                Err(error) => {
-                    warn!(?error, "an alarm cannot be raised or cleared yet");
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
+            has_refused |= timeout(pause, handle.space().refused().notified()).await.is_ok();
+            handle.space().sweep();
+            if handle.free_held_history(false) {
+                warn!("a backup or long read has kept too much compacted history, and ends");
+            }
+            if self.alarm_due(has_refused).is_none() {
+                has_refused = false;
+            } else if let Err(error) = self.change_alarm(has_refused).await {
+                warn!(?error, "an alarm cannot be raised or cleared yet");
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
 
-    /// The alarm that `member`, which is this one, has to raise or clear. `refused` says whether a
-    /// write was rejected because of the quota. A leader also clears the alarms of other members,
-    /// which may be down or removed.
-    fn alarm_due(&self, member: u64, refused: bool) -> Option<(AlarmAction, Alarm)> {
-        let is_near_quota = self.is_near_quota();
-        let leads = self.handle().status().leader_confirmed;
-        let alarms: Vec<_> = self.handle().with_store(|store| store.alarms().collect());
-        let no_space = |(alarm, _): &(Alarm, bool)| alarm.kind == AlarmKind::NoSpace;
-        if refused && is_near_quota && !alarms.iter().any(no_space) {
+    async fn change_alarm(&self, has_refused: bool) -> Result<(), Error> {
+        // A member that catches up passes through the sizes of the past.
+        self.handle().read_index().await?;
+        let Some((action, alarm)) = self.alarm_due(has_refused) else { return Ok(()) };
+        self.alarm(&Caller::member(), AlarmRequest { action, alarm, automatic: true }).await?;
+        if action == AlarmAction::Clear {
+            info!(member = alarm.member, kind = ?alarm.kind, "alarm cleared");
+            return Ok(());
+        }
+        let level = self.handle().space().level();
+        let largest_prefixes = self.largest_prefixes().await;
+        warn!(
+            data_bytes = level.sizes.used,
+            quota_bytes = level.quota_bytes,
+            largest_prefixes,
+            "alarm NOSPACE: the data has reached the quota of this member. Writes are refused \
+             until keys are deleted and history is compacted, or the member gets a larger quota \
+             or more memory"
+        );
+        Ok(())
+    }
+
+    /// The alarm that this member has to raise or clear. A learner stops no writes.
+    fn alarm_due(&self, has_refused: bool) -> Option<(AlarmAction, Alarm)> {
+        let (status, level) = (self.handle().status(), self.handle().space().level());
+        let (member, leads) = (status.node_id.get(), status.leader_confirmed);
+        if status.leader.is_none() || status.lacks_data || status.halted_before.is_some() {
+            return None;
+        }
+        if level.raises_alarm(has_refused) && !status.learner {
             return Some((AlarmAction::Raise, Alarm { member, kind: AlarmKind::NoSpace }));
         }
-        let over = |alarm: Alarm| match alarm.kind {
-            AlarmKind::NoSpace => !is_near_quota && (leads || alarm.member == member),
+        let is_over = |alarm: Alarm| match alarm.kind {
+            AlarmKind::NoSpace => level.clears_alarm(self.raiser(alarm.member), leads),
             AlarmKind::Corrupt => leads && alarm.member > 0 && !self.is_member(alarm.member),
         };
-        let mut alarms = alarms.into_iter();
-        let (alarm, _) = alarms.find(|(alarm, automatic)| *automatic && over(*alarm))?;
+        let alarms: Vec<_> = self.handle().with_store(|store| store.alarms().collect());
+        let (alarm, _) =
+            alarms.into_iter().find(|(alarm, automatic)| *automatic && is_over(*alarm))?;
         Some((AlarmAction::Clear, alarm))
+    }
+
+    fn raiser(&self, member: u64) -> Raiser {
+        match NodeId::new(member).filter(|_| self.is_member(member)) {
+            None => Raiser::Absent { quota_bytes: None },
+            Some(id) if id == self.handle().status().node_id => Raiser::Itself,
+            Some(id) => self.overview.as_ref().map_or(Raiser::Present, |known| known.raiser(id)),
+        }
     }
 
     fn is_member(&self, id: u64) -> bool {
         self.handle().members().iter().any(|member| member.id.get() == id)
     }
 
-    /// Whether less than an eighth of the quota is left.
-    fn is_near_quota(&self) -> bool {
-        let quota_bytes = self.handle().quota_bytes();
-        self.handle().with_store(Store::size_bytes) > quota_bytes - quota_bytes / 8
+    /// Waits briefly for the end of an automatic alarm, if a compaction has made room. So the
+    /// client's next write succeeds.
+    pub(super) async fn wait_for_clearing(&self) {
+        let is_clearing = || {
+            let level = self.handle().space().level();
+            let is_automatic =
+                |(alarm, automatic): (Alarm, bool)| automatic && alarm.kind == AlarmKind::NoSpace;
+            level.has_alarm
+                && (level.sizes.is_shrinking || level.has_headroom())
+                && self.handle().with_store(|store| store.alarms().any(is_automatic))
+        };
+        let cleared = async {
+            while is_clearing() {
+                sleep(ALARMED_POLL_INTERVAL).await;
+            }
+        };
+        drop(timeout(CLEARING_TIMEOUT, cleared).await);
     }
 }

@@ -97,6 +97,7 @@ impl Server {
             }
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }
+        self.wait_for_clearing().await;
         Ok(outcome)
     }
 

@@ -74,8 +74,7 @@ impl Server {
     /// The status of this member.
     pub fn status(&self) -> MemberStatus {
         let (status, applied) = (self.handle.status(), self.handle.applied_index());
-        let sizes =
-            |store: &Store| (store.revision(), store.size_bytes(), store.size_in_use_bytes());
+        let sizes = |store: &Store| (store.revision(), store.size_bytes(), store.sizes().used);
         let (revision, size_bytes, size_in_use_bytes) = self.handle.with_store(sizes);
         let this = self.handle.members().into_iter().find(|member| member.id == status.node_id);
         MemberStatus {
@@ -86,7 +85,7 @@ impl Server {
             revision,
             size_bytes,
             size_in_use_bytes,
-            quota_bytes: self.handle.quota_bytes(),
+            quota_bytes: self.handle.space().level().quota_bytes,
             is_learner: this.is_some_and(|member| member.learner),
         }
     }

@@ -85,6 +85,7 @@ pub struct Server {
     passwords: Passwords,
     hashes: maintenance::KeptHashes,
     transfers: Option<Arc<dyn TransferCalls>>,
+    overview: Option<Overview>,
     revision_times: revision_times::RevisionTimes,
     txn_ops_max: usize,
     /// Set once the user `root` exists, if this member was configured to create it.
@@ -135,6 +136,7 @@ impl Server {
             hashes: maintenance::KeptHashes::default(),
             txn_ops_max: crate::kv::TXN_OPS_MAX,
             transfers: None,
+            overview: None,
             revision_times: revision_times::RevisionTimes::default(),
             root_created: None,
         }
@@ -144,6 +146,12 @@ impl Server {
     #[must_use]
     pub(crate) fn with_txn_ops_max(self, txn_ops_max: usize) -> Self {
         Self { txn_ops_max, ..self }
+    }
+
+    /// Lets this member, as the leader, clear the alarm of a member that is down.
+    #[must_use]
+    pub(crate) fn with_overview(self, overview: Overview) -> Self {
+        Self { overview: Some(overview), ..self }
     }
 
     /// Sets the time between progress notifications of a watch.

@@ -18,6 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use crate::node::space::Raiser;
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::{Index, NodeId};
 use crate::sync::MutexExt;
@@ -221,6 +222,23 @@ impl Overview {
     /// The times in which `member` was not reached and that have ended, oldest first.
     pub(crate) fn outages(&self, member: NodeId) -> Vec<Outage> {
         self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
+    }
+
+    /// Whether `member` can clear an alarm that it has raised.
+    pub(super) fn raiser(&self, member: NodeId) -> Raiser {
+        let is_lost = self.contacts().iter().any(|peer| peer.id == member && !peer.reached);
+        let report = self.heard().get(&member).and_then(|known| known.report.clone());
+        let is_stuck = report.as_ref().is_some_and(|report| {
+            report.conditions.lacks_data
+                || report.conditions.halted_before.is_some()
+                || !report.alive
+        });
+        if is_lost || is_stuck {
+            // Release 0.1.0 reports no quota.
+            Raiser::Absent { quota_bytes: report.map(|one| one.quota_bytes).filter(|one| *one > 0) }
+        } else {
+            Raiser::Present
+        }
     }
 
     /// Collects reports, and makes views while there are subscribers. To be spawned.

@@ -197,20 +197,28 @@ impl Reader<'_> {
     /// Rejects a write if its answer would be too large, as far as that can be estimated before it
     /// is applied. Reserves memory for the answer, unless that is small.
     pub(super) async fn prepare(&self, command: &Command) -> Result<Option<Reservation>, Error> {
-        if !Estimate::is_due(command) {
-            return Ok(None);
-        }
-        let Some(estimate) = self.handle.with_store(|store| Estimate::new(command, store)) else {
-            return Ok(None);
-        };
-        let estimate = self.measured(estimate).await?;
-        if estimate.held_bytes() <= SMALL_BYTES {
-            return Ok(None);
-        }
-        // A transaction may read its own writes.
         let written_bytes = self.handle.limits().request_bytes_max as u64;
-        let bytes = (estimate.peak_bytes() + written_bytes).min(self.memory.bytes_max());
-        self.memory.reserve(self.client, bytes).await.map(Some)
+        let mut bytes = 0;
+        if command.shows_values() {
+            bytes = self.handle.with_store(|store| store.shown_bytes(command));
+            // The answer holds a new copy of a kept value, which may be enlarged first.
+            if command.keeps_values() {
+                bytes = bytes.max(written_bytes);
+            }
+        }
+        if Estimate::is_due(command)
+            && let Some(estimate) = self.handle.with_store(|store| Estimate::new(command, store))
+        {
+            let estimate = self.measured(estimate).await?;
+            if estimate.held_bytes() > SMALL_BYTES {
+                // A transaction may read its own writes.
+                bytes += estimate.peak_bytes() + written_bytes;
+            }
+        }
+        if bytes <= SMALL_BYTES {
+            return Ok(None);
+        }
+        self.memory.reserve(self.client, bytes.min(self.memory.bytes_max())).await.map(Some)
     }
 
     pub(super) fn check(&self, held_bytes: u64) -> Result<(), Error> {
@@ -406,6 +414,37 @@ mod tests {
         let (response, reservation) =
             reader.answer(answer, reservation).await.expect("there is room");
         assert_eq!(reserved_bytes(reservation), response.held_bytes());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn single_values_of_an_answer_are_reserved_before_the_write() {
+        let node = Node::new();
+        node.fill(2, 40_000);
+        let put = |prev_kv| PutRequest { key: "0000".into(), prev_kv, ..PutRequest::default() };
+        let get = |key: &'static str| {
+            RequestOp::Range(RangeRequest { key: key.into(), ..Default::default() })
+        };
+        let txn =
+            |success, failure| Command::Txn(TxnRequest { success, failure, compare: Vec::new() });
+        let delete = DeleteRangeRequest { key: "0001".into(), prev_kv: true, ..Default::default() };
+        let large = PutRequest { key: "new".into(), value: vec![0; 40_000].into(), ..put(false) };
+        let kept = PutRequest { key: "new".into(), ignore_value: true, ..put(true) };
+        for (command, tens_of_kb) in [
+            (Command::Put(put(false)), 0),
+            (Command::Put(put(true)), 4),
+            (Command::DeleteRange(delete), 4),
+            (txn(vec![RequestOp::Put(put(true)), get("0001")], vec![]), 8),
+            (txn(vec![RequestOp::Put(put(false))], vec![get("0000")]), 0),
+            (txn(vec![RequestOp::Put(large), get("new")], vec![]), 4),
+            (Command::Put(kept), 6),
+        ] {
+            let reservation = node.reader().prepare(&command).await.expect("there is room");
+            assert_eq!(
+                reservation.map_or(0, |one| one.bytes()) / 10_000,
+                tens_of_kb,
+                "{command:?}"
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

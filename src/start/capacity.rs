@@ -6,17 +6,18 @@ use bytesize::ByteSize;
 use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
 use crate::config::{Config, MemoryLimit};
-use crate::node::client::quota::Quota;
+use crate::kv::Sizes;
+use crate::node::space::Quota;
 
 /// The memory of a member without data.
-const IDLE_BYTES: u64 = 16 << 20;
+pub(crate) const IDLE_BYTES: u64 = 16 << 20;
 /// What loading needs for each version to sort it, besides its size.
 const LOADING_BYTES_PER_VERSION: u64 = 128;
 /// The allocator rounds a block up by at most this fraction.
 const ROUNDING_PART: u64 = 4;
 /// Four times what measuring needs for each key.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The [surcharge](crate::kv::Store::surcharge_bytes) of a short key with a small value.
+/// The [surcharge](Sizes::surcharge) of a short key with a small value.
 const SURCHARGE_BYTES_PER_KEY: u64 = 160;
 
 /// The limits of a member.
@@ -59,7 +60,8 @@ impl Capacity {
     /// How much history fits. etcd keeps it on disk; here it must leave room for writes.
     pub(crate) fn decide(self, footprint: &Footprint) -> Result<History, TooLarge> {
         let Footprint { history, live, .. } = *footprint;
-        let quota_bytes = self.quota.bytes(surcharge_bytes(live));
+        let quota_bytes =
+            self.quota.bytes(&Sizes { surcharge: surcharge_bytes(live), ..Sizes::default() });
         if live.bytes > quota_bytes {
             let (data, quota) = (ByteSize(live.bytes), ByteSize(quota_bytes));
             return Err(TooLarge::Quota { data, quota, planned: planned(footprint) });
@@ -89,8 +91,14 @@ impl Capacity {
 
 pub(crate) fn quota(config: &Config) -> Quota {
     let four_requests = 4 * config.max_request_bytes as u64;
+    let costly_bytes = config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests);
     Quota {
-        bytes_min: config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests),
+        bytes_min: if config.memory_limit.sets_quota() {
+            four_requests.min(costly_bytes)
+        } else {
+            costly_bytes
+        },
+        costly_bytes,
         bytes_max: config.quota_bytes,
         fitting_bytes: config.memory_limit.data_bytes_max(),
     }

@@ -1,7 +1,7 @@
 //! Asks a running cluster to accept this node.
 //!
-//! The node sends a join request to one of its [`sponsors`] after the other until one accepts it. The
-//! response contains the id of the cluster and its members. The node begins with an empty
+//! The node sends a join request to one of its [`sponsors`] after the other until one accepts it.
+//! The response contains the id of the cluster and its members. The node begins with an empty
 //! configuration, so it can neither vote nor campaign. The leader connects to it and sends it the
 //! log. Once it has data, later starts need no request.
 //!

@@ -30,8 +30,8 @@ const TIMEOUTS: CallTimeouts =
 /// How long the other addresses may take, once the member's own cluster has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct the address \
-                       in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
+const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct the \
+                       address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
 
 /// The hash of a `RAFT_CLUSTER_TOKEN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

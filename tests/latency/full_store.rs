@@ -25,7 +25,7 @@ use crate::loads::use_shipped_binary;
 const SHED: &str = "raft_node_client_connections_shed_total";
 
 /// A debug build on a busy machine takes long to load a million keys.
-const PATIENCE: Duration = Duration::from_mins(4);
+pub const PATIENCE: Duration = Duration::from_mins(4);
 
 /// The writes in progress when the store becomes full.
 const SLACK_BYTES: i64 = 2 << 20;
@@ -140,7 +140,7 @@ async fn overflow_log(client: &Client, bytes: u64) {
 }
 
 /// Waits until `follower` has applied everything that the member of `client` has.
-async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
+pub async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
     let goal = client.status().await.expect("a status").raft_applied_index;
     within(PATIENCE, "the follower to catch up", async || {
         cluster.member(follower).assert_runs();
@@ -156,7 +156,7 @@ async fn count(client: &Client) -> u32 {
     counted.count.try_into().expect("not negative")
 }
 
-async fn save(client: &Client, path: &Path) {
+pub async fn save(client: &Client, path: &Path) {
     let mut file = File::create(path).expect("a file");
     let parts = client.timely(client.maintenance().snapshot(pb::SnapshotRequest {})).await;
     let mut parts = parts.expect("a backup begins");
@@ -210,18 +210,18 @@ async fn beside(
 }
 
 /// The memory limit of each member.
-struct Limit {
-    bytes: u64,
+pub struct Limit {
+    pub bytes: u64,
     groups: Vec<PathBuf>,
 }
 
 impl Limit {
-    fn from_environment() -> Self {
+    pub fn from_environment() -> Self {
         let mib = std::env::var("MEMORY_LIMIT_MIB").map_or(Ok(384), |mib| mib.parse::<u64>());
         Self { bytes: mib.expect("MEMORY_LIMIT_MIB is a number") << 20, groups: Vec::new() }
     }
 
-    async fn cluster(&mut self, options: Options) -> Cluster {
+    pub async fn cluster(&mut self, options: Options) -> Cluster {
         let mut cluster = Cluster::prepare(options).await;
         for id in cluster.ids() {
             self.start(cluster.member(id));
@@ -235,7 +235,7 @@ impl Limit {
         cluster
     }
 
-    fn start(&mut self, member: &mut Member) {
+    pub fn start(&mut self, member: &mut Member) {
         use_shipped_binary(member);
         let bytes = self.bytes.to_string();
         let Some(parent) = std::env::var_os("MEMORY_CGROUP") else {
@@ -256,7 +256,7 @@ impl Limit {
     }
 
     /// Checks the peaks since the last step.
-    fn check(&self, step: &str, cluster: &mut Cluster) {
+    pub fn check(&self, step: &str, cluster: &mut Cluster) {
         const RESET_PEAK: &str = "5";
         let mut peaks_mib = Vec::new();
         for id in cluster.ids() {

@@ -11,6 +11,7 @@ mod floods;
 mod frames;
 mod full_store;
 mod loads;
+mod small_requests;
 mod table;
 
 use std::process::ExitCode;
@@ -20,10 +21,14 @@ use full_store::{LARGE_VALUES, LONG_KEYS, TINY_KEYS, stays_within_limit};
 use harness::trials::{block_on, serial_arguments};
 use libtest_mimic::Trial;
 
-const TESTS: [(&str, fn()); 6] = [
+const TESTS: [(&str, fn()); 8] = [
     ("full_store_of_large_values_fits_the_limit", || block_on(stays_within_limit(LARGE_VALUES))),
     ("full_store_of_tiny_keys_fits_the_limit", || block_on(stays_within_limit(TINY_KEYS))),
     ("full_store_of_long_keys_fits_the_limit", || block_on(stays_within_limit(LONG_KEYS))),
+    ("full_store_of_leases_fits_the_limit", || block_on(small_requests::leases_only())),
+    ("full_store_of_kept_values_fits_the_limit", || {
+        block_on(small_requests::kept_values_and_tombstones())
+    }),
     ("large_values_are_accepted_without_election", || block_on(loads::large_values())),
     ("small_reads_are_served_beside_large_responses", || block_on(loads::large_responses())),
     ("writes_are_served_beside_silent_connections", || block_on(loads::silent_connections())),

@@ -5,7 +5,7 @@
 //! [`checks`] has the invariants; [`run`] is the course of a run, from the faults to the checks at
 //! its end. [`workloads`] has the clients, and [`member`] connects the production code. [`runner`]
 //! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
-//! histories may split, and so is [`archive`].
+//! histories may split, and so are [`archive`] and [`space`].
 //!
 //! Three more suites that depend on no clock share this binary: [`model`], [`linearizability`] and
 //! [`crashes`].
@@ -58,6 +58,7 @@ mod rng;
 mod run;
 mod runner;
 mod simulator;
+mod space;
 mod starts;
 mod versions;
 mod workloads;
@@ -84,6 +85,7 @@ fn main() -> ExitCode {
     all.extend(archive::trials());
     all.extend(catch_up::trials());
     all.extend(crashes::trials());
+    all.extend(space::trials());
     all.extend(model::trials::all());
     all.extend(linearizability::trials());
     libtest_mimic::run(&Arguments::from_args(), all).exit_code()

@@ -22,6 +22,7 @@ const NODE_HANDLE: &[&str] = &[
     "node::client::handle",
     "node::clock",
     "node::error",
+    "node::space",
     "node::survey",
     "node::status",
     "node::Applied",
@@ -86,7 +87,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
         &[
             &["raft", "kv", "storage", "node::replay", "node::survey", "backup", "archive"],
             &["api", "transport", "net", "proto", "telemetry::log_detail", "telemetry::metrics"],
-            &["config", "node::client::quota", "platform", "process::exit"],
+            &["config", "node::space", "platform", "process::exit"],
         ],
     ),
     (

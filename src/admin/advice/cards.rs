@@ -75,6 +75,14 @@ pub(super) const NOSPACE: Card = Card {
     manual: "docs/operations.md#full-quota",
 };
 
+/// A second compaction at one revision fails.
+pub(super) const NOSPACE_COMPACTED: Card =
+    Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NOSPACE };
+
+const ALREADY_COMPACTED: &str = "The history is compacted already. Delete keys or revoke leases, \
+                                 and then compact again; or raise RAFT_QUOTA_BYTES.";
+const LIST_KEYS: &str = "etcdctl get '' --prefix --keys-only --limit 100";
+
 pub(super) const NOSPACE_RAISED: Card = Card {
     kind: "nospace-raised",
     severity: Severity::Critical,
@@ -217,6 +225,9 @@ pub(super) const NEAR_QUOTA: Card = Card {
     command: "etcdctl compact $REVISION",
     manual: "docs/runbooks.md#raftdatanearquota",
 };
+
+pub(super) const NEAR_QUOTA_COMPACTED: Card =
+    Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NEAR_QUOTA };
 
 pub(super) const CERTIFICATE: Card = Card {
     kind: "certificate",

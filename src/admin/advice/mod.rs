@@ -65,12 +65,15 @@ pub(crate) struct Finding {
 pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
     let handle = admin.server.handle();
     let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
+    let (revision, compacted) =
+        handle.with_store(|store| (store.revision(), store.compacted_revision()));
     rules::advise(&rules::Facts {
         view,
         reached: reached.map(|peer| peer.id).collect(),
         has_leader: handle.status().leader.is_some(),
         alarms: handle.with_store(|store| store.alarms().collect()),
-        revision: handle.figures().revision(),
+        revision,
+        is_compacted: compacted >= revision,
         now_ms: clock::unix_ms(),
     })
 }

@@ -15,6 +15,8 @@ use super::cards::{self, Card};
 use super::{Advice, Finding};
 
 const QUOTA_PERCENT: u64 = 80;
+/// Quotas that follow one memory limit differ a little, because reports are of different moments.
+const EQUAL_QUOTA_PERCENT: u64 = 95;
 const CERTIFICATE_DAYS: i64 = 14;
 const ARCHIVE_INTERVALS: u64 = 24;
 const DAY_S: i64 = 86_400;
@@ -35,6 +37,8 @@ pub(super) struct Facts<'a> {
     /// Each with whether a member raised it.
     pub(super) alarms: Vec<(Alarm, bool)>,
     pub(super) revision: i64,
+    /// Whether a compaction at that revision would be refused.
+    pub(super) is_compacted: bool,
     pub(super) now_ms: u64,
 }
 
@@ -166,10 +170,10 @@ impl Advisor<'_> {
 
     fn alarms(&mut self) {
         let facts = self.facts;
-        let mut quota_card = None;
+        let mut raisers = Vec::new();
         for &(Alarm { member, kind }, is_automatic) in &facts.alarms {
             match (kind, is_automatic) {
-                (AlarmKind::NoSpace, true) => quota_card = Some(&cards::NOSPACE),
+                (AlarmKind::NoSpace, true) => raisers.push(member),
                 (AlarmKind::NoSpace, false) => {
                     self.find(&cards::NOSPACE_RAISED, member, "is named in the alarm");
                 }
@@ -185,18 +189,42 @@ impl Advisor<'_> {
                 }
             }
         }
-        // Quotas may differ, and the fullest member raises the alarm.
+        self.quota(&raisers);
+    }
+
+    /// Names the fullest member. Quotas may differ, and the raiser of an alarm may be away.
+    fn quota(&mut self, raisers: &[u64]) {
+        let facts = self.facts;
+        let members = facts.view.members.iter();
+        let members =
+            members.filter(|view| !facts.is_away(view) || raisers.contains(&view.member.id.get()));
+        let reports = members.filter_map(|view| Some((view.member.id, view.report.as_deref()?)));
         let used = |report: &MemberReport| percent(report.data_bytes, report.quota_bytes);
-        let fullest = facts
-            .reports()
-            .max_by_key(|(view, report)| (used(report), view.member.id == facts.view.by));
-        if let Some((view, report)) = fullest
-            && let Some(card) =
-                quota_card.or((used(report) >= QUOTA_PERCENT).then_some(&cards::NEAR_QUOTA))
+        let fullest =
+            reports.clone().max_by_key(|(id, report)| (used(report), *id == facts.view.by));
+        let Some((id, report)) = fullest else { return };
+        let card = match (raisers.is_empty(), facts.is_compacted) {
+            (false, false) => &cards::NOSPACE,
+            (false, true) => &cards::NOSPACE_COMPACTED,
+            (true, _) if used(report) < QUOTA_PERCENT => return,
+            (true, false) => &cards::NEAR_QUOTA,
+            (true, true) => &cards::NEAR_QUOTA_COMPACTED,
+        };
+        let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
+        self.find(
+            card,
+            id.get(),
+            &format!("holds {data} of keys and history, and its quota is {quota}"),
+        );
+        if let Some((roomiest, other)) = reports.max_by_key(|(_, report)| report.quota_bytes)
+            && report.quota_bytes < other.quota_bytes / 100 * EQUAL_QUOTA_PERCENT
         {
-            let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
-            let predicate = format!("holds {data} of keys and history, and its quota is {quota}");
-            self.find(card, view.member.id.get(), &predicate);
+            let (name, larger) = (facts.name(roomiest.get()), ByteSize(other.quota_bytes));
+            let predicate = format!(
+                "limits the cluster, because {name} has a quota of {larger}: give all members the \
+                 same memory limit and RAFT_QUOTA_BYTES"
+            );
+            self.find(card, id.get(), &predicate);
         }
     }
 

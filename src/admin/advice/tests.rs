@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::kv::{Alarm, AlarmKind};
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::server::{ClusterView, MemberView};
 use crate::telemetry::metrics::ArchiveReport;
 
+use super::Advice;
 use super::rules::{Facts, advise};
 
 fn id(number: u64) -> NodeId {
@@ -16,6 +18,15 @@ fn id(number: u64) -> NodeId {
 
 /// The kinds of advice at member 1, the leader of three, after `change`.
 fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
+    let advice = advice(reached, change, |_| ());
+    advice.into_iter().map(|advice| advice.kind).collect::<Vec<_>>().join(" ")
+}
+
+fn advice(
+    reached: &[u64],
+    change: impl FnOnce(&mut [MemberView]),
+    change_facts: impl FnOnce(&mut Facts),
+) -> Vec<Advice> {
     let report = Handle::for_tests(Arc::default(), vec![]).0.report();
     let member = |number| MemberView {
         member: Member {
@@ -40,15 +51,17 @@ fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
     let mut view = ClusterView { by: id(1), members: [1, 2, 3].map(member).to_vec() };
     change(&mut view.members);
     let reached = reached.iter().copied().map(id).collect();
-    let facts = Facts {
+    let mut facts = Facts {
         view: &view,
         reached,
         has_leader: view.members[0].report.as_ref().is_some_and(|own| own.leader_confirmed),
         alarms: Vec::new(),
         revision: 1,
+        is_compacted: false,
         now_ms: 0,
     };
-    advise(&facts).into_iter().map(|advice| advice.kind).collect::<Vec<_>>().join(" ")
+    change_facts(&mut facts);
+    advise(&facts)
 }
 
 fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
@@ -142,4 +155,24 @@ fn silent_member_that_asks_to_rejoin_is_not_down() {
         })
     });
     assert_eq!(advice, ["rebuilding", "member-down"]);
+}
+
+#[test]
+fn full_store_names_the_small_member_and_a_command_that_works() {
+    for (quota_bytes, is_compacted, findings, command) in
+        [(95, false, 1, "etcdctl compact 1"), (50, true, 2, "etcdctl get")]
+    {
+        let small = |members: &mut [MemberView]| {
+            let report = Arc::make_mut(members[2].report.as_mut().unwrap());
+            (report.data_bytes, report.quota_bytes) = (quota_bytes, quota_bytes);
+        };
+        let advice = advice(&[2, 3], small, |facts| {
+            facts.alarms = vec![(Alarm { member: 3, kind: AlarmKind::NoSpace }, true)];
+            facts.is_compacted = is_compacted;
+        });
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert!(card.kind == "nospace" && card.command.starts_with(command), "{card:?}");
+        assert_eq!(card.findings.len(), findings, "{card:?}");
+        assert!(card.findings.iter().all(|one| one.text.starts_with("member 3")), "{card:?}");
+    }
 }

@@ -251,7 +251,7 @@ fn txn_names_its_keys(request: &TxnRequest) -> bool {
         })
 }
 
-fn put_cost(request: &PutRequest) -> u64 {
+pub(super) fn put_cost(request: &PutRequest) -> u64 {
     const OVERHEAD_BYTES: usize = 256;
     (OVERHEAD_BYTES + request.key.len() + request.value.len()) as u64
 }

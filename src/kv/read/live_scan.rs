@@ -94,16 +94,14 @@ impl LiveScan {
     ///
     /// # Errors
     ///
-    /// [`SnapshotError::Replaced`] if a snapshot has replaced the store.
+    /// If a snapshot has replaced the store, or the history was freed.
     pub fn step(
         &mut self,
         store: &Store,
         keys_max: usize,
         mut visit: impl FnMut(u32, KeyValue),
     ) -> Result<bool, SnapshotError> {
-        if !self.pin.is_of(&store.pins) {
-            return Err(SnapshotError::Replaced);
-        }
+        self.pin.check(&store.pins)?;
         let end = Revision::end_of(self.revision);
         match &mut self.stage {
             Stage::Gather { above, next, least, more } => {

@@ -22,6 +22,12 @@ pub enum SnapshotError {
         /// The hash of the content.
         hash: u32,
     },
+    /// The member needed the memory of the history that this snapshot kept.
+    #[error(
+        "the snapshot kept more compacted history than this member has memory for: try again with \
+         a faster reader, or when fewer keys are overwritten"
+    )]
+    HistoryFreed,
 }
 
 impl SnapshotError {

@@ -97,10 +97,7 @@ impl SnapshotCursor {
         store: &Store,
         bytes_max: usize,
     ) -> Result<Option<Bytes>, SnapshotError> {
-        if !self.pin.is_of(&store.pins) {
-            mark(Mark::ExportAbandoned);
-            return Err(SnapshotError::Replaced);
-        }
+        self.pin.check(&store.pins).inspect_err(|_| mark(Mark::ExportAbandoned))?;
         if matches!(self.stage, Stage::Head) {
             self.stage = Stage::Versions(None);
             return Ok(Some(head(self.revision, self.compacted).into()));

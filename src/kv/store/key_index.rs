@@ -70,6 +70,11 @@ impl Record {
         is_live.then_some(found)
     }
 
+    /// The version that the change at `at` replaced, unless it was removed.
+    pub(super) fn before(&self, at: Revision) -> Option<&Version> {
+        Some(self.nth(self.upto_revision(at).checked_sub(2)?))
+    }
+
     /// The version that the change at exactly `at` created.
     pub(crate) fn exactly(&self, at: Revision) -> Option<&Version> {
         if self.head.revision() == at {
@@ -154,7 +159,6 @@ impl Record {
         let empty = self.older.is_none() && goes(&self.head);
         if empty {
             cost += self.head.cost();
-            cost += Cost::of_entry(self.head.key());
         }
         Trimmed { cost, empty }
     }
@@ -329,9 +333,11 @@ impl KeyIndex {
         (self.totals.cost.size_bytes, self.slab.unused_bytes())
     }
 
-    /// The memory that the keys take or reserve beyond their size.
-    pub(super) fn surcharge_bytes(&self) -> u64 {
-        self.totals.cost.memory_bytes.saturating_sub(self.totals.cost.size_bytes)
+    /// The memory that the keys take or reserve beyond their size, without `discarded` versions.
+    pub(super) fn surcharge_bytes(&self, discarded: Cost) -> u64 {
+        let mut kept = self.totals.cost;
+        kept -= discarded;
+        kept.memory_bytes.saturating_sub(kept.size_bytes)
     }
 
     /// Puts a value at `at`. Returns the number of the changed record, and the previous lease of
@@ -405,20 +411,22 @@ impl KeyIndex {
     }
 
     /// Removes the versions of a record before `at`. If the version at `at` is a tombstone, also
-    /// removes that if `tombstone_too`.
-    pub(crate) fn trim(&mut self, number: u32, at: Revision, tombstone_too: bool) {
+    /// removes that if `tombstone_too`. Returns the cost of the removed versions.
+    pub(crate) fn trim(&mut self, number: u32, at: Revision, tombstone_too: bool) -> Cost {
         let record = self.slab.get_mut(number).expect("a listed change has a record");
         let trimmed = record.trim(at, tombstone_too);
         self.totals.cost -= trimmed.cost;
         if trimmed.empty {
             mark(Mark::TombstoneSwept);
             let record = self.slab.remove(number).expect("it was there just now");
+            self.totals.cost -= Cost::of_entry(record.head.key());
             let removed = self.order.remove(record.head.key());
             assert!(
                 removed.is_some_and(|slot| slot.is_deleted() && slot.number() == number),
                 "the record of a deleted key is not the one its key names"
             );
         }
+        trimmed.cost
     }
 }
 

@@ -9,9 +9,10 @@ use crate::kv::types::{LeaseCheckpoint, LeaseId, LeaseState};
 use super::key::Key;
 
 /// The estimated size of a lease in memory.
-const LEASE_BYTES: u64 = 128;
+pub(in crate::kv) const LEASE_BYTES: u64 = 128;
 
-/// What a lease takes beyond that: its deadline, and the first node of its set of keys.
+/// What a lease takes beyond that: its deadline, its row in every backup and snapshot that is in
+/// progress, and the first node of its set of keys.
 pub(super) const SURCHARGE_BYTES: u64 = 512;
 
 /// The estimated size of an attachment in memory, without the length of its key.

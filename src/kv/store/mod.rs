@@ -18,6 +18,7 @@ pub(crate) mod pins;
 pub(crate) mod revision;
 pub(crate) mod revision_log;
 mod size_class;
+pub(crate) mod sizes;
 pub(crate) mod slab;
 mod version;
 
@@ -39,6 +40,7 @@ use page_counts::PageCounts;
 use pins::Pins;
 use revision::Revision;
 use revision_log::{Change, RevisionLog};
+use sizes::Discarded;
 
 /// All keys at all revisions since the last compaction.
 #[derive(Debug)]
@@ -50,6 +52,7 @@ pub struct Store {
     pub(super) compacted: i64,
     /// The first change of its revision that physical compaction has yet to examine.
     pub(super) swept: Revision,
+    pub(super) discarded: Discarded,
     pub(super) pins: Pins,
     pub(super) page_counts: PageCounts,
     pub(super) defrag: Defrag,
@@ -69,6 +72,7 @@ impl Store {
             revision: Revision::EMPTY_MAIN,
             compacted: Revision::NEVER_COMPACTED,
             swept: Revision { main: Revision::NEVER_COMPACTED, sub: 0 },
+            discarded: Discarded::default(),
             pins: Pins::default(),
             page_counts: PageCounts::default(),
             defrag: Defrag::default(),
@@ -97,20 +101,14 @@ impl Store {
         used + unused + self.leases.size_bytes() + self.auth.size_bytes()
     }
 
-    /// The memory that the store needs beyond [`Self::size_bytes`]: for the allocator's rounding,
-    /// the copies of long keys, leases, and the tombstones that deleting every key would add.
-    pub(crate) fn surcharge_bytes(&self) -> u64 {
-        self.index.surcharge_bytes() + self.leases.len() as u64 * lease_index::SURCHARGE_BYTES
-    }
-
     /// What a version of a key adds to [`Self::size_bytes`].
     pub(crate) fn version_bytes(key: &[u8], value: &[u8], has_lease: bool) -> u64 {
         let attached = if has_lease { lease_index::ATTACHMENT_BYTES + key.len() as u64 } else { 0 };
         version::OVERHEAD_BYTES + (key.len() + value.len()) as u64 + attached
     }
 
-    /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy: etcd's
-    /// `dbSizeInUse`.
+    /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy, with compacted
+    /// history that is still in memory.
     pub fn size_in_use_bytes(&self) -> u64 {
         self.index.size_bytes().0 + self.leases.size_bytes() + self.auth.size_bytes()
     }

@@ -3,24 +3,34 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use crate::kv::snapshot::error::SnapshotError;
 use crate::sync::MutexExt;
 
-/// The revisions that readers need, each with the number of those readers.
+/// The revisions that readers need. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pins(Arc<Mutex<BTreeMap<i64, usize>>>);
+pub(crate) struct Pins {
+    /// Each revision with the number of its readers.
+    held: Arc<Mutex<BTreeMap<i64, usize>>>,
+    /// Pins up to this revision keep nothing. Only the store's own copy knows it.
+    revoked: Option<i64>,
+}
 
 impl Pins {
     /// Keeps the history that a read at `floor` or above needs, until the pin is dropped.
     pub(crate) fn pin(&self, floor: i64) -> Pin {
-        let mut held = self.0.locked();
-        *held.entry(floor).or_insert(0) += 1;
+        *self.held.locked().entry(floor).or_insert(0) += 1;
         Pin { pins: self.clone(), floor }
     }
 
     /// The lowest pinned revision.
     pub(crate) fn lowest(&self) -> Option<i64> {
-        let held = self.0.locked();
-        held.first_key_value().map(|(floor, _)| *floor)
+        self.held.locked().keys().copied().find(|floor| Some(*floor) > self.revoked)
+    }
+
+    /// To the readers of these pins, the store looks as if a snapshot had replaced it. `floor` must
+    /// be compacted, so that no new reader needs it.
+    pub(in crate::kv) fn revoke_upto(&mut self, floor: i64) {
+        self.revoked = Some(floor);
     }
 }
 
@@ -32,9 +42,18 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Whether it is one of `pins`, and not one of a store that was replaced.
+    /// Whether it keeps history in the store of `pins`: it was not revoked, and is not of a store
+    /// that was replaced.
     pub(crate) fn is_of(&self, pins: &Pins) -> bool {
-        Arc::ptr_eq(&self.pins.0, &pins.0)
+        self.check(pins).is_ok()
+    }
+
+    /// [`is_of`](Self::is_of), with the cause.
+    pub(crate) fn check(&self, pins: &Pins) -> Result<(), SnapshotError> {
+        if !Arc::ptr_eq(&self.pins.held, &pins.held) {
+            return Err(SnapshotError::Replaced);
+        }
+        if Some(self.floor) > pins.revoked { Ok(()) } else { Err(SnapshotError::HistoryFreed) }
     }
 }
 
@@ -47,7 +66,7 @@ impl Clone for Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        let mut held = self.pins.0.locked();
+        let mut held = self.pins.held.locked();
         if let Some(readers) = held.get_mut(&self.floor) {
             *readers -= 1;
             if *readers == 0 {

@@ -142,9 +142,9 @@ pub(crate) struct Fields {
     pub(crate) lease: i64,
 }
 
-/// What a part of the store counts for the quota.
+/// What a part of the store counts, and what it takes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     /// Its part of the size that clients see.
     pub(super) size_bytes: u64,
     /// The memory that it takes or reserves.

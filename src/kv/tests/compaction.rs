@@ -1,7 +1,7 @@
 //! Compaction, logical and physical.
 
 use super::*;
-use crate::kv::{HashScan, RangeScan};
+use crate::kv::{HashScan, LiveScan, RangeScan, SnapshotError};
 
 #[test]
 fn reads_fail_below_the_compacted_revision_and_succeed_at_it() {
@@ -280,7 +280,8 @@ fn records_of_deleted_keys_are_eventually_freed() {
 fn keys_reserve_the_memory_of_their_deletion() {
     let memory_bytes = |node: &Node| {
         let store = node.machine.store();
-        store.size_in_use_bytes() + store.surcharge_bytes()
+        let sizes = store.sizes();
+        sizes.used + sizes.surcharge - store.index.size_bytes().1
     };
     let mut node = Node::new();
     node.put(&"k".repeat(1000), "");
@@ -293,4 +294,21 @@ fn keys_reserve_the_memory_of_their_deletion() {
     node.compact(revision).unwrap();
     node.sweep();
     assert_eq!(memory_bytes(&node), memory_bytes(&Node::with(&["a"])));
+}
+
+#[test]
+fn only_the_reader_at_which_compaction_waits_is_ended() {
+    let mut node = Node::with(&["a", "a"]);
+    let mut old = LiveScan::new(node.machine.store());
+    node.put("a", "");
+    let mut newer = LiveScan::new(node.machine.store());
+    assert!(!node.machine.revoke_oldest_pins(), "nothing is compacted");
+    let revision = node.put("a", "");
+    node.compact(revision).unwrap();
+    assert!(!node.machine.revoke_oldest_pins(), "the sweep has other work first");
+    assert!(node.machine.compact_step(100));
+    assert!(node.machine.revoke_oldest_pins());
+    let store = node.machine.store();
+    assert_eq!(old.step(store, 1, |_, _| ()), Err(SnapshotError::HistoryFreed));
+    assert!(newer.step(store, 1, |_, _| ()).is_ok());
 }

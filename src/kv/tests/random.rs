@@ -1,6 +1,8 @@
 //! Compares the store with the model while everything is interleaved: commands, reads at any
 //! revision, long scans, physical compaction and snapshots.
 
+use std::ops::Bound;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -9,7 +11,7 @@ use super::model::Model;
 use super::strategy;
 use crate::kv::{
     Answer, AnswerScan, Command, HashScan, Machine, RangeRequest, RangeResponse, RangeScan,
-    Response, SnapshotCursor, SnapshotLoader, StoreHash, TxnRequest, TxnResponse, TxnScan,
+    Response, SnapshotCursor, SnapshotLoader, Store, StoreHash, TxnRequest, TxnResponse, TxnScan,
 };
 
 #[derive(Clone, Debug)]
@@ -206,6 +208,14 @@ impl Stores {
     }
 
     fn end(mut self) {
+        // Readers are still at work, and the hoarder has freed nothing yet.
+        let expected = readable_bytes(self.machine.store());
+        let machines = [&mut self.machine, &mut self.hoarder];
+        for machine in machines.into_iter().chain(&mut self.restored) {
+            assert!(machine.compact_step(usize::MAX));
+            let sizes = machine.store().sizes();
+            assert_eq!((sizes.used, sizes.is_shrinking), (expected, false));
+        }
         while !(self.scans.is_empty()
             && self.txns.is_empty()
             && self.answers.is_empty()
@@ -228,7 +238,18 @@ impl Stores {
         let expected = sizes(&self.hoarder);
         assert_eq!(sizes(&self.machine), expected, "all that can be freed is freed");
         assert!(self.restored.iter().all(|machine| sizes(machine) == expected));
+        assert_eq!(self.machine.store().sizes().held, 0);
     }
+}
+
+/// What the quota counts, from the keys alone.
+fn readable_bytes(store: &Store) -> u64 {
+    let all = store.index.range((Bound::Unbounded, Bound::Unbounded));
+    let versions =
+        all.flat_map(|(_, slot)| store.index.record(*slot).retained(store.compacted, i64::MAX));
+    let readable = versions.filter(|one| !one.is_tombstone() || one.main > store.compacted);
+    let bytes = readable.map(|one| Store::version_bytes(one.key(), one.value(), false));
+    bytes.sum::<u64>() + store.leases.size_bytes() + store.auth.size_bytes()
 }
 
 fn restore(export: Export) -> Machine {

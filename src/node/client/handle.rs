@@ -5,12 +5,14 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::time::timeout_at;
 
 use crate::kv;
 use crate::node::clock::Watchdog;
 use crate::node::error::RequestError;
 use crate::node::event::{Event, LeaseRequest};
 use crate::node::replica::lessor::LeaseTime;
+use crate::node::space::{Claim, Quota, Replicated, Space};
 use crate::node::status::conditions::Conditions;
 use crate::node::status::entry_times::EntryTimes;
 use crate::node::status::load::LoadHistory;
@@ -25,7 +27,6 @@ use crate::telemetry::stages::{self, Stage};
 use super::admission::Admission;
 use super::large_writes::LargeWrites;
 use super::leadership::Leadership;
-use super::quota::Quota;
 use super::reply::{Applied, ReplyChannels};
 use super::{proposal_batcher, read_batcher};
 
@@ -61,9 +62,7 @@ pub struct Handle<S = SharedStore> {
     members: Members,
     admission: Admission,
     limits: Limits,
-    quota: Quota,
-    disk_space: DiskSpace,
-    over_quota: Arc<Notify>,
+    space: Space,
     revisions: watch::Receiver<i64>,
     auth: kv::AuthSwitch,
     figures: kv::StoreFigures,
@@ -87,7 +86,6 @@ impl Handle {
     ) -> Self {
         let members = Members::new(members);
         let admission = Admission::new(limits.request_timeout);
-        let disk_space = DiskSpace::default();
         // A placeholder that never changes.
         let revisions = watch::channel(0).1;
         let (auth, figures) = {
@@ -104,9 +102,7 @@ impl Handle {
             members,
             admission,
             limits,
-            quota: Quota::fixed(limits.quota_bytes),
-            disk_space,
-            over_quota: Arc::default(),
+            space: Space::new(Quota::fixed(limits.quota_bytes), figures.clone()),
             revisions,
             auth,
             figures,
@@ -121,8 +117,9 @@ impl Handle {
 
     /// Refuses commands that add data while `disk_space` is short.
     #[must_use]
-    pub fn with_disk_space(self, disk_space: DiskSpace) -> Self {
-        Self { disk_space, ..self }
+    pub fn with_disk_space(mut self, disk_space: DiskSpace) -> Self {
+        self.space.disk = disk_space;
+        self
     }
 
     /// Sets the channel that announces each new revision of the store.
@@ -143,8 +140,9 @@ impl Handle {
     }
 
     /// Replaces the fixed quota of the [`Limits`].
-    pub(crate) fn with_quota(self, quota: Quota) -> Self {
-        Self { quota, ..self }
+    pub(crate) fn with_quota(mut self, quota: Quota) -> Self {
+        self.space.quota = quota;
+        self
     }
 
     /// Sets whether this member is a preferred leader.
@@ -172,41 +170,26 @@ impl Handle {
     pub async fn propose(&self, command: impl Into<kv::Envelope>) -> Result<Applied, RequestError> {
         let envelope = command.into();
         let data = envelope.encode();
-        let more_bytes = envelope.command.cost_bytes();
-        // Only the encoded copy is kept while the request waits.
-        drop(envelope);
-        if data.len() > self.limits.request_bytes_max {
+        let Limits { request_bytes_max, request_timeout, .. } = self.limits;
+        if data.len() > request_bytes_max {
             return Err(RequestError::TooLarge);
         }
-        if self.lacks_space(more_bytes) {
-            // This member may not yet have applied the entries that cleared the alarm or freed the
-            // space.
-            if !self.disk_space.is_short() {
-                self.read_index().await?;
-            }
-            if self.lacks_space(more_bytes) {
-                return Err(RequestError::NoSpace);
-            }
-        }
-        let admitted = self.admission.admit(data.len()).await?;
-        // The writes that it waited for may have used the space.
-        if admitted.deadline.is_some() && self.lacks_space(more_bytes) {
-            return Err(RequestError::NoSpace);
-        }
+        // As a rule, only the encoded copy is kept while the request waits.
+        let claim = Claim::of(envelope.command, request_bytes_max);
+        let mut admitted = self.admission.admit(data.len()).await?;
+        let charged =
+            self.space.charge(claim, self, &mut admitted.deadline, request_timeout).await?;
         stages::enter(Stage::Commit);
         let (reply, outcome) = oneshot::channel();
         match &self.proposal_batcher {
             Some(batcher) => batcher.try_send((data, reply)).map_err(|refused| unsent(&refused))?,
             None => self.request(Event::Propose { data, reply })?,
         }
+        let outcome = charged.until(outcome);
         let outcome = match admitted.deadline {
             None => outcome.await,
-            Some(deadline) => match tokio::time::timeout_at(deadline, outcome).await {
-                Ok(outcome) => outcome,
-                Err(_) => return Err(RequestError::Timeout),
-            },
+            Some(deadline) => timeout_at(deadline, outcome).await.or(Err(RequestError::Timeout))?,
         };
-        let outcome = outcome.unwrap_or(Err(RequestError::Stopped));
         if let Ok(Applied { index, batch_began, .. }) = outcome {
             stages::committed_at(index.0);
             if let Some(began) = batch_began {
@@ -234,35 +217,21 @@ impl Handle {
         self.status.borrow().applied.max(Index(machine.applied()))
     }
 
-    /// Ends the long reads, if they keep compacted history while the store is above its quota. The
-    /// other members have freed that history, so they go on accepting writes. True if it did.
-    pub(crate) fn free_held_history(&self) -> bool {
-        let is_due = self.figures.size_bytes() > self.quota_bytes()
-            && self.machine.try_read().is_ok_and(|machine| machine.store().is_compaction_held());
-        if is_due {
-            self.machine.write_locked().revoke_pins();
-        }
-        is_due
+    /// Ends the long reads that keep the oldest compacted history, if that is too much. True if it
+    /// did.
+    pub(crate) fn free_held_history(&self, is_memory_short: bool) -> bool {
+        self.space.level().ends_reader(is_memory_short)
+            && self.machine.write_locked().revoke_oldest_pins()
+    }
+}
+
+impl Replicated for Handle {
+    fn value_bytes(&self, key: &[u8]) -> u64 {
+        self.with_store(|store| store.value_bytes(key))
     }
 
-    /// Whether a command that adds `more_bytes` is refused for lack of space. One that adds nothing
-    /// never is, since it may free some.
-    fn lacks_space(&self, more_bytes: u64) -> bool {
-        if more_bytes == 0 {
-            return false;
-        }
-        if self.disk_space.is_short() {
-            return true;
-        }
-        let is_full = |store: &kv::Store| {
-            let over_quota = store.size_bytes() + more_bytes > self.quota_bytes();
-            over_quota || store.alarms().any(|(alarm, _)| alarm.kind == kv::AlarmKind::NoSpace)
-        };
-        let full = self.with_store(is_full);
-        if full {
-            self.over_quota.notify_one();
-        }
-        full
+    fn catch_up(&self) -> impl Future<Output = Result<(), RequestError>> + Send {
+        self.read_index()
     }
 }
 
@@ -279,9 +248,7 @@ impl<S> Handle<S> {
             members: self.members.clone(),
             admission: self.admission.clone(),
             limits: self.limits,
-            quota: self.quota,
-            disk_space: self.disk_space.clone(),
-            over_quota: Arc::clone(&self.over_quota),
+            space: self.space.clone(),
             revisions: self.revisions.clone(),
             auth: self.auth.clone(),
             figures: self.figures.clone(),
@@ -294,9 +261,9 @@ impl<S> Handle<S> {
         }
     }
 
-    /// The quota for the present data.
-    pub(crate) fn quota_bytes(&self) -> u64 {
-        self.quota.bytes(self.figures.surcharge_bytes())
+    /// The owner of the question whether there is room.
+    pub(crate) fn space(&self) -> &Space {
+        &self.space
     }
 
     /// What is known of the store without its lock.
@@ -316,7 +283,7 @@ impl<S> Handle<S> {
 
     /// The free space on the disk.
     pub fn disk_space(&self) -> &DiskSpace {
-        &self.disk_space
+        &self.space.disk
     }
 
     /// Waits until the store contains every write that was acknowledged before the call (read
@@ -368,7 +335,7 @@ impl<S> Handle<S> {
     /// This member's report for its peers. It is built on the consensus thread, so it does not wait
     /// for the store.
     pub fn report(&self) -> MemberReport {
-        let status = self.status();
+        let (status, level) = (self.status(), self.space.level());
         MemberReport {
             version: crate::version::described(),
             role: status.role.as_str().to_owned(),
@@ -379,8 +346,8 @@ impl<S> Handle<S> {
             log_bytes: status.log_bytes,
             match_indexes: Arc::clone(&status.match_indexes),
             revision: self.figures.revision(),
-            data_bytes: self.figures.size_bytes(),
-            quota_bytes: self.quota_bytes(),
+            data_bytes: level.sizes.used,
+            quota_bytes: level.quota_bytes,
             alive: status.alive,
             ready: status.ready,
             leader_confirmed: status.leader_confirmed,
@@ -388,8 +355,8 @@ impl<S> Handle<S> {
             events: self.timeline.events(),
             conditions: Conditions {
                 // Zero stands for a disk that was not measured.
-                disk_free_bytes: Some(self.disk_space.free_bytes()).filter(|free| *free > 0),
-                disk_full: self.disk_space.is_short(),
+                disk_free_bytes: Some(self.space.disk.free_bytes()).filter(|free| *free > 0),
+                disk_full: level.is_disk_short,
                 disk_stalled: status.disk_stalled,
                 lacks_data: status.lacks_data,
                 is_intact: status.is_intact,
@@ -500,7 +467,7 @@ impl<S> Handle<S> {
 
     /// Notified when a command is refused because the data has reached its quota.
     pub fn over_quota(&self) -> &Notify {
-        &self.over_quota
+        self.space.refused()
     }
 
     fn request(&self, event: Event<ReplyChannels>) -> Result<(), RequestError> {

@@ -5,7 +5,6 @@ pub mod handle;
 pub mod large_writes;
 pub(crate) mod leadership;
 pub mod proposal_batcher;
-pub(crate) mod quota;
 pub mod read_batcher;
 pub mod reply;
 pub mod reply_batcher;

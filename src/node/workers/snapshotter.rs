@@ -22,7 +22,7 @@ use crate::raft::SnapshotMeta;
 use crate::storage::{self, Disk, SnapshotStore, SnapshotWriter};
 use crate::telemetry::metrics::Metrics;
 
-use super::throttle::{Demand, STEP_BYTES, Throttle};
+use super::throttle::{Demand, STEP_BYTES, Throttle, Urgency};
 use super::{persister, snapshot_stream};
 
 /// One snapshot to write.
@@ -68,6 +68,8 @@ impl<D: Disk> Saving<D> {
     /// Completes the file and makes it durable, so that the log writer may refer to it. Returns its
     /// length.
     pub fn finish(self) -> Result<u64, Error> {
+        // The sync may take seconds, and needs no history.
+        drop(self.cursor);
         Ok(self.writer.finish()?.bytes)
     }
 }
@@ -92,9 +94,13 @@ impl<D: Disk> Snapshotter<D> {
     /// Runs until the senders of `jobs` are dropped. A snapshot that cannot be written is reported:
     /// the log still holds everything, and the disk may have free space again later.
     pub fn run(self, jobs: &Receiver<Job>) {
+        let mut is_urgent = false;
         while let Ok(job) = jobs.recv() {
             let (meta, began) = (job.meta.clone(), Instant::now());
-            let next = match self.write(job) {
+            let written = self.write(job, is_urgent);
+            // Only a snapshot lets the log shrink, so the writers must not outrun every attempt.
+            is_urgent = matches!(written, Err(Error::Export(kv::SnapshotError::HistoryFreed)));
+            let next = match written {
                 Ok(bytes) => {
                     let took_ms = began.elapsed().as_millis() as u64;
                     info!(
@@ -119,18 +125,22 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    fn write(&self, job: Job) -> Result<u64, Error> {
+    fn write(&self, job: Job, is_urgent: bool) -> Result<u64, Error> {
+        let urgency = is_urgent.then(|| Urgency::new(&self.demand));
         let mut saving = Saving::begin(job, &self.snapshots)?;
         let mut throttle = Throttle::new(&self.demand);
         while !self.done.is_closed() {
             let began = Instant::now();
             for _ in 0..STEP_BYTES / snapshot_stream::CHUNK_BYTES {
                 if !saving.write(&self.machine)? {
+                    drop(urgency);
                     return saving.finish();
                 }
             }
-            if let Some(pause) = throttle.step(STEP_BYTES, began.elapsed()) {
-                thread::sleep(pause);
+            let pause = throttle.step(STEP_BYTES, began.elapsed());
+            match &urgency {
+                Some(urgency) => urgency.step(STEP_BYTES),
+                None => thread::sleep(pause.unwrap_or_default()),
             }
             saving.writer.set_sync_interval(throttle.sync_interval_bytes());
         }

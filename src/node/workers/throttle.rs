@@ -2,14 +2,17 @@
 //! speed triples the 99th percentile of the write latency. Without requests, nothing pauses.
 //!
 //! The work stops giving way while the writers gain on it. It reads the store at one revision, so
-//! until it ends, no compaction frees what they overwrite.
+//! until it ends, no compaction frees what they overwrite. If that history has once ended a
+//! snapshot, the next snapshot is *urgent*, and the applier gives way to it instead.
 //!
 //! A low thread priority does not help: it has no effect between containers, and the thread could
 //! be preempted while it holds a lock that requests need (priority inversion).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
+
+use crate::sync::MutexExt;
 
 /// The bytes that one step of throttled work moves.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
@@ -42,6 +45,9 @@ struct Counts {
     /// The requests that background work would delay.
     requests: AtomicU64,
     committed_bytes: AtomicU64,
+    /// During urgent work: how much the store may still grow.
+    credit_bytes: Mutex<Option<u64>>,
+    credited: Condvar,
 }
 
 impl Demand {
@@ -51,6 +57,21 @@ impl Demand {
 
     pub(crate) fn note_committed(&self, bytes: u64) {
         self.0.committed_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// The store has grown by `bytes`. Waits until urgent work is far enough ahead again.
+    pub(crate) fn wait_for_lead(&self, bytes: u64) {
+        let lacks = |credit: &mut Option<u64>| credit.is_some_and(|credit| credit < bytes);
+        let credit = self.0.credited.wait_while(self.0.credit_bytes.locked(), lacks);
+        if let Some(credit) = &mut *credit.unwrap_or_else(PoisonError::into_inner) {
+            *credit -= bytes;
+        }
+    }
+
+    fn set_credit(&self, change: impl FnOnce(Option<u64>) -> Option<u64>) {
+        let mut credit = self.0.credit_bytes.locked();
+        *credit = change(*credit);
+        self.0.credited.notify_all();
     }
 
     fn requests(&self) -> u64 {
@@ -116,6 +137,28 @@ impl Throttle {
     }
 }
 
+/// Holds the applier back until it is dropped. One exists at a time.
+#[derive(Debug)]
+pub(crate) struct Urgency(Demand);
+
+impl Urgency {
+    pub(crate) fn new(demand: &Demand) -> Self {
+        demand.set_credit(|_| Some(0));
+        Self(demand.clone())
+    }
+
+    /// A step has moved `bytes`.
+    pub(crate) fn step(&self, bytes: usize) {
+        self.0.set_credit(|credit| credit.map(|credit| credit + bytes as u64 / LEAD_FACTOR));
+    }
+}
+
+impl Drop for Urgency {
+    fn drop(&mut self) {
+        self.0.set_credit(|_| None);
+    }
+}
+
 /// The pause after a step of length `worked`.
 pub(crate) fn pause_after(worked: Duration) -> Duration {
     worked.min(PAUSE_MAX)
@@ -163,6 +206,28 @@ mod tests {
         assert_eq!(step_beside(3 * share_bytes), (None, SYNC_BYTES_MIN + SYNC_GROWTH_BYTES));
         assert_eq!(step_beside(0), (None, SYNC_BYTES_MIN + 2 * SYNC_GROWTH_BYTES));
         assert_eq!(step_beside(0), giving_way);
+    }
+
+    #[test]
+    fn applier_waits_only_for_urgent_work_that_is_behind() {
+        let demand = Demand::default();
+        demand.wait_for_lead(u64::MAX);
+        let urgency = Urgency::new(&demand);
+        urgency.step(400);
+        let (tell, applied) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            for bytes in [100, 100, u64::MAX] {
+                demand.wait_for_lead(bytes);
+                tell.send(bytes).expect("the test waits");
+            }
+        });
+        let goes_on = || applied.recv_timeout(Duration::from_mins(1)).is_ok();
+        let waits = || applied.recv_timeout(Duration::from_millis(20)).is_err();
+        assert!(goes_on() && waits());
+        urgency.step(400);
+        assert!(goes_on() && waits());
+        drop(urgency);
+        assert!(goes_on());
     }
 
     #[test]

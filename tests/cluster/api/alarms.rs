@@ -1,5 +1,6 @@
 //! Alarms over gRPC: raised, enforced by every member, listed, and cleared.
 
+use harness::steps::console::doctor_says;
 use harness::{self, Client, Cluster, Options, PATIENCE, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
@@ -139,4 +140,38 @@ async fn lagging_follower_accepts_writes_after_disarm() {
         };
         tokio::join!(follower.put("k", "v"), thaw).0.expect("there is no alarm");
     }
+}
+
+/// The rules have a table in `node::space`. This shows that the leader learns who is away.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    cluster.kill(3);
+    cluster.member(3).set("RAFT_QUOTA_BYTES", "4MiB");
+    cluster.restart(3);
+    cluster.settled().await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    let client = cluster.client(1).clone();
+    within(PATIENCE, "the large member to refuse a write", async || {
+        let written = client.put("k", vec![1; 256 << 10]).await;
+        if written.is_err_and(|why| why.message() == NO_SPACE) {
+            Ok(())
+        } else {
+            Err(String::new())
+        }
+    })
+    .await;
+    assert_eq!(listed(&client).await, [(3, AlarmType::Nospace)]);
+    doctor_says(cluster.member(1), 1, "node3 limits the cluster").await;
+
+    cluster.kill(3);
+    doctor_says(cluster.member(1), 1, "node3 has not answered").await;
+    assert_eq!(listed(&client).await, [(3, AlarmType::Nospace)], "it could not hold more data");
+    let revision = client.get("k").await.expect("a read").header.expect("a header").revision;
+    let compact = pb::CompactionRequest { revision, physical: false };
+    client.timely(client.kv().compact(compact)).await.expect("a compaction");
+    within(PATIENCE, "writes to be taken again", async || {
+        client.put("k", "v").await.map_err(|status| status.to_string())
+    })
+    .await;
 }

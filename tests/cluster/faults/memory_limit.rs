@@ -29,7 +29,7 @@ async fn fill(client: &Client, writer: usize) {
     panic!("no write was refused for lack of space");
 }
 
-/// A backup that is not read holds the compaction back. After it, no write wakes the applier.
+/// A backup that is not read keeps the deleted keys in memory, and must not keep the store full.
 async fn delete_and_compact(client: &Client) {
     let mut maintenance = client.maintenance();
     let mut backup = client.timely(maintenance.snapshot(pb::SnapshotRequest {})).await;
@@ -46,13 +46,12 @@ async fn delete_and_compact(client: &Client) {
         }
     })
     .await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    drop(backup);
     eventually("the alarm to end", async || {
         let put = pb::PutRequest { key: "small".into(), ..Default::default() };
         client.timely(client.kv().put(put)).await.map_err(|why| why.to_string())
     })
     .await;
+    drop(backup);
 }
 
 fn assert_within_limit(cluster: &mut Cluster) {
@@ -114,4 +113,23 @@ async fn slow_backup_ends_only_when_its_history_fills_the_memory() {
         assert_eq!(part.is_ok(), completes, "after {writes} writes: {part:?}");
     }
     assert_within_limit(&mut cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_beyond_a_lowered_limit_are_reported_with_their_sizes() {
+    const WARNING: &str = "hardly fit into the memory limit of 64.0 MiB";
+    let mut cluster = Cluster::start(Options::single()).await;
+    for key in 0..128 {
+        cluster.client(1).surely_put(&key.to_string(), vec![7; VALUE_BYTES]).await;
+    }
+    for (limit, fits) in [("384Mi", true), ("64Mi", false)] {
+        cluster.kill(1);
+        cluster.member(1).clear_log();
+        cluster.member(1).set("RAFT_MEMORY_LIMIT_BYTES", limit);
+        cluster.restart(1);
+        cluster.settled().await;
+        let log = cluster.member(1).log();
+        assert_eq!([log.contains(WARNING), log.contains("hardly fit")], [!fits; 2], "{log}");
+    }
+    cluster.member(1).logged("alarm NOSPACE").await;
 }

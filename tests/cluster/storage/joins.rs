@@ -2,6 +2,7 @@
 //! `start::sponsors`, and stories in `tests/sim/starts`.
 
 use std::fs;
+use std::process::Command;
 
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options, eventually, free_port, http};
@@ -107,4 +108,18 @@ async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
     cluster.restart(1);
     assert_fenced(cluster.member(1), "The other side has the newer data").await;
     assert!(!cluster.member(1).log().contains("for good"), "the live cluster must go on");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_reads_its_directory_answers_probes_and_no_grpc() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.kill(1);
+    // Opening a named pipe waits like a hung disk.
+    let pipe = cluster.member(1).data_dir.join("restarts");
+    fs::remove_file(&pipe).expect("every start reads this file");
+    assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
+    cluster.restart(1);
+    doctor_says(cluster.member(1), 1, "node1 reads its data directory").await;
+    assert_eq!(http::get(&cluster.member(1).client_addr, "/livez").await.status, 200);
+    cluster.new_client(1).status().await.expect_err("gRPC clients keep to the other members");
 }

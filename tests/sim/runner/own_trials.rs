@@ -8,7 +8,7 @@ use libtest_mimic::Failed;
 use raft_node::testpoints::{self, Mutant};
 
 use crate::starts::{outsiders, scenarios, snapshots};
-use crate::{archive, catch_up, hostile, versions};
+use crate::{archive, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
 
@@ -80,6 +80,17 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::UnknownSkipped, versions::unknown_command_halts_apply_on_outdated_members),
     (Mutant::HaltedLeads, versions::unknown_command_halts_apply_on_outdated_members),
     (Mutant::HaltedTakesAll, versions::outdated_member_bounds_its_log_and_resumes_after_snapshot),
+    (Mutant::KeptValueUncharged, space::bursts_stay_within_the_margin),
+    (Mutant::KeptValueCannotGrow, space::bursts_stay_within_the_margin),
+    (Mutant::InFlightUncounted, space::bursts_stay_within_the_margin),
+    (Mutant::WindowUnbounded, space::bursts_stay_within_the_margin),
+    (Mutant::CancelledWriteUncharged, space::bursts_stay_within_the_margin),
+    (Mutant::TimedOutWriteUncharged, space::bursts_stay_within_the_margin),
+    (Mutant::TombstonesCounted, space::bursts_stay_within_the_margin),
+    (Mutant::HeldHistoryCounted, space::bursts_stay_within_the_margin),
+    (Mutant::HeldHistoryUnbounded, space::reader_costs_no_write),
+    (Mutant::SmallMemberSilent, space::smallest_quota_decides),
+    (Mutant::AlarmClearedByLargerMember, space::smallest_quota_decides),
     (Mutant::WritersUnpaced, catch_up::one_snapshot),
     (Mutant::LaggardLogDropped, catch_up::silent_laggard),
     (Mutant::StuckLaggardAwaited, catch_up::stuck_laggard),

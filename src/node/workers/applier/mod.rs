@@ -38,7 +38,7 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::committed::{command_of, encoded_command, point_of, position_of};
 use super::snapshotter;
 use super::staging::Staging;
-use super::throttle::pause_after;
+use super::throttle::{Demand, pause_after};
 
 #[cfg(test)]
 mod tests;
@@ -440,6 +440,8 @@ pub struct Channels {
     /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many
     /// replies as there are proposals.
     pub replies: UnboundedSender<ReplyBatch>,
+    /// Holds the thread back during an urgent snapshot.
+    pub demand: Demand,
 }
 
 /// Runs until the senders of the jobs or the driver are gone. The next start completes any
@@ -464,12 +466,13 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         };
         let mut applier = lock(applier);
-        let mut halted = None;
+        let (mut halted, mut grown_bytes) = (None, 0);
         match job {
             Job::Apply(entries) => {
-                let began = Instant::now();
+                let (began, before_bytes) = (Instant::now(), applier.data_bytes());
                 halted = apply(&mut applier, entries.into_iter(), began, &channels.replies);
                 applier.metrics.observe_apply(began.elapsed());
+                grown_bytes = applier.data_bytes().saturating_sub(before_bytes);
             }
             Job::Restore(meta) => applier.restore(&meta, || !channels.done.is_closed())?,
             Job::SaveSnapshot => {
@@ -480,6 +483,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
         }
         let report = applier.report();
         drop(applier);
+        channels.demand.wait_for_lead(grown_bytes);
         // The driver is gone only when the process is ending.
         let _ = channels.done.blocking_send(report);
         if let Some(before) = halted {

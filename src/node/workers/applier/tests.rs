@@ -284,7 +284,8 @@ fn idle_compaction_pauses_between_steps_and_reports_once() {
     let Desk { machine, applier, jobs, to_callers: replies, .. } = desk;
     let ((snapshotter, _snapshots), (done, mut events)) =
         (thread_channel::channel(), mpsc::channel(4));
-    let (channels, mut shrinking) = (Channels { jobs, snapshotter, done, replies }, false);
+    let (channels, mut shrinking) =
+        (Channels { jobs, snapshotter, done, replies, demand: Demand::default() }, false);
     let steps = std::iter::repeat_with(|| compact_while_idle(&applier, &channels, &mut shrinking));
     let pauses: Vec<_> = steps.take(10).take_while(|pause| *pause != Duration::MAX).collect();
     assert!((2..10).contains(&pauses.len()), "{pauses:?}");
@@ -309,7 +310,8 @@ fn shutdown_does_not_wait_for_physical_compaction() {
     drop(handle);
     let (snapshotter, _) = thread_channel::channel();
     let (done, _) = mpsc::channel(1);
-    run(&applier, &Channels { jobs, snapshotter, done, replies }).expect("nothing goes wrong");
+    run(&applier, &Channels { jobs, snapshotter, done, replies, demand: Demand::default() })
+        .expect("nothing goes wrong");
     assert!(machine.read().expect("nobody panicked").store().compaction_pending());
 }
 

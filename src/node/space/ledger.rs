@@ -1,0 +1,153 @@
+//! The charges of this member's commands in flight.
+//!
+//! A charge lasts until the store's size includes the command, or the command can no longer be
+//! committed. Neither a caller that leaves nor a timeout shows that.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+
+use tokio::sync::Notify;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use crate::node::client::reply::Applied;
+use crate::node::error::RequestError;
+use crate::sync::MutexExt;
+use crate::testpoints::mutate;
+
+use super::rules::{Charge, Decision, Level};
+
+type Outcome = Result<Applied, RequestError>;
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    state: Mutex<State>,
+    /// Wakes the first of the commands that wait.
+    pub(super) released: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    in_flight_bytes: u64,
+    /// The part of that whose outcome is unknown. It counts until this member has caught up.
+    doubtful_bytes: u64,
+    /// Commands whose callers have left, oldest first. They count as in flight, which bounds them.
+    abandoned: VecDeque<(oneshot::Receiver<Outcome>, u64)>,
+    /// The commands that wait. New ones queue behind them.
+    waiting: usize,
+}
+
+impl State {
+    fn settle(&mut self, bytes: u64, outcome: Option<&Outcome>) {
+        let is_doubtful = matches!(outcome, Some(Err(error)) if !error.is_definite());
+        mutate!(TimedOutWriteUncharged => let is_doubtful = false);
+        if is_doubtful {
+            self.doubtful_bytes += bytes;
+        } else {
+            self.in_flight_bytes -= bytes;
+        }
+    }
+
+    fn sweep(&mut self) {
+        while let Some((outcome, bytes)) = self.abandoned.front_mut() {
+            let (outcome, bytes) = (outcome.try_recv(), *bytes);
+            if matches!(outcome, Err(TryRecvError::Empty)) {
+                return;
+            }
+            self.abandoned.pop_front();
+            self.settle(bytes, outcome.as_ref().ok());
+        }
+    }
+}
+
+impl Ledger {
+    /// Charges a command if the rules allow it. `level` is read under the ledger's lock, so a
+    /// command that is being applied counts twice rather than not at all.
+    pub(super) fn charge(
+        &self,
+        charge: Charge,
+        has_queued: bool,
+        level: impl FnOnce() -> Level,
+    ) -> Result<Charged<'_>, Decision> {
+        let mut state = self.state.locked();
+        state.sweep();
+        match level().decide(charge, state.in_flight_bytes) {
+            Decision::Propose if state.waiting > 0 && !has_queued => Err(Decision::Wait),
+            Decision::Propose => {
+                state.in_flight_bytes += charge.worst_bytes;
+                Ok(Charged { ledger: self, bytes: charge.worst_bytes, outcome: None })
+            }
+            other => Err(other),
+        }
+    }
+
+    pub(super) fn free_of_charge(&self) -> Charged<'_> {
+        Charged { ledger: self, bytes: 0, outcome: None }
+    }
+
+    /// Counts a command as waiting until the result is dropped.
+    pub(super) fn queue(&self) -> Queued<'_> {
+        self.state.locked().waiting += 1;
+        Queued(self)
+    }
+
+    pub(super) fn doubtful_bytes(&self) -> u64 {
+        self.state.locked().doubtful_bytes
+    }
+
+    /// The member has caught up since these `bytes` were doubtful.
+    pub(super) fn resolve(&self, bytes: u64) {
+        let mut state = self.state.locked();
+        state.doubtful_bytes -= bytes;
+        state.in_flight_bytes -= bytes;
+    }
+
+    /// Drops the answers that nobody waits for. They may pin history.
+    pub(super) fn sweep(&self) {
+        self.state.locked().sweep();
+    }
+}
+
+pub(super) struct Queued<'a>(&'a Ledger);
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.state.locked().waiting -= 1;
+    }
+}
+
+/// The charge of one command. Dropping it before [`until`](Self::until) withdraws the command.
+#[derive(Debug)]
+pub(crate) struct Charged<'a> {
+    ledger: &'a Ledger,
+    bytes: u64,
+    outcome: Option<oneshot::Receiver<Outcome>>,
+}
+
+impl Charged<'_> {
+    /// Waits for the `outcome` of the proposed command. The charge outlives a cancellation.
+    pub(crate) async fn until(mut self, outcome: oneshot::Receiver<Outcome>) -> Outcome {
+        let outcome = self.outcome.insert(outcome).await.unwrap_or(Err(RequestError::Stopped));
+        self.outcome = None;
+        self.settle(Some(&outcome));
+        outcome
+    }
+
+    fn settle(&mut self, outcome: Option<&Outcome>) {
+        let bytes @ 1.. = std::mem::take(&mut self.bytes) else { return };
+        let mut state = self.ledger.state.locked();
+        mutate!(CancelledWriteUncharged => self.outcome = None);
+        match self.outcome.take() {
+            Some(pending) => state.abandoned.push_back((pending, bytes)),
+            None => state.settle(bytes, outcome),
+        }
+        if state.waiting > 0 {
+            self.ledger.released.notify_one();
+        }
+    }
+}
+
+impl Drop for Charged<'_> {
+    fn drop(&mut self) {
+        self.settle(None);
+    }
+}

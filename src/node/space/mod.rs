@@ -1,0 +1,187 @@
+//! Answers "is there room for this?": for a command, for the alarm, and for the history that a
+//! reader keeps (ADR 46).
+//!
+//! Members may have different quotas, so the state machine cannot refuse a command for its size.
+//! Each member charges the commands of its own clients before it proposes them.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `rules` | the decisions |
+//! | `quota` | how the quota follows the memory limit |
+//! | `ledger` | the commands in flight |
+
+mod ledger;
+mod quota;
+mod rules;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::kv::{Command, StoreFigures};
+use crate::telemetry::stages::{self, Stage};
+use crate::testpoints::mutate;
+
+use super::error::RequestError;
+use super::workers::disk_space::DiskSpace;
+use ledger::{Charged, Ledger};
+use rules::{Charge, Decision};
+
+pub(crate) use quota::Quota;
+pub(crate) use rules::{Level, Raiser};
+
+/// No event tells a waiting command of a compaction's progress, or of an abandoned command's end.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// What a charge needs of the member.
+pub(crate) trait Replicated {
+    /// The length of the present value of `key`.
+    fn value_bytes(&self, key: &[u8]) -> u64;
+
+    /// Waits until the store has everything that is committed now.
+    fn catch_up(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
+}
+
+/// The room that a command asks for.
+pub(crate) enum Claim {
+    Bytes(u64),
+    /// The command keeps values, so its charge depends on the store. No request carries a value of
+    /// more than `value_bytes_max`.
+    KeptValues {
+        command: Box<Command>,
+        value_bytes_max: u64,
+    },
+}
+
+impl Claim {
+    pub(crate) fn of(command: Command, value_bytes_max: usize) -> Self {
+        let keeps_values = command.keeps_values();
+        mutate!(KeptValueUncharged => let keeps_values = false);
+        if keeps_values {
+            Self::KeptValues { command: Box::new(command), value_bytes_max: value_bytes_max as u64 }
+        } else {
+            Self::Bytes(command.charge_bytes(|_| 0))
+        }
+    }
+
+    fn charge(&self, member: &impl Replicated) -> Charge {
+        match self {
+            Self::Bytes(bytes) => Charge { expected_bytes: *bytes, worst_bytes: *bytes },
+            Self::KeptValues { command, value_bytes_max } => {
+                let expected_bytes = command.charge_bytes(|key| member.value_bytes(key));
+                let worst_bytes = command.charge_bytes(|_| *value_bytes_max).max(expected_bytes);
+                mutate!(KeptValueCannotGrow => let worst_bytes = expected_bytes);
+                Charge { expected_bytes, worst_bytes }
+            }
+        }
+    }
+}
+
+/// The space of one member. Clones share the state.
+#[derive(Clone, Debug)]
+pub(crate) struct Space {
+    pub(super) quota: Quota,
+    pub(super) disk: DiskSpace,
+    figures: StoreFigures,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    ledger: Ledger,
+    /// Commands wait in order of arrival.
+    queue: Mutex<()>,
+    /// Few commands that keep values fit into the window at once. Only one of them is in the queue,
+    /// so that a flood of them does not hold up the other writes.
+    kept_values_queue: Mutex<()>,
+    refused: Notify,
+}
+
+impl Space {
+    pub(crate) fn new(quota: Quota, figures: StoreFigures) -> Self {
+        Self { quota, disk: DiskSpace::default(), figures, shared: Arc::default() }
+    }
+
+    pub(crate) fn level(&self) -> Level {
+        let (sizes, has_alarm) = self.figures.space();
+        let quota_bytes = self.quota.bytes(&sizes);
+        Level { sizes, quota_bytes, has_alarm, is_disk_short: self.disk.is_short() }
+    }
+
+    /// Notified when a command is refused.
+    pub(crate) fn refused(&self) -> &Notify {
+        &self.shared.refused
+    }
+
+    /// To be called now and then, since no command may follow an abandoned one.
+    pub(crate) fn sweep(&self) {
+        self.shared.ledger.sweep();
+    }
+
+    /// Charges a command. One that adds nothing is never refused, since it may free space. If the
+    /// command has to wait, it gets a `deadline` after `patience`, unless it has one.
+    pub(crate) async fn charge(
+        &self,
+        claim: Claim,
+        member: &impl Replicated,
+        deadline: &mut Option<Instant>,
+        patience: Duration,
+    ) -> Result<Charged<'_>, RequestError> {
+        let ledger = &self.shared.ledger;
+        // This member may not yet have applied the entries that freed the space, cleared the alarm
+        // or enlarged a value.
+        let may_lag = match claim {
+            Claim::Bytes(0) => return Ok(ledger.free_of_charge()),
+            Claim::Bytes(_) => match ledger.charge(claim.charge(member), false, || self.level()) {
+                Ok(charged) => return Ok(charged),
+                Err(decision) => decision == Decision::Refuse,
+            },
+            Claim::KeptValues { .. } => true,
+        };
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
+        // Boxed, so that the future of an ordinary write stays small.
+        Box::pin(async move {
+            if may_lag && !self.disk.is_short() {
+                member.catch_up().await?;
+            }
+            stages::enter(Stage::Admission);
+            let charged = timeout_at(deadline, self.wait(&claim, member)).await;
+            charged.unwrap_or(Err(RequestError::TooManyRequests))
+        })
+        .await
+    }
+
+    async fn wait(
+        &self,
+        claim: &Claim,
+        member: &impl Replicated,
+    ) -> Result<Charged<'_>, RequestError> {
+        let Shared { ledger, queue, kept_values_queue, refused } = &*self.shared;
+        let _turn = match claim {
+            Claim::KeptValues { .. } => Some(kept_values_queue.lock().await),
+            Claim::Bytes(_) => None,
+        };
+        let _queued = ledger.queue();
+        let _first = queue.lock().await;
+        loop {
+            match ledger.charge(claim.charge(member), true, || self.level()) {
+                Ok(charged) => return Ok(charged),
+                Err(Decision::Refuse) => {
+                    if !self.disk.is_short() {
+                        refused.notify_one();
+                    }
+                    return Err(RequestError::NoSpace);
+                }
+                Err(Decision::Wait | Decision::Propose) => {}
+            }
+            if let bytes @ 1.. = ledger.doubtful_bytes() {
+                member.catch_up().await?;
+                ledger.resolve(bytes);
+            } else {
+                drop(timeout(POLL_INTERVAL, ledger.released.notified()).await);
+            }
+        }
+    }
+}

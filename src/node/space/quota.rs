@@ -1,0 +1,64 @@
+//! The size of the data at which writes are refused.
+//!
+//! The size counts 128 bytes for each version besides its key and value. Some data cost far more:
+//! tiny keys, long keys, leases. A quota that follows the memory limit shrinks by that surcharge.
+//! A quota that an operator has set does not.
+
+use crate::kv::Sizes;
+
+/// Memory that is enough for some data also holds a surcharge of this fraction of them.
+const FREE_SURCHARGE_PART: u64 = 8;
+
+/// Keys of any shape take less than this multiple of their size.
+const MEMORY_PER_KEY_BYTE: u64 = 3;
+
+/// The range of a quota. All sizes are equal unless it follows the memory limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Quota {
+    /// The quota is never lower, so that an emptied store takes writes.
+    pub(crate) bytes_min: u64,
+    pub(crate) bytes_max: u64,
+    /// The size of ordinary data that the memory limit is enough for.
+    pub(crate) fitting_bytes: u64,
+    /// The same for keys of any shape.
+    pub(crate) costly_bytes: u64,
+}
+
+impl Quota {
+    pub(crate) fn fixed(bytes: u64) -> Self {
+        Self { bytes_min: bytes, bytes_max: bytes, fitting_bytes: bytes, costly_bytes: bytes }
+    }
+
+    /// The quota for a store with the surcharge and the overhead in `sizes`.
+    pub(crate) fn bytes(self, sizes: &Sizes) -> u64 {
+        let excess = sizes.surcharge.saturating_sub(self.fitting_bytes / FREE_SURCHARGE_PART);
+        let ordinary = self.fitting_bytes.saturating_sub(excess);
+        let costly = self.costly_bytes.saturating_sub(sizes.overhead / MEMORY_PER_KEY_BYTE);
+        ordinary.max(costly).clamp(self.bytes_min, self.bytes_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quota_shrinks_by_the_memory_that_the_size_does_not_show() {
+        let default = Quota { bytes_min: 6, bytes_max: 256, fitting_bytes: 256, costly_bytes: 128 };
+        let larger_limit = Quota { fitting_bytes: 512, ..default };
+        for (quota, surcharge, overhead, expected) in [
+            (default, 0, 0, 256),
+            (default, 32, 32, 256),
+            (default, 33, 0, 255),
+            (default, 160, 0, 128),
+            (default, 1000, 0, 128),
+            (default, 1000, 300, 28),
+            (default, 1000, 1000, 6),
+            (larger_limit, 300, 0, 256),
+            (Quota::fixed(256), 1000, 1000, 256),
+        ] {
+            let sizes = Sizes { surcharge, overhead, ..Sizes::default() };
+            assert_eq!(quota.bytes(&sizes), expected, "{quota:?} {sizes:?}");
+        }
+    }
+}
