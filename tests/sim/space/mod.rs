@@ -134,6 +134,11 @@ fn command(kind: Kind, rng: &mut Rng) -> Command {
 /// Sends commands to all members at once. Some callers leave early. True if a command was refused
 /// for lack of space.
 async fn burst(cluster: &Cluster, kind: Kind, rng: &mut Rng) -> bool {
+    // A value that is small now may be large when a put that keeps it is applied.
+    for at in 0..3 {
+        drop(write(&cluster.servers[0], put(format!("hot/{at}"), 1)).await);
+    }
+    let count = rng.pick(&[30, 100, 300]);
     let (is_impatient, spread_ms) = (rng.one_in(3), rng.pick(&[1, 1, 100]));
     let call = |_| {
         let kind = if rng.one_in(10) { rng.pick(&KINDS) } else { kind };
@@ -146,7 +151,7 @@ async fn burst(cluster: &Cluster, kind: Kind, rng: &mut Rng) -> bool {
             matches!(outcome, Ok(Err(RequestError::NoSpace)))
         }
     };
-    join_all((0..300).map(call)).await.contains(&true)
+    join_all((0..count).map(call)).await.contains(&true)
 }
 
 async fn delete_and_compact(server: &Server) -> Result<(), Failed> {
@@ -172,10 +177,6 @@ fn bursts(seed: u64) -> Result<(), Failed> {
         let cluster = Cluster::new(seed, &vec![QUOTA_BYTES; members as usize], REQUEST_BYTES);
         let clients = async {
             for round in 0..3 {
-                let first = &cluster.servers[0];
-                for at in 0..3 {
-                    write(first, put(format!("hot/{at}"), 1)).await?;
-                }
                 cluster.has_faults.replace(true);
                 let usual = KINDS[(seed as usize / 2 + round) % 4];
                 let mut bursts = 0;
