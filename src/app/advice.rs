@@ -73,6 +73,15 @@ impl Advice {
             storage::Error::Locked { .. } => {
                 "Stop that process, or give this one a RAFT_DATA_DIR of its own".to_owned()
             }
+            storage::Error::Io { source, .. }
+                if source.kind() == std::io::ErrorKind::PermissionDenied =>
+            {
+                format!(
+                    "The files may belong to another user, as after one start as root. Give them \
+                     to this one: `chown -R {} {directory}`",
+                    rustix::process::geteuid().as_raw()
+                )
+            }
             storage::Error::Io { .. }
             | storage::Error::NoRoom { .. }
             | storage::Error::Poisoned { .. }
@@ -168,10 +177,8 @@ mod tests {
             (storage::Error::Locked { path: path() }, "RAFT_DATA_DIR of its own"),
             (storage::Error::Poisoned { path: path() }, "start the member again"),
             (io(io::ErrorKind::StorageFull), "Free space for /data"),
-            (
-                io(io::ErrorKind::PermissionDenied),
-                "RAFT_JOIN=node1:5001,node3:5001, and RAFT_REPLACES=2",
-            ),
+            (io(io::ErrorKind::PermissionDenied), "chown -R"),
+            (io(io::ErrorKind::Other), "RAFT_JOIN=node1:5001,node3:5001, and RAFT_REPLACES=2"),
         ];
         let advice = advice("1=node1:5001,2=node2:5001,3=node3:5001");
         for (error, way_out) in table {

@@ -148,10 +148,9 @@ impl Consensus {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,
                 };
+                let serving = server.add_routes(routes).serve_with_incoming(incoming);
                 let serving = tokio::spawn(async move {
-                    if let Err(error) =
-                        server.add_routes(routes).serve_with_incoming(incoming).await
-                    {
+                    if let Err(error) = serving.await {
                         let error = dial::describe(&error);
                         error!(error, "the peer port has failed");
                     }
@@ -227,7 +226,7 @@ impl Clients {
         if config.preferred_leader {
             runtime.spawn(preferred_leader::run(config, handle.clone(), Arc::clone(&peer_calls)));
         }
-        let handle = start_batchers(&runtime, handle, replies);
+        let handle = start_batchers(&runtime, handle, replies, metrics);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());
         let progress_interval = Duration::from_millis(config.watch_progress_interval_ms);
@@ -395,10 +394,12 @@ fn start_batchers(
     runtime: &Runtime,
     handle: &Handle,
     replies: mpsc::UnboundedReceiver<ReplyBatch>,
+    metrics: &Metrics,
 ) -> Handle {
     let (reads, queued_reads) = mpsc::channel(REQUESTS_MAX);
     let (commands, queued_commands) = mpsc::channel(REQUESTS_MAX);
-    runtime.spawn(read_batcher::run(queued_reads, handle.requests()));
+    let delays = metrics.delays.clone();
+    runtime.spawn(read_batcher::run_counting(queued_reads, handle.requests(), delays));
     runtime.spawn(proposal_batcher::run(queued_commands, handle.requests()));
     runtime.spawn(reply_batcher::run(replies));
     handle.clone().with_read_batcher(reads).with_proposal_batcher(commands)

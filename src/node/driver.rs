@@ -229,6 +229,10 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     fn tick(&mut self, ticks: u32) {
+        if ticks > TICKS_PER_HEARTBEAT && self.replica.seen().leader == Some(self.identity.node_id)
+        {
+            self.metrics.delays.late_heartbeats.inc();
+        }
         for late in (0..ticks).rev() {
             let tick = if late == 0 { Event::Tick } else { Event::LateTick };
             self.replica.handle(tick);
@@ -487,8 +491,10 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 }
 
+const TICKS_PER_HEARTBEAT: u32 = 10;
+
 /// The tick length: fine enough for the short delay after a lost connection, and coarse enough for
 /// negligible overhead.
 pub fn tick_length(heartbeat_interval: Duration) -> Duration {
-    (heartbeat_interval / 10).max(Duration::from_millis(1))
+    (heartbeat_interval / TICKS_PER_HEARTBEAT).max(Duration::from_millis(1))
 }

@@ -27,7 +27,7 @@ const TESTS: [(&str, fn()); 8] = [
     ("full_store_of_long_keys_fits_the_limit", || block_on(stays_within_limit(LONG_KEYS))),
     ("full_store_of_leases_fits_the_limit", || block_on(small_requests::leases_only())),
     ("full_store_of_kept_values_fits_the_limit", || {
-        block_on(small_requests::kept_values_and_tombstones())
+        block_on(small_requests::kept_values_and_tombstones());
     }),
     ("large_values_are_accepted_without_election", || block_on(loads::large_values())),
     ("small_reads_are_served_beside_large_responses", || block_on(loads::large_responses())),

@@ -3,10 +3,13 @@
 //! The driver gets one event instead of hundreds, and a task of the callers' runtime wakes them
 //! instead of the driver's thread. The replica paces the read index requests (`pending_reads`).
 
+use std::time::Instant;
+
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::error::RequestError;
 use crate::node::event::Event;
+use crate::telemetry::metrics::DelayMetrics;
 
 use super::reply::ReplyChannels;
 
@@ -17,15 +20,26 @@ pub type Waiting = oneshot::Sender<Result<(), RequestError>>;
 const BATCH_MAX: usize = 128;
 
 /// Passes reads on to the driver until every sender of reads is dropped.
-pub async fn run(mut reads: mpsc::Receiver<Waiting>, driver: mpsc::Sender<Event<ReplyChannels>>) {
+pub async fn run(reads: mpsc::Receiver<Waiting>, driver: mpsc::Sender<Event<ReplyChannels>>) {
+    run_counting(reads, driver, DelayMetrics::default()).await;
+}
+
+/// Like [`run`], and counts the batches that are slow or fail.
+pub(crate) async fn run_counting(
+    mut reads: mpsc::Receiver<Waiting>,
+    driver: mpsc::Sender<Event<ReplyChannels>>,
+    metrics: DelayMetrics,
+) {
     let mut batch = Vec::new();
     while reads.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (reply, outcome) = oneshot::channel();
+        let (began, metrics) = (Instant::now(), metrics.clone());
         // If the driver is gone, so is the reply channel, and the outcome says so.
         let _ = driver.send(Event::Read { reply }).await;
         let batch = std::mem::take(&mut batch);
         tokio::spawn(async move {
             let outcome = outcome.await.unwrap_or(Err(RequestError::Stopped));
+            metrics.observe_read_index(began.elapsed(), outcome.is_err());
             for read in batch {
                 // The caller may not be waiting any more.
                 let _ = read.send(outcome);
@@ -42,7 +56,8 @@ mod tests {
     async fn reads_share_the_event_and_the_outcome_of_their_own_batch() {
         let (reads, queued) = mpsc::channel(8);
         let (driver, mut events) = mpsc::channel(8);
-        tokio::spawn(run(queued, driver));
+        let metrics = DelayMetrics::default();
+        tokio::spawn(run_counting(queued, driver, metrics.clone()));
         let mut batch = async || {
             let outcomes = [(); 3].map(|()| {
                 let (reply, outcome) = oneshot::channel();
@@ -60,5 +75,6 @@ mod tests {
                 assert_eq!(outcome.await, Ok(expected));
             }
         }
+        assert_eq!(metrics.failed_read_indexes.get(), 1);
     }
 }

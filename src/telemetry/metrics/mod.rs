@@ -9,6 +9,7 @@ mod archive;
 mod backups;
 mod clients;
 mod conditions;
+mod delays;
 mod durations;
 mod leases;
 mod peers;
@@ -38,6 +39,7 @@ pub use archive::{ArchiveMetrics, ArchiveReport};
 pub use backups::BackupMetrics;
 pub(crate) use clients::{ClientTraffic, HealthChecks};
 pub use conditions::ConditionMetrics;
+pub(crate) use delays::DelayMetrics;
 pub use durations::{DurationCounts, Durations};
 pub use leases::LeaseMetrics;
 pub use peers::{PeerTraffic, Peers};
@@ -187,6 +189,7 @@ pub struct Metrics {
     pub rpcs: Arc<Rpcs>,
     pub(crate) client_traffic: Arc<ClientTraffic>,
     pub(crate) health_checks: HealthChecks,
+    pub(crate) delays: DelayMetrics,
     /// The other members; as of the scrape.
     pub peer_traffic: Arc<Peers>,
     /// Watches; as of the scrape.
@@ -302,6 +305,7 @@ impl Metrics {
             peer_traffic: Arc::new(Peers::new(constants.server_id.clone())),
             client_traffic: Arc::default(),
             health_checks: HealthChecks::default(),
+            delays: DelayMetrics::default(),
             watches: WatchMetrics::default(),
             store: StoreMetrics::default(),
             leases: LeaseMetrics::default(),
@@ -352,6 +356,7 @@ impl Metrics {
         self.register_sizes_and_durations();
         self.client_traffic.register(&mut self.registry);
         self.health_checks.register(&mut self.registry);
+        self.delays.register(&mut self.registry);
         self.watches.register(&mut self.registry);
         self.store.register(&mut self.registry);
         self.leases.register(&mut self.registry);
