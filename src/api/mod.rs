@@ -152,7 +152,6 @@ pub fn client_service(
     let context = etcd::context::Context::new(server);
     let services = Routes::new(etcd::cluster::ClusterService::server(context.clone(), schemes))
         .add_service(etcd::maintenance::MaintenanceService::server(context.clone()))
-        .add_service(etcd::auth::AuthService::server(context.clone()))
         .add_service(etcd::lock::LockService::server(context.clone()))
         .add_service(health::HealthService::server(handle, CLIENT_SERVICES, Some(monitor)));
     let services = with_reflection(services, proto::CLIENT_DESCRIPTORS, CLIENT_SERVICES);

@@ -5,8 +5,10 @@
 //! | a put with `ignore_value` | the present value again | |
 //! | a put with a lease | its key a second time | |
 //! | `prev_kv`, a read in a transaction | | the values; [`Estimate`](super::Estimate) measures ranges |
+//! | a read of users or roles | | at most all of them |
 //! | a deletion, the end of a lease | a tombstone for each key, which its [surcharge](super::Sizes) has reserved | |
 
+use super::auth::AuthRequest;
 use super::command::{Command, put_cost};
 use super::store::Store;
 use super::store::key_index::Version;
@@ -41,7 +43,8 @@ impl Command {
         }
     }
 
-    /// Whether the answer may contain the value of a key that the command names.
+    /// Whether the answer may contain the value of a key that the command names, or a list of
+    /// users, roles or permissions.
     pub(crate) fn shows_values(&self) -> bool {
         fn shows(txn: &TxnRequest) -> bool {
             txn.success.iter().chain(&txn.failure).any(|op| match op {
@@ -53,6 +56,12 @@ impl Command {
             Self::Put(put) => put.prev_kv,
             Self::DeleteRange(deletion) => deletion.prev_kv && deletion.range_end.is_empty(),
             Self::Txn(txn) => shows(txn),
+            Self::Auth(
+                AuthRequest::UserGet { .. }
+                | AuthRequest::UserList
+                | AuthRequest::RoleGet { .. }
+                | AuthRequest::RoleList,
+            ) => true,
             _ => false,
         }
     }
@@ -89,13 +98,14 @@ impl Store {
         self.current(key).map_or(0, |version| version.value().len() as u64)
     }
 
-    /// The memory of the single keys in the answer to `command`, which
+    /// The memory of the single keys or the list in the answer to `command`, which
     /// [shows values](Command::shows_values), if it were applied now.
     pub(crate) fn shown_bytes(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => self.held_bytes(&put.key),
             Command::DeleteRange(deletion) => self.held_bytes(&deletion.key),
             Command::Txn(request) => self.shown_by(&txn::choose(self, request), &mut 0),
+            Command::Auth(_) => self.auth.size_bytes(),
             _ => 0,
         }
     }

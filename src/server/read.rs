@@ -334,7 +334,8 @@ mod tests {
 
     use super::*;
     use crate::kv::{
-        DeleteRangeRequest, LogPosition, Machine, PutRequest, RequestOp, SortOrder, SortTarget,
+        AuthRequest, DeleteRangeRequest, LogPosition, Machine, PutRequest, RequestOp, SortOrder,
+        SortTarget,
     };
 
     /// One response may take half of it, and an eighth is for medium ones.
@@ -444,6 +445,19 @@ mod tests {
                 tens_of_kb,
                 "{command:?}"
             );
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn list_of_roles_is_reserved_once_it_is_large() {
+        let (node, list) = (Node::new(), Command::Auth(AuthRequest::RoleList));
+        for (name_bytes, is_reserved) in [(10, false), (100_000, true)] {
+            node.apply(Command::Auth(AuthRequest::RoleAdd { name: "r".repeat(name_bytes) }));
+            let before = node.reader().prepare(&list).await.expect("there is room");
+            assert_eq!(before.is_some(), is_reserved);
+            let answered = node.reader().answer(node.apply(list.clone()), before).await;
+            let (_, kept) = answered.expect("there is room");
+            assert_eq!(kept.is_some_and(|kept| kept.bytes() > name_bytes as u64), is_reserved);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The context of a handler: the store's operations, the caller, and the request's messages.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use tonic::codec::BufferSettings;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::api::pipeline::audit::Login;
 use crate::api::pipeline::response_body::Recipient;
 use crate::kv::Access;
 use crate::net::listener::{ClientConnection, Traffic};
@@ -39,16 +41,26 @@ pub(crate) struct Call {
     /// Whether a stream ends when the member has no leader.
     pub(super) requires_leader: bool,
     pub(super) traffic: Traffic,
+    pub(super) client: Option<IpAddr>,
+    /// Only if the call is written to the audit log.
+    pub(super) login: Option<Login>,
 }
 
 impl Call {
     pub(crate) fn new(
         context: Arc<Context>,
-        caller: Caller,
+        request: &http::Request<Body>,
+        connection: Option<&ClientConnection>,
         requires_leader: bool,
-        traffic: Traffic,
     ) -> Self {
-        Self { context, caller, requires_leader, traffic }
+        Self {
+            context,
+            caller: caller_of(request.headers(), connection),
+            requires_leader,
+            traffic: traffic_of(connection),
+            client: connection.and_then(ClientConnection::address).map(|address| address.ip()),
+            login: request.extensions().get().cloned(),
+        }
     }
 
     pub(super) fn recipient(&self) -> Recipient<'_> {

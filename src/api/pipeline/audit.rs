@@ -57,12 +57,9 @@ impl AuditLog {
 pub(crate) struct Login(Arc<OnceLock<String>>);
 
 impl Login {
-    /// Notes the name, if the call will be logged.
-    pub(crate) fn note<T>(request: &tonic::Request<T>, name: &str) {
-        if let Some(login) = request.extensions().get::<Self>() {
-            // It is set once, by the handler for logins.
-            let _ = login.0.set(name.to_owned());
-        }
+    pub(crate) fn note(&self, name: &str) {
+        // It is set once, by the handler for logins.
+        let _ = self.0.set(name.to_owned());
     }
 }
 

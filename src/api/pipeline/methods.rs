@@ -2,7 +2,7 @@
 //! runs, so no handler can forget a rule.
 
 use crate::api::etcd::context::Handler;
-use crate::api::etcd::{election, kv, lease, watch};
+use crate::api::etcd::{auth, election, kv, lease, watch};
 use crate::api::{HEALTH, REFLECTION, REFLECTION_ALPHA};
 use crate::telemetry::metrics::RpcKind::{self, BidiStream, ServerStream, Unary};
 
@@ -95,23 +95,23 @@ pub(crate) const METHODS: &[Method] = methods! {
     ELECTION Leader Unary [] election::leader;
     ELECTION Observe ServerStream [LONG] election::observe;
     ELECTION Resign Unary [WRITE] election::resign;
-    AUTH AuthEnable Unary [WRITE AUDITED];
-    AUTH AuthDisable Unary [WRITE AUDITED];
-    AUTH AuthStatus Unary [];
-    AUTH Authenticate Unary [AUDITED];
-    AUTH UserAdd Unary [WRITE AUDITED];
-    AUTH UserGet Unary [AUDITED];
-    AUTH UserList Unary [AUDITED];
-    AUTH UserDelete Unary [WRITE AUDITED];
-    AUTH UserChangePassword Unary [WRITE AUDITED];
-    AUTH UserGrantRole Unary [WRITE AUDITED];
-    AUTH UserRevokeRole Unary [WRITE AUDITED];
-    AUTH RoleAdd Unary [WRITE AUDITED];
-    AUTH RoleGet Unary [AUDITED];
-    AUTH RoleList Unary [AUDITED];
-    AUTH RoleDelete Unary [WRITE AUDITED];
-    AUTH RoleGrantPermission Unary [WRITE AUDITED];
-    AUTH RoleRevokePermission Unary [WRITE AUDITED];
+    AUTH AuthEnable Unary [WRITE AUDITED] auth::enable;
+    AUTH AuthDisable Unary [WRITE AUDITED] auth::disable;
+    AUTH AuthStatus Unary [] auth::status;
+    AUTH Authenticate Unary [AUDITED] auth::authenticate;
+    AUTH UserAdd Unary [WRITE AUDITED] auth::user_add;
+    AUTH UserGet Unary [AUDITED] auth::user_get;
+    AUTH UserList Unary [AUDITED] auth::user_list;
+    AUTH UserDelete Unary [WRITE AUDITED] auth::user_delete;
+    AUTH UserChangePassword Unary [WRITE AUDITED] auth::user_change_password;
+    AUTH UserGrantRole Unary [WRITE AUDITED] auth::user_grant_role;
+    AUTH UserRevokeRole Unary [WRITE AUDITED] auth::user_revoke_role;
+    AUTH RoleAdd Unary [WRITE AUDITED] auth::role_add;
+    AUTH RoleGet Unary [AUDITED] auth::role_get;
+    AUTH RoleList Unary [AUDITED] auth::role_list;
+    AUTH RoleDelete Unary [WRITE AUDITED] auth::role_delete;
+    AUTH RoleGrantPermission Unary [WRITE AUDITED] auth::role_grant_permission;
+    AUTH RoleRevokePermission Unary [WRITE AUDITED] auth::role_revoke_permission;
     HEALTH Check Unary [LEARNER SMALL];
     HEALTH Watch ServerStream [LEARNER SMALL LONG];
     REFLECTION ServerReflectionInfo BidiStream [LEARNER SMALL LONG];

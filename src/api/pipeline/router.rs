@@ -17,7 +17,7 @@ use tonic::service::Routes;
 use tower::util::Oneshot;
 use tower::{Service, ServiceExt};
 
-use crate::api::etcd::context::{Call, Context, caller_of, traffic_of};
+use crate::api::etcd::context::{Call, Context};
 use crate::api::etcd::error::to_status;
 use crate::net::listener::ClientConnection;
 use crate::node::RequestError;
@@ -162,9 +162,8 @@ impl Shared {
         let Some(handler) = method.handler else {
             return Answer::routed(&self.services, request, connection);
         };
-        let (context, headers) = (Arc::clone(&self.context), request.headers());
-        let (caller, traffic) = (caller_of(headers, connection), traffic_of(connection));
-        let call = Call::new(context, caller, requires_leader(headers), traffic);
+        let requires_leader = requires_leader(request.headers());
+        let call = Call::new(Arc::clone(&self.context), &request, connection, requires_leader);
         Answer::Handler(handler(call, request.into_body()))
     }
 }

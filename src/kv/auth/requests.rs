@@ -167,6 +167,20 @@ pub enum AuthAnswer {
     Permissions(Vec<Permission>),
 }
 
+impl AuthAnswer {
+    /// The memory of the list.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        let of_permission =
+            |one: &Permission| size_of::<Permission>() + one.key.len() + one.range_end.len();
+        let bytes: usize = match self {
+            Self::Done | Self::Enabled(_) => 0,
+            Self::Names(names) => names.iter().map(|name| size_of::<String>() + name.len()).sum(),
+            Self::Permissions(permissions) => permissions.iter().map(of_permission).sum(),
+        };
+        bytes as u64
+    }
+}
+
 /// The response to an [`AuthRequest`], with an answer of type `A`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthResponse<A = AuthAnswer> {

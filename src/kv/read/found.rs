@@ -206,8 +206,8 @@ impl Response<Found> {
             | Self::LeaseCheckpoint(_)
             | Self::Alarm(_)
             | Self::HashCheck(_)
-            | Self::HashReport(_)
-            | Self::Auth(_) => 0,
+            | Self::HashReport(_) => 0,
+            Self::Auth(auth) => auth.answer.held_bytes(),
         }
     }
 
