@@ -101,6 +101,11 @@ impl Store {
         used + unused + self.leases.size_bytes() + self.auth.size_bytes()
     }
 
+    /// The number of changes of keys that are still in memory.
+    pub(crate) fn change_count(&self) -> usize {
+        self.changes.len()
+    }
+
     /// What a version of a key adds to [`Self::size_bytes`].
     pub(crate) fn version_bytes(key: &[u8], value: &[u8], has_lease: bool) -> u64 {
         let attached = if has_lease { lease_index::ATTACHMENT_BYTES + key.len() as u64 } else { 0 };

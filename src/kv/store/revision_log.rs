@@ -54,6 +54,11 @@ impl RevisionLog {
         self.first
     }
 
+    /// The number of changes.
+    pub(crate) fn len(&self) -> usize {
+        self.records.len()
+    }
+
     /// The revision after the newest change.
     fn next(&self) -> i64 {
         self.first + (self.begins.len() as u64).cast_signed()

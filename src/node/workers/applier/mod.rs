@@ -46,7 +46,7 @@ mod tests;
 /// Maximum number of entries applied under one hold of the store's lock.
 const SLICE_MAX: usize = 64;
 
-/// A slice also ends once it reaches this size, since the store copies each value.
+/// A slice also ends once its entries, or what they add to the store, reach this size.
 const SLICE_BYTES: usize = 1 << 20;
 
 /// The pause between two attempts at a compaction that a reader blocks.
@@ -55,8 +55,10 @@ const HELD_PAUSE: Duration = Duration::from_millis(100);
 /// Changes examined by one step of compaction while the thread is idle.
 const COMPACT_CHANGES: usize = 1000;
 
-/// Changes examined after each slice of entries: more than a slice of small commands adds.
-const COMPACT_WITH_SLICE: usize = 2 * SLICE_MAX;
+/// Changes examined after each slice of entries: twice what the slice has added, within this range.
+/// So a member that catches up frees history faster than it replays history.
+const COMPACT_WITH_SLICE_MIN: usize = 2 * SLICE_MAX;
+const COMPACT_WITH_SLICE_MAX: usize = 16 << 10;
 
 /// Maximum number and bytes of entries that are applied inline: a fraction of a millisecond.
 const AT_ONCE_MAX: usize = SLICE_MAX;
@@ -134,7 +136,10 @@ impl<D: Disk> Applier<D> {
         let mut machine = self.machine.write_locked();
         let mut feed = self.feed.as_deref().map(Feed::appender);
         let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
+        let (size_before, changes_before) =
+            (machine.store().size_bytes(), machine.store().change_count());
         while bytes < SLICE_BYTES
+            && machine.store().size_bytes() < size_before + SLICE_BYTES as u64
             && let Some((entry, reply)) = entries.next()
         {
             bytes += entry.size_bytes();
@@ -178,7 +183,8 @@ impl<D: Disk> Applier<D> {
         }
         drop(feed);
         // Keeps physical compaction going, however busy the log is.
-        machine.compact_step(COMPACT_WITH_SLICE);
+        let changes = machine.store().change_count().saturating_sub(changes_before);
+        machine.compact_step((2 * changes).clamp(COMPACT_WITH_SLICE_MIN, COMPACT_WITH_SLICE_MAX));
         let revision = machine.store().revision();
         drop(machine);
         self.announce(revision);
@@ -424,8 +430,11 @@ fn is_quick<T>(entries: &[(Entry, Option<T>)]) -> bool {
         && bytes <= AT_ONCE_BYTES_MAX
         && entries.iter().all(|(entry, _)| match &entry.payload {
             Payload::Noop | Payload::Config(_) => true,
-            Payload::Command(proposal) => Envelope::decode(&proposal.data)
-                .is_ok_and(|envelope| envelope.command.names_its_keys()),
+            Payload::Command(proposal) => {
+                Envelope::decode(&proposal.data).is_ok_and(|Envelope { command, .. }| {
+                    command.names_its_keys() && !command.keeps_values()
+                })
+            }
         })
 }
 

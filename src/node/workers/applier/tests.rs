@@ -8,7 +8,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::kv::{
     Alarm, AlarmAction, AlarmKind, AlarmRequest, Command, CompactionRequest, DeleteRangeRequest,
-    LeaseGrantRequest, LeaseId, LeaseRevokeRequest, PutRequest,
+    LeaseGrantRequest, LeaseId, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use crate::node::RequestError;
 use crate::node::client::reply_batcher;
@@ -110,6 +110,10 @@ fn put(key: &'static str) -> Command {
     Command::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
+fn kept() -> Command {
+    Command::Put(PutRequest { key: "a".into(), ignore_value: true, ..PutRequest::default() })
+}
+
 fn delete_all() -> Command {
     let (key, range_end) = ("a".into(), vec![0].into());
     Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
@@ -154,6 +158,8 @@ fn slow_commands_go_to_the_worker() {
         ..PutRequest::default()
     });
     assert!(!desk.put_forward(&long).0);
+    desk.thread_works();
+    assert!(!desk.put_forward(&kept()).0);
     desk.thread_works();
     let many: Vec<_> = (0..=AT_ONCE_MAX).flat_map(|_| desk.entry(&put("a").encode()).0).collect();
     assert!(desk.handle.apply_at_once(many).is_err());
@@ -338,8 +344,27 @@ fn write_lock_is_released_between_large_values() {
     let mut desk = Desk::new();
     let value = vec![b'v'; SLICE_BYTES / 2].into();
     let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();
-    let entries: Vec<_> = (0..5).flat_map(|_| desk.entry(&put).0).collect();
+    let commands = [&put, &put, &put, &kept().encode(), &kept().encode()];
+    let entries: Vec<_> = commands.into_iter().flat_map(|data| desk.entry(data).0).collect();
     let mut batch = entries.into_iter();
     let mut applier = desk.applier.lock().expect("nobody panicked");
     assert_eq!([(); 3].map(|()| applier.apply_slice(&mut batch).answers.len()), [2, 2, 1]);
+}
+
+#[test]
+fn compaction_keeps_up_with_a_replay_of_large_transactions() {
+    let mut desk = Desk::new();
+    let put = |at| RequestOp::Put(PutRequest { key: format!("{at}").into(), ..Default::default() });
+    let txn = TxnRequest { success: (0..100).map(put).collect(), ..TxnRequest::default() };
+    let mut entries = Vec::new();
+    for revision in 2..1000 {
+        entries.extend(desk.entry(&Command::Txn(txn.clone()).encode()).0);
+        entries.extend(desk.entry(&Command::Compact(CompactionRequest { revision }).encode()).0);
+    }
+    let mut batch = entries.into_iter();
+    let mut applier = desk.applier.lock().expect("nobody panicked");
+    while batch.len() > 0 {
+        applier.apply_slice(&mut batch);
+    }
+    assert!(applier.data_bytes() < SLICE_BYTES as u64, "{} bytes", applier.data_bytes());
 }
