@@ -50,6 +50,10 @@ fn read_own_data(server: &Server) {
 
 /// Runs the steps that every read with this consistency takes.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
+    if matches!(consistency, Consistency::Linearizable) && server.handle().status().lacks_data {
+        // The read would wait for its whole time-out, and so would the probe.
+        return Err("this member has not received the cluster's data yet".to_owned());
+    }
     server.wait_for(consistency).await.map_err(|error| match error {
         server::Error::Request(error) => format!("etcdserver: {error}"),
         other => format!("{other:?}"),
