@@ -76,6 +76,7 @@ impl Inbox for DriverInbox {
         let event = match delivery {
             Delivery::Message(message) => Event::Message(message),
             Delivery::PeerReached { peer, address } => {
+                self.members.changed().notify_one();
                 // Fails only if the member ends.
                 let _ = self.rejections.send((peer, None)).await;
                 Event::PeerReached { peer, address }

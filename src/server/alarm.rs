@@ -88,19 +88,22 @@ impl Server {
         let largest_prefixes = self.largest_prefixes().await;
         warn!(
             data_bytes = level.sizes.used,
-            quota_bytes = level.quota_bytes,
+            member = alarm.member,
+            quota_bytes = level.limit.bytes,
             largest_prefixes,
-            "alarm NOSPACE: the data has reached the quota of this member. Writes are refused \
-             until keys are deleted and history is compacted, or the member gets a larger quota \
+            "alarm NOSPACE: the data has reached the smallest quota. Writes are refused \
+             until keys are deleted and history is compacted, or that member gets a larger quota \
              or more memory"
         );
         Ok(())
     }
 
-    /// The alarm that this member has to raise or clear. A learner stops no writes.
+    /// The alarm that this member has to raise or clear. The alarm names the member with the
+    /// smallest quota. A learner stops no writes.
     fn alarm_due(&self, has_refused: bool) -> Option<(AlarmAction, Alarm)> {
         let (status, level) = (self.handle().status(), self.handle().space().level());
-        let (member, leads) = (status.node_id.get(), status.leader_confirmed);
+        let member = level.limit.peer.unwrap_or(status.node_id).get();
+        let leads = status.leader_confirmed;
         if status.leader.is_none() || status.lacks_data || status.halted_before.is_some() {
             return None;
         }
@@ -119,7 +122,7 @@ impl Server {
 
     fn raiser(&self, member: u64) -> Raiser {
         match NodeId::new(member).filter(|_| self.is_member(member)) {
-            None => Raiser::Absent { quota_bytes: None },
+            None => Raiser::Absent,
             Some(id) if id == self.handle().status().node_id => Raiser::Itself,
             Some(id) => self.overview.as_ref().map_or(Raiser::Present, |known| known.raiser(id)),
         }

@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::node::space::Raiser;
+use crate::node::space::{Quota, Raiser};
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::{Index, NodeId};
 use crate::sync::MutexExt;
@@ -233,17 +233,12 @@ impl Overview {
                 || report.conditions.halted_before.is_some()
                 || !report.alive
         });
-        if is_lost || is_stuck {
-            // Release 0.1.0 reports no quota.
-            Raiser::Absent { quota_bytes: report.map(|one| one.quota_bytes).filter(|one| *one > 0) }
-        } else {
-            Raiser::Present
-        }
+        if is_lost || is_stuck { Raiser::Absent } else { Raiser::Present }
     }
 
     /// Collects reports, and makes views while there are subscribers. To be spawned.
     pub async fn run(self) {
-        let mut calls = FuturesUnordered::new();
+        let (mut calls, members) = (FuturesUnordered::new(), self.0.handle.member_registry());
         loop {
             if self.0.views.receiver_count() == 0 {
                 while calls.next().await.is_some() {}
@@ -255,6 +250,7 @@ impl Overview {
                 tokio::select! {
                     () = self.0.wanted.notified() => {}
                     () = election => {}
+                    () = members.changed().notified() => {}
                     () = sleep(UNWATCHED_INTERVAL) => {}
                 }
             }
@@ -262,6 +258,7 @@ impl Overview {
             calls.extend(self.to_call().into_iter().map(|member| self.call(member.id)));
             let _ = timeout_at(next_round, async { while calls.next().await.is_some() {} }).await;
             self.observe_lags();
+            self.0.handle.space().set_peers(self.quotas());
             if self.0.views.receiver_count() > 0 {
                 self.0.views.send_replace(Arc::new(self.view()));
                 sleep_until(next_round).await;
@@ -284,6 +281,18 @@ impl Overview {
                 lag.observe(report.applied_index, committed, now);
             }
         }
+    }
+
+    /// The quotas of the other voters. One that is away has to hold the data when it returns.
+    fn quotas(&self) -> Vec<(NodeId, Quota)> {
+        let (members, heard) = (self.0.handle.members(), self.heard());
+        let quota = |member: &Member| {
+            let report = heard.get(&member.id)?.report.as_ref()?;
+            // Release 0.2.0 reports only the present size of its quota, and 0.1.0 nothing.
+            let fixed = (report.quota_bytes > 0).then(|| Quota::fixed(report.quota_bytes));
+            Some((member.id, report.conditions.quota.or(fixed)?))
+        };
+        members.iter().filter(|member| !member.learner).filter_map(quota).collect()
     }
 
     /// The other members without a call in progress.

@@ -74,8 +74,8 @@ pub(crate) fn watch_loading(config: &Config) -> Result<mpsc::Sender<()>, SystemE
                     "the data hardly fit into the memory limit of {}, and the system may kill \
                      this member: loading has taken {} so far, and the data directory has {}. \
                      Nothing is lost. Give the member about {} of memory, or what it had before. \
-                     To lower the limit, first delete keys and compact. See \"Sizing\" in \
-                     docs/install.md",
+                     To lower the limit, first delete keys and compact. If the cluster has shrunk \
+                     without this member, empty its directory. See \"Sizing\" in docs/install.md",
                     ByteSize(limit_bytes),
                     ByteSize(used_bytes),
                     ByteSize(files_bytes),

@@ -55,9 +55,10 @@ pub(super) const STARTING: Card = Card {
     severity: Severity::Critical,
     title: "This member has not started yet",
     effect: "This member refuses all requests for data.",
-    remedy: "Wait if the member reads data. Otherwise start the members that are down: only a \
-             quorum can accept or rebuild a member. If a majority has lost its data for good, \
-             force a new cluster or restore a backup.",
+    remedy: "A member that reads its directory needs only time. If the finding names another \
+             cluster, correct the address or the token. Otherwise start the members that are \
+             down: only a quorum can accept or rebuild a member. If a majority has lost its data \
+             for good, force a new cluster or restore a backup.",
     command: "etcdctl endpoint status -w table",
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
@@ -79,8 +80,8 @@ pub(super) const NOSPACE: Card = Card {
 pub(super) const NOSPACE_COMPACTED: Card =
     Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NOSPACE };
 
-const ALREADY_COMPACTED: &str = "The history is compacted already. Delete keys or revoke leases, \
-                                 and then compact again; or raise RAFT_QUOTA_BYTES.";
+const ALREADY_COMPACTED: &str = "The history is compacted already. Delete keys, leases, users or \
+                                 roles, and then compact again; or raise RAFT_QUOTA_BYTES.";
 const LIST_KEYS: &str = "etcdctl get '' --prefix --keys-only --limit 100";
 
 pub(super) const NOSPACE_RAISED: Card = Card {

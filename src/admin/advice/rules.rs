@@ -222,7 +222,7 @@ impl Advisor<'_> {
             let (name, larger) = (facts.name(roomiest.get()), ByteSize(other.quota_bytes));
             let predicate = format!(
                 "limits the cluster, because {name} has a quota of {larger}: give all members the \
-                 same memory limit and RAFT_QUOTA_BYTES"
+                 same memory limit and RAFT_QUOTA_BYTES, or remove the small member"
             );
             self.find(card, id.get(), &predicate);
         }

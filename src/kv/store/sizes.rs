@@ -59,6 +59,8 @@ pub(crate) struct Sizes {
     /// The memory that does not grow with the size of the keys: tables of leases, copies of users,
     /// the tombstones of the compacted revision, and unused slots.
     pub(crate) overhead: u64,
+    /// The part of the overhead that the next compaction frees.
+    pub(crate) tombstones: u64,
     /// Whether `used` still includes a part of what the last compaction has discarded.
     pub(crate) is_shrinking: bool,
 }
@@ -75,6 +77,7 @@ impl Store {
             + tombstones.memory_bytes
             + self.index.size_bytes().1;
         let surcharge = self.index.surcharge_bytes(all) + overhead;
-        Sizes { used, held, surcharge, overhead, is_shrinking: self.next_uncounted().is_some() }
+        let is_shrinking = self.next_uncounted().is_some();
+        Sizes { used, held, surcharge, overhead, tombstones: tombstones.memory_bytes, is_shrinking }
     }
 }

@@ -354,6 +354,7 @@ impl<S> Handle<S> {
             shutting_down: status.shutting_down,
             events: self.timeline.events(),
             conditions: Conditions {
+                quota: Some(self.space.quota),
                 // Zero stands for a disk that was not measured.
                 disk_free_bytes: Some(self.space.disk.free_bytes()).filter(|free| *free > 0),
                 disk_full: level.is_disk_short,

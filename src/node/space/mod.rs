@@ -21,13 +21,15 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::kv::{Command, StoreFigures};
+use crate::raft::NodeId;
+use crate::sync::MutexExt;
 use crate::telemetry::stages::{self, Stage};
 use crate::testpoints::mutate;
 
 use super::error::RequestError;
 use super::workers::disk_space::DiskSpace;
 use ledger::{Charged, Ledger};
-use rules::{Charge, Decision};
+use rules::{Charge, Decision, Limit};
 
 pub(crate) use quota::Quota;
 pub(crate) use rules::{Level, Raiser};
@@ -97,6 +99,8 @@ struct Shared {
     /// so that a flood of them does not hold up the other writes.
     kept_values_queue: Mutex<()>,
     refused: Notify,
+    /// The quotas of the other voters, as far as they are known.
+    peers: std::sync::Mutex<Vec<(NodeId, Quota)>>,
 }
 
 impl Space {
@@ -107,7 +111,13 @@ impl Space {
     pub(crate) fn level(&self) -> Level {
         let (sizes, has_alarm) = self.figures.space();
         let quota_bytes = self.quota.bytes(&sizes);
-        Level { sizes, quota_bytes, has_alarm, is_disk_short: self.disk.is_short() }
+        let limit = Limit::of(self.quota, &self.shared.peers.locked(), &sizes);
+        Level { sizes, quota_bytes, limit, has_alarm, is_disk_short: self.disk.is_short() }
+    }
+
+    /// Replaces the quotas of the other voters. This member admits nothing that exceeds one.
+    pub(crate) fn set_peers(&self, quotas: Vec<(NodeId, Quota)>) {
+        *self.shared.peers.locked() = quotas;
     }
 
     /// Notified when a command is refused.
@@ -158,7 +168,7 @@ impl Space {
         claim: &Claim,
         member: &impl Replicated,
     ) -> Result<Charged<'_>, RequestError> {
-        let Shared { ledger, queue, kept_values_queue, refused } = &*self.shared;
+        let Shared { ledger, queue, kept_values_queue, refused, .. } = &*self.shared;
         let _turn = match claim {
             Claim::KeptValues { .. } => Some(kept_values_queue.lock().await),
             Claim::Bytes(_) => None,

@@ -4,6 +4,8 @@
 //! tiny keys, long keys, leases. A quota that follows the memory limit shrinks by that surcharge.
 //! A quota that an operator has set does not.
 
+use serde::{Deserialize, Serialize};
+
 use crate::kv::Sizes;
 
 /// Memory that is enough for some data also holds a surcharge of this fraction of them.
@@ -12,8 +14,9 @@ const FREE_SURCHARGE_PART: u64 = 8;
 /// Keys of any shape take less than this multiple of their size.
 const MEMORY_PER_KEY_BYTE: u64 = 3;
 
-/// The range of a quota. All sizes are equal unless it follows the memory limit.
-#[derive(Clone, Copy, Debug)]
+/// The range of a quota. All sizes are equal unless it follows the memory limit. Members tell each
+/// other theirs, as part of their conditions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     /// The quota is never lower, so that an emptied store takes writes.
     pub(crate) bytes_min: u64,
@@ -34,7 +37,15 @@ impl Quota {
         let excess = sizes.surcharge.saturating_sub(self.fitting_bytes / FREE_SURCHARGE_PART);
         let ordinary = self.fitting_bytes.saturating_sub(excess);
         let costly = self.costly_bytes.saturating_sub(sizes.overhead / MEMORY_PER_KEY_BYTE);
-        ordinary.max(costly).clamp(self.bytes_min, self.bytes_max)
+        ordinary.max(costly).max(self.bytes_min).min(self.bytes_max)
+    }
+
+    /// What the quota gains when the next compaction frees the tombstones of the last one.
+    pub(super) fn returning_bytes(self, sizes: &Sizes) -> u64 {
+        let Sizes { surcharge, overhead, tombstones, .. } = *sizes;
+        let later =
+            Sizes { surcharge: surcharge - tombstones, overhead: overhead - tombstones, ..*sizes };
+        self.bytes(&later) - self.bytes(sizes)
     }
 }
 
@@ -60,5 +71,7 @@ mod tests {
             let sizes = Sizes { surcharge, overhead, ..Sizes::default() };
             assert_eq!(quota.bytes(&sizes), expected, "{quota:?} {sizes:?}");
         }
+        let sizes = Sizes { surcharge: 100, overhead: 50, tombstones: 50, ..Sizes::default() };
+        assert_eq!([default, Quota::fixed(256)].map(|one| one.returning_bytes(&sizes)), [50, 0]);
     }
 }

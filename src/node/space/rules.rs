@@ -1,7 +1,10 @@
 //! The decisions about space, without I/O.
 
 use crate::kv::Sizes;
+use crate::raft::NodeId;
 use crate::testpoints::mutate;
+
+use super::quota::Quota;
 
 /// A member has at most this fraction of the quota in flight, or else one command. Members do not
 /// know each other's commands in flight, so this bounds how far the cluster overshoots its quota.
@@ -10,6 +13,10 @@ const WINDOW_PART: u64 = 16;
 /// An alarm is raised and stays while less than this fraction of the quota is free.
 const HEADROOM_PART: u64 = 8;
 
+/// What the next compaction returns to the quota counts as free, but this fraction must be free
+/// now. That compaction needs a write first.
+const FREE_NOW_PART: u64 = 64;
+
 /// While memory is not short, readers may keep this much compacted history, or a whole quota.
 const HELD_BYTES: u64 = 256 << 20;
 
@@ -17,10 +24,31 @@ const HELD_BYTES: u64 = 256 << 20;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Level {
     pub(crate) sizes: Sizes,
+    /// This member's own quota.
     pub(crate) quota_bytes: u64,
+    pub(crate) limit: Limit,
     /// Whether the alarm `NOSPACE` is active.
     pub(crate) has_alarm: bool,
     pub(crate) is_disk_short: bool,
+}
+
+/// The smallest quota among this member and the voters that have reported theirs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Limit {
+    pub(crate) bytes: u64,
+    /// What the next compaction adds to it.
+    returning_bytes: u64,
+    /// Whose quota it is, unless it is this member's.
+    pub(crate) peer: Option<NodeId>,
+}
+
+impl Limit {
+    pub(super) fn of(own: Quota, peers: &[(NodeId, Quota)], sizes: &Sizes) -> Self {
+        let peers = peers.iter().map(|&(id, quota)| (Some(id), quota));
+        let quotas = std::iter::once((None, own)).chain(peers);
+        let (peer, quota) = quotas.min_by_key(|(_, quota)| quota.bytes(sizes)).expect("its own");
+        Self { bytes: quota.bytes(sizes), returning_bytes: quota.returning_bytes(sizes), peer }
+    }
 }
 
 /// What a command adds to the data.
@@ -46,18 +74,16 @@ pub(crate) enum Raiser {
     Itself,
     /// It clears its alarm itself.
     Present,
-    /// It is down, removed or without data. It may have reported its quota.
-    Absent {
-        quota_bytes: Option<u64>,
-    },
+    /// It is down, removed or without data.
+    Absent,
 }
 
 impl Level {
     /// Decides on a command that adds data, beside the commands `in_flight_bytes`.
     pub(super) fn decide(&self, charge: Charge, in_flight_bytes: u64) -> Decision {
         let Charge { expected_bytes, worst_bytes } = charge;
-        let free_bytes = self.quota_bytes.saturating_sub(self.sizes.used);
-        let window_bytes = self.quota_bytes / WINDOW_PART;
+        let free_bytes = self.limit.bytes.saturating_sub(self.sizes.used);
+        let window_bytes = self.limit.bytes / WINDOW_PART;
         mutate!(WindowUnbounded => let window_bytes = u64::MAX);
         mutate!(InFlightUncounted => let in_flight_bytes = 0);
         if self.is_disk_short || self.has_alarm {
@@ -73,8 +99,8 @@ impl Level {
         }
     }
 
-    /// Whether this member raises the alarm. Data beyond the quota need no refusal: the clients of
-    /// a member with a larger quota would go on writing until this one is killed.
+    /// Whether this member raises the alarm. Data beyond its own quota need no refusal: a member
+    /// that does not know that quota would go on writing until this one is killed.
     pub(crate) fn raises_alarm(&self, has_refused: bool) -> bool {
         let is_beyond = self.sizes.used > self.quota_bytes;
         mutate!(SmallMemberSilent => let is_beyond = false);
@@ -84,18 +110,19 @@ impl Level {
 
     /// Whether this member clears an automatic alarm. Only the raiser knows its own quota for sure.
     pub(crate) fn clears_alarm(&self, raiser: Raiser, leads: bool) -> bool {
-        let has_room = |quota_bytes| Self { quota_bytes, ..*self }.has_headroom();
         mutate!(AlarmClearedByLargerMember if leads => return self.has_headroom());
         self.has_headroom()
             && match raiser {
                 Raiser::Itself => true,
                 Raiser::Present => false,
-                Raiser::Absent { quota_bytes } => leads && quota_bytes.is_none_or(has_room),
+                Raiser::Absent => leads,
             }
     }
 
     pub(crate) fn has_headroom(&self) -> bool {
-        self.sizes.used <= self.quota_bytes - self.quota_bytes / HEADROOM_PART
+        let Limit { bytes, returning_bytes, .. } = self.limit;
+        let headroom = (bytes / HEADROOM_PART).saturating_sub(returning_bytes);
+        self.sizes.used <= bytes - headroom.max(bytes / FREE_NOW_PART)
     }
 
     /// Whether the reader that keeps the oldest compacted history has to end. Writes never pay for
@@ -115,7 +142,18 @@ mod tests {
 
     /// The window is 100, and the headroom 200.
     fn level(used: u64) -> Level {
-        Level { sizes: Sizes { used, ..Sizes::default() }, quota_bytes: 1600, ..Level::default() }
+        let (sizes, limit) = (Sizes { used, ..Sizes::default() }, Limit::default());
+        let limit = Limit { bytes: 1600, ..limit };
+        Level { sizes, quota_bytes: 1600, limit, ..Level::default() }
+    }
+
+    /// The window is 50, and the headroom 100.
+    fn beside_small_peer(used: u64) -> Level {
+        Level { limit: Limit { bytes: 800, ..Limit::default() }, ..level(used) }
+    }
+
+    fn with_tombstones(used: u64, returning_bytes: u64) -> Level {
+        Level { limit: Limit { returning_bytes, ..level(0).limit }, ..level(used) }
     }
 
     fn shrinking(used: u64) -> Level {
@@ -134,6 +172,9 @@ mod tests {
             (level(0), 900, 900, 0, Propose, "one command is larger than the window"),
             (level(0), 10, 60, 50, Wait, "its value may grow"),
             (level(1590), 10, 5000, 0, Propose, "alone, nothing here enlarges its value"),
+            (beside_small_peer(790), 10, 10, 0, Propose, "it fits the peer"),
+            (beside_small_peer(790), 11, 11, 0, Refuse, "it would kill the peer"),
+            (beside_small_peer(0), 26, 26, 25, Wait, "beyond the peer's window"),
             (shrinking(1600), 10, 10, 0, Wait, "a compaction is being counted"),
             (Level { has_alarm: true, ..level(0) }, 1, 1, 0, Refuse, "an alarm"),
             (Level { is_disk_short: true, ..level(0) }, 1, 1, 0, Refuse, "a full disk"),
@@ -150,6 +191,7 @@ mod tests {
             (level(1401), [false, true]),
             (level(1600), [false, true]),
             (level(1601), [true, true]),
+            (beside_small_peer(801), [false, true]),
             (shrinking(1601), [false, false]),
             (Level { has_alarm: true, ..level(1601) }, [false, false]),
         ] {
@@ -163,19 +205,34 @@ mod tests {
 
     #[test]
     fn alarm_is_cleared_by_the_quota_of_its_raiser() {
-        let absent = |quota_bytes| Raiser::Absent { quota_bytes };
         // At a follower, and at the leader.
-        for (used, raiser, expected) in [
-            (1400, Raiser::Itself, [true, true]),
-            (1401, Raiser::Itself, [false, false]),
-            (0, Raiser::Present, [false, false]),
-            (1400, absent(None), [false, true]),
-            (1401, absent(Some(8000)), [false, false]),
-            (700, absent(Some(800)), [false, true]),
-            (701, absent(Some(800)), [false, false]),
+        for (level, raiser, expected) in [
+            (level(1400), Raiser::Itself, [true, true]),
+            (level(1401), Raiser::Itself, [false, false]),
+            (level(0), Raiser::Present, [false, false]),
+            (level(1400), Raiser::Absent, [false, true]),
+            (level(1401), Raiser::Absent, [false, false]),
+            (beside_small_peer(700), Raiser::Absent, [false, true]),
+            (beside_small_peer(701), Raiser::Absent, [false, false]),
+            (with_tombstones(1500, 100), Raiser::Itself, [true, true]),
+            (with_tombstones(1501, 100), Raiser::Itself, [false, false]),
+            (with_tombstones(1575, 900), Raiser::Itself, [true, true]),
+            (with_tombstones(1576, 900), Raiser::Itself, [false, false]),
         ] {
-            let clears = [false, true].map(|leads| level(used).clears_alarm(raiser, leads));
-            assert_eq!(clears, expected, "{used} {raiser:?}");
+            let clears = [false, true].map(|leads| level.clears_alarm(raiser, leads));
+            assert_eq!(clears, expected, "{level:?} {raiser:?}");
+        }
+    }
+
+    #[test]
+    fn limit_is_the_smallest_quota() {
+        let peer = NodeId::new(2).expect("positive");
+        for (peer_bytes, expected) in
+            [(99, (99, Some(peer))), (100, (100, None)), (101, (100, None))]
+        {
+            let peers = [(peer, Quota::fixed(peer_bytes))];
+            let limit = Limit::of(Quota::fixed(100), &peers, &Sizes::default());
+            assert_eq!((limit.bytes, limit.peer), expected);
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::space::Quota;
 use crate::telemetry::metrics::ArchiveReport;
 
 /// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
@@ -12,6 +13,8 @@ use crate::telemetry::metrics::ArchiveReport;
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Conditions {
+    /// The rule of the quota, with which peers compute the quota for their own, newer sizes.
+    pub(crate) quota: Option<Quota>,
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,

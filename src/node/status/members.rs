@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
+use tokio::sync::Notify;
+
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::sync::RwLockExt;
 
@@ -30,7 +32,10 @@ const UNKNOWN_MAX: usize = 64;
 
 /// The members with their names and addresses. Clones share one list.
 #[derive(Clone, Debug)]
-pub struct Members(Arc<RwLock<Registry>>);
+pub struct Members {
+    registry: Arc<RwLock<Registry>>,
+    changed: Arc<Notify>,
+}
 
 #[derive(Debug)]
 struct Registry {
@@ -46,29 +51,36 @@ impl Members {
         let voters = members.iter().map(|member| member.id);
         let configuration = Configuration::of_voters(voters);
         let unknown = BTreeMap::new();
-        Self(Arc::new(RwLock::new(Registry { members, configuration, unknown })))
+        let registry = Arc::new(RwLock::new(Registry { members, configuration, unknown }));
+        Self { registry, changed: Arc::default() }
+    }
+
+    /// Notified when the configuration changes, or a member is reached that may have restarted
+    /// with other settings.
+    pub(crate) fn changed(&self) -> &Notify {
+        &self.changed
     }
 
     /// All members, in order of id.
     pub fn list(&self) -> Vec<Member> {
-        self.0.read_locked().members.clone()
+        self.registry.read_locked().members.clone()
     }
 
     /// What a line of the log calls `id`. Peers choose their names, so those are escaped.
     pub(crate) fn name(&self, id: NodeId) -> String {
-        let registry = self.0.read_locked();
+        let registry = self.registry.read_locked();
         let named = registry.members.iter().find(|one| one.id == id && !one.name.is_empty());
         named.map_or_else(|| format!("member {id}"), |one| one.name.escape_debug().to_string())
     }
 
     /// The configuration in force here.
     pub fn configuration(&self) -> Configuration {
-        self.0.read_locked().configuration.clone()
+        self.registry.read_locked().configuration.clone()
     }
 
     /// Sets the configuration in force. Attributes of members are kept.
     pub fn set(&self, config: &Configuration) {
-        let mut registry = self.0.write_locked();
+        let mut registry = self.registry.write_locked();
         let mut next = Vec::new();
         for id in config.members() {
             let known = registry.members.iter().find(|member| member.id == id).cloned();
@@ -95,11 +107,12 @@ impl Members {
         }
         registry.members = next;
         registry.configuration = config.clone();
+        self.changed.notify_one();
     }
 
     /// Sets the name and the client address that a member gave itself, unless the log has them.
     pub fn introduce(&self, id: NodeId, name: String, client_addr: String) {
-        let mut registry = self.0.write_locked();
+        let mut registry = self.registry.write_locked();
         if registry.configuration.attributes.contains_key(&id) {
             return;
         }
@@ -164,7 +177,7 @@ mod tests {
         for raw in 1..1000 {
             members.introduce(id(raw), "x".to_owned(), "x:1".to_owned());
         }
-        let registry = members.0.read().expect("nobody panicked");
+        let registry = members.registry.read().expect("nobody panicked");
         assert_eq!((registry.members.len(), registry.unknown.len()), (0, UNKNOWN_MAX));
     }
 }

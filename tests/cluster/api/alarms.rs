@@ -142,7 +142,8 @@ async fn lagging_follower_accepts_writes_after_disarm() {
     }
 }
 
-/// The rules have a table in `node::space`. This shows that the leader learns who is away.
+/// The rules have a table in `node::space`. This shows that the leader learns the quotas, and who
+/// is away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -151,6 +152,8 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
     cluster.restart(3);
     cluster.settled().await;
     cluster.lead_with(1, &[1, 2, 3]).await;
+    // The advice needs every member's report, which has the quota.
+    doctor_says(cluster.member(1), 0, "sees nothing that needs attention").await;
     let client = cluster.client(1).clone();
     within(PATIENCE, "the large member to refuse a write", async || {
         let written = client.put("k", vec![1; 256 << 10]).await;
@@ -161,7 +164,13 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
         }
     })
     .await;
-    assert_eq!(listed(&client).await, [(3, AlarmType::Nospace)]);
+    within(PATIENCE, "the alarm", async || {
+        let alarms = listed(&client).await;
+        if alarms == [(3, AlarmType::Nospace)] { Ok(()) } else { Err(format!("{alarms:?}")) }
+    })
+    .await;
+    let history = client.get("k").await.expect("a read").kvs[0].version;
+    assert_eq!(history, 15, "a further value would exceed the small member's quota");
     doctor_says(cluster.member(1), 1, "node3 limits the cluster").await;
 
     cluster.kill(3);
