@@ -55,8 +55,11 @@ async fn seen(watch: &mut Exchange, revision: i64) -> (Value, Vec<Value>) {
         let mut line: Value = serde_json::from_str(&line).expect("JSON");
         let result = &mut line["result"];
         if result["created"] == true && first.is_none() {
-            result.as_object_mut().expect("a message").remove("header");
+            let header = result.as_object_mut().expect("a message").remove("header");
             let empty = request_is_empty(result);
+            if !empty {
+                result["revision"] = header.unwrap_or_default()["revision"].take();
+            }
             first = Some(result.clone());
             if empty {
                 break;

@@ -20,7 +20,8 @@
 //!
 //! Clients resume a watch after the revision in the header of its last response. So that revision
 //! is one up to which the watch has received all events, and it never decreases. This holds for
-//! each watch by itself, since the watches of a stream are at different revisions.
+//! each watch by itself, since the watches of a stream are at different revisions. The one
+//! exception is [`WatchResponse::Created`].
 //!
 //! A watch needs the permission to read its keys, when it is created and as long as it exists. If
 //! the permission is revoked, the watch ends before it receives any later event. etcd checks only
@@ -155,12 +156,13 @@ pub enum WatchResponse {
     Created {
         /// Its id.
         id: i64,
-        /// The revision before the watch's first, or that of the store if it is lower.
+        /// The revision of the store, as in etcd. A client has caught up once it has the events up
+        /// to this revision.
         revision: i64,
     },
     /// A request to create a watch was invalid.
     Rejected {
-        /// As in [`Self::Created`].
+        /// The revision before the watch's first, or that of the store if it is lower.
         revision: i64,
         /// The reason.
         reason: &'static str,

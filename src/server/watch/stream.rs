@@ -227,7 +227,7 @@ impl WatchStream {
             _held: held,
         });
         self.watches.insert(id, Arc::clone(&watcher));
-        self.respond(WatchResponse::Created { id, revision: revision_before(next, revision) });
+        self.respond(WatchResponse::Created { id, revision });
         if next <= revision || !self.hub.join(&watcher) {
             // Through the queue, so that the client learns of the watch before it receives events.
             self.queue.push(Item::Behind { id, number, reader: None });

@@ -416,7 +416,10 @@ impl Session {
                 let watch = self.watches.get_mut(&id).expect("it was asked for");
                 assert_eq!(watch.first, None, "it is made once");
                 watch.first = Some(if watch.start == 0 { revision + 1 } else { watch.start });
-                watch.note_header(revision);
+                // A watch from the past has yet to get the events up to this revision.
+                if watch.start == 0 || watch.start > revision {
+                    watch.note_header(revision);
+                }
             }
             WatchResponse::Events { id, revision, events, more, .. } => {
                 let watch = self.watches.get_mut(&id).expect("it goes on");

@@ -25,7 +25,7 @@ async fn client_that_resumes_after_each_header_gets_every_event() {
     while start <= written[4] {
         let mut stream = member.open();
         stream.create(&from("a", "", start));
-        assert_eq!(header(&mut stream).await, (start - 1).max(1));
+        created(&mut stream).await;
         let response = next(&mut stream).await;
         let WatchResponse::Events { revision, events, .. } = response else {
             panic!("{response:?}")
@@ -37,7 +37,7 @@ async fn client_that_resumes_after_each_header_gets_every_event() {
 }
 
 #[tokio::test]
-async fn watch_without_history_to_read_gets_the_revision_of_the_store() {
+async fn created_names_the_revision_of_the_store() {
     let member = member();
     let first = member.put("a", "");
     let current = member.put("other", "");
@@ -49,7 +49,7 @@ async fn watch_without_history_to_read_gets_the_revision_of_the_store() {
     }
     let mut stream = member.open();
     stream.create(&from("a", "", first));
-    assert_eq!([header(&mut stream).await, header(&mut stream).await], [first - 1, current]);
+    assert_eq!([header(&mut stream).await, header(&mut stream).await], [current; 2]);
 }
 
 #[tokio::test]
