@@ -19,6 +19,7 @@ use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use crate::raft::NodeId;
 use crate::server::Error;
+use crate::telemetry::metrics::without_patch;
 
 use super::context::Context;
 use super::context::caller;
@@ -189,7 +190,8 @@ impl Maintenance for MaintenanceService {
             Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
         }
         let header = Some(self.context.header_now(self.context.server.revision()));
-        Ok(Response::new(pb::DowngradeResponse { header, version: CLUSTER_VERSION.to_owned() }))
+        let version = without_patch(CLUSTER_VERSION).to_owned();
+        Ok(Response::new(pb::DowngradeResponse { header, version }))
     }
 }
 

@@ -67,6 +67,11 @@ pub struct Constants {
     pub cluster_version: &'static str,
 }
 
+/// A cluster's version as etcd shows it outside `/version`: `3.6` for `3.6.0`.
+pub(crate) fn without_patch(version: &str) -> &str {
+    version.match_indices('.').nth(1).map_or(version, |(at, _)| &version[..at])
+}
+
 impl Collector for Constants {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let constants = [
@@ -75,7 +80,7 @@ impl Collector for Constants {
             (
                 "etcd_cluster_version",
                 "The lowest version that every member has",
-                ("cluster_version", self.cluster_version),
+                ("cluster_version", without_patch(self.cluster_version)),
             ),
         ];
         for (name, help, label) in constants {
