@@ -13,7 +13,7 @@ use super::schema;
 pub struct Content {
     /// The last revision.
     pub revision: i64,
-    /// The number of changes of keys. A file of this program has one for each existing key.
+    /// The number of versions of keys. A file of this program has one for each existing key.
     pub changes: u64,
     /// The number of leases.
     pub leases: u64,
@@ -43,7 +43,7 @@ impl Content {
             if kv.key.is_empty() || (!deleted && kv.mod_revision != revision) {
                 return Err(Error::Content("a key's mod_revision differs from its revision"));
             }
-            content.changes += 1;
+            content.changes += u64::from(!deleted);
             Ok(())
         })?;
         if let Some(leases) = buckets.get(schema::LEASES.as_bytes()) {

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::kv::{LeaseState, LiveScan, SnapshotError, Store};
+use crate::kv::{KeyValue, LeaseState, LiveScan, SnapshotError, Store};
 
+use super::cluster::Cluster;
 use super::page::{self, BUCKET_ELEMENT, Meta, PAGE_BYTES};
 use super::schema;
 use super::tree::{Pages, Tree};
@@ -26,6 +27,9 @@ pub struct Export {
     auth: [(&'static str, schema::Entries); 3],
     index: u64,
     term: u64,
+    /// Further entries of the bucket `meta`, and further buckets.
+    more_meta: Vec<(&'static str, Vec<u8>)>,
+    more_buckets: Vec<(&'static str, schema::Entries)>,
     keys: Tree,
     /// The revision of the last row of `keys`, or that of an empty store.
     last_row: i64,
@@ -57,17 +61,29 @@ impl Export {
         leases.extend(store.leases());
         leases.sort_unstable_by_key(|lease| lease.id.0.to_be_bytes());
         Self {
-            scan: LiveScan::new(store),
+            scan: LiveScan::with_last_deletions(store),
             leases,
             tail: None,
             auth: schema::auth(store.auth()),
             index,
             term,
+            more_meta: Vec::new(),
+            more_buckets: Vec::new(),
             keys: Tree::default(),
             last_row: EMPTY_REVISION,
             pages: Pages { next: PAGES_IN_FRONT, bytes: None },
             stage: Stage::Measure,
         }
+    }
+
+    /// Makes a backup that names its `cluster`, in an entry that etcd does not read.
+    pub(crate) fn naming(self, cluster: &Cluster) -> Self {
+        Self { more_meta: vec![cluster.entry_of_backup()], ..self }
+    }
+
+    /// Makes the database of an etcd member of `cluster`.
+    pub(super) fn for_member_of(self, cluster: &Cluster) -> Self {
+        Self { more_meta: vec![cluster.entry_of_roles()], more_buckets: cluster.buckets(), ..self }
     }
 
     /// The length of the file, once it is known.
@@ -90,8 +106,12 @@ impl Export {
         }
         let Self { scan, keys, last_row, pages, .. } = self;
         let scanned = scan.step(store, keys_max, |sub, kv| {
-            let at = schema::revision(kv.mod_revision, sub);
             *last_row = kv.mod_revision;
+            let (at, kv) = if kv.version == 0 {
+                (schema::deletion(*last_row, sub), KeyValue { key: kv.key, ..KeyValue::default() })
+            } else {
+                (schema::revision(*last_row, sub), kv)
+            };
             keys.push_change(at, schema::key_value(kv), pages);
         })?;
         let end = if scanned { self.step_tail(keys_max.max(1)) } else { None };
@@ -139,7 +159,7 @@ impl Export {
         let pages = &mut self.pages;
         // `etcdutl` takes the revision of a file from its last row.
         if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < self.scan.revision() {
-            self.keys.push(&schema::deletion(self.scan.revision()), Vec::new(), 0, pages);
+            self.keys.push(&schema::deletion(self.scan.revision(), 0), Vec::new(), 0, pages);
         }
         std::mem::take(&mut self.keys).finish(pages)
     }
@@ -148,20 +168,25 @@ impl Export {
     fn finish(&mut self, keys: u64, leases: u64) -> Meta {
         let pages = &mut self.pages;
         let mut facts = Tree::default();
-        for (name, value) in schema::meta(self.scan.revision(), self.index, self.term) {
+        let mut entries = schema::meta(self.scan.revision(), self.index, self.term);
+        entries.extend_from_slice(&self.more_meta);
+        entries.sort_unstable();
+        for (name, value) in entries {
             facts.push(name.as_bytes(), value, 0, pages);
         }
         let facts = facts.finish(pages);
-        let auth = self.auth.each_ref().map(|(name, entries)| {
+        let mut buckets =
+            vec![(schema::KEYS, keys), (schema::LEASES, leases), (schema::META, facts)];
+        for (name, entries) in self.auth.iter().chain(&self.more_buckets) {
             let mut bucket = Tree::default();
             for (key, value) in entries {
                 bucket.push(key, value.clone(), 0, pages);
             }
-            (*name, bucket.finish(pages))
-        });
+            buckets.push((*name, bucket.finish(pages)));
+        }
+        buckets.sort_unstable();
         let mut root = Tree::default();
-        let buckets = [(schema::KEYS, keys), (schema::LEASES, leases), (schema::META, facts)];
-        for (name, page) in auth.into_iter().chain(buckets) {
+        for (name, page) in buckets {
             // The sequence of a bucket is not used.
             let bucket = [page.to_le_bytes(), 0_u64.to_le_bytes()].concat();
             root.push(name.as_bytes(), bucket, BUCKET_ELEMENT, pages);

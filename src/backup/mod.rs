@@ -6,13 +6,15 @@
 //! the front of the file, and every message contains the length of the file.
 //!
 //! The file contains the keys at one revision, with their revisions and versions, and the leases,
-//! users and roles. Earlier history counts as compacted.
+//! users and roles, and the deletions of that revision. Earlier history counts as compacted.
 //!
-//! [`data_dir`] reads the whole directory of a stopped etcd member, with its log.
+//! [`data_dir`] reads the whole directory of a stopped etcd member, with its log, and writes a new
+//! one.
 //!
 //! Deliberately absent: modifying a file, free pages, alarms.
 
 mod check;
+pub(crate) mod cluster;
 pub(crate) mod data_dir;
 mod export;
 mod footprint;

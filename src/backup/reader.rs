@@ -117,8 +117,8 @@ pub enum Error {
     Content(&'static str),
     /// The schema has this version, which is not known.
     #[error(
-        "it has the storage version {0:?}, and only those of etcd up to 3.6 are known. Downgrade \
-         etcd to 3.6 first (`etcdctl downgrade`), or use a later raft-node"
+        "it has the storage version {0:?}, and only those of etcd up to 3.7 are known. Use a later \
+         raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
     )]
     Version(String),
 }

@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::kv::{
     Auth, ForeignVersions, KeyValue, LEASE_TTL_MAX_S, LeaseId, LeaseState, LiveSnapshot,
-    SnapshotError, SnapshotLoader,
+    Placeholder, SnapshotError, SnapshotLoader, Store,
 };
 use crate::proto::mvccpb;
 
@@ -21,11 +21,15 @@ pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum initial revision of a cluster. It leaves headroom for any number of writes.
 const REVISION_MAX: i64 = 1 << 62;
 
+type Deleted = BTreeMap<Vec<u8>, u32>;
+
 /// The content of a file.
 #[derive(Debug)]
 pub struct Backup {
     revision: i64,
     keys: ForeignVersions,
+    /// The keys that the last revision deleted, with their positions in it. None after a bump.
+    deleted: Option<Deleted>,
     leases: BTreeMap<LeaseId, LeaseState>,
     hash: u64,
     auth: Auth,
@@ -44,14 +48,27 @@ impl Backup {
         let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
         let keys_at =
             buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
-        let mut keys = ForeignVersions::default();
+        let (mut keys, mut deleted) = (ForeignVersions::default(), Deleted::new());
         reader.walk(keys_at, &mut |at, value| {
-            let (main, sub, deleted) = schema::parse_revision(at)?;
-            revision = revision.max(main);
-            take(&mut keys, (main, sub), deleted, value)
+            let (main, sub, is_deletion) = schema::parse_revision(at)?;
+            if main > revision {
+                revision = main;
+                deleted.clear();
+            }
+            let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
+            keys.remove(&kv.key);
+            if !is_deletion {
+                deleted.remove(&kv.key[..]);
+                return take(&mut keys, (main, sub), kv);
+            }
+            if main == revision && !kv.key.is_empty() {
+                deleted.insert(kv.key.to_vec(), sub);
+            }
+            Ok(())
         })?;
         let (leases, auth) = (leases(&reader, &buckets)?, auth(&reader, &buckets)?);
-        Ok(Self { revision, keys, leases, hash: u64::from_le_bytes(hash), auth })
+        let (deleted, hash) = (Some(deleted), u64::from_le_bytes(hash));
+        Ok(Self { revision, keys, deleted, leases, hash, auth })
     }
 
     /// Adds `revisions` to the last revision, like `etcdutl snapshot restore --bump-revision` with
@@ -60,7 +77,8 @@ impl Backup {
         let revision = self.revision.checked_add_unsigned(revisions);
         let revision = revision.filter(|revision| *revision <= REVISION_MAX);
         let revision = revision.ok_or(Error::Content("its revision is too high for the bump"))?;
-        Ok(Self { revision, ..self })
+        let deleted = self.deleted.filter(|_| revisions == 0);
+        Ok(Self { revision, deleted, ..self })
     }
 
     /// The last revision.
@@ -88,8 +106,7 @@ impl Backup {
         self,
         mut write: impl FnMut(Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Self { revision, keys, leases, auth, .. } = self;
-        let mut snapshot = LiveSnapshot::with_history(revision, revision, keys, &leases, &auth);
+        let mut snapshot = self.into_snapshot();
         let mut check = SnapshotLoader::new();
         while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
             check.chunk(&chunk)?;
@@ -98,6 +115,26 @@ impl Backup {
         }
         check.finish()?;
         Ok(())
+    }
+
+    pub(crate) fn into_store(self) -> Result<Store, SnapshotError> {
+        let (mut snapshot, mut store) = (self.into_snapshot(), SnapshotLoader::new());
+        while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
+            store.chunk(&chunk)?;
+        }
+        store.finish()
+    }
+
+    fn into_snapshot(self) -> LiveSnapshot {
+        let Self { revision, mut keys, deleted, leases, auth, .. } = self;
+        if deleted.is_none() {
+            keys.insert_placeholder(revision, Placeholder::Bump);
+        }
+        for (key, sub) in deleted.unwrap_or_default() {
+            let gone = KeyValue { key: key.into(), mod_revision: revision, ..KeyValue::default() };
+            keys.insert(sub, &gone);
+        }
+        LiveSnapshot::with_history(revision, revision, keys, &leases, &auth)
     }
 }
 
@@ -151,18 +188,12 @@ pub(super) fn auth<S: Source + ?Sized>(
     Ok(Auth::of_another_cluster(enabled, auth_revision, roles, users))
 }
 
-/// Adds a change to the keys. Changes must be added in order.
+/// Adds a version to the keys.
 fn take(
     keys: &mut ForeignVersions,
     (main, sub): (i64, u32),
-    deleted: bool,
-    value: Bytes,
+    kv: mvccpb::KeyValue,
 ) -> Result<(), Error> {
-    let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
-    keys.remove(&kv.key);
-    if deleted {
-        return Ok(());
-    }
     if kv.key.is_empty() || kv.mod_revision != main {
         return Err(Error::Content("a key's mod_revision differs from its revision"));
     }

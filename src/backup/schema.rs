@@ -27,10 +27,14 @@ pub(super) const REMOVED_MEMBERS: &str = "members_removed";
 
 /// The entry of `meta` with the index of the last applied entry, in big-endian.
 pub(super) const APPLIED: &str = "consistent_index";
+/// The entry of `meta` with the term of that entry, in big-endian.
+pub(super) const TERM: &str = "term";
 /// The entries of `meta` with the revisions of the last compaction.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
 /// The entry of `meta` with the version of the schema. etcd writes it from 3.6 on.
 pub(super) const VERSION: &str = "storageVersion";
+/// The entry of `meta` with Raft's voters and learners, as JSON. etcd writes it from 3.5 on.
+pub(super) const ROLES_IN_RAFT: &str = "confState";
 /// The entry of `cluster` with the lowest release among the members.
 pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// The entry of `auth` whose value is 1 while authentication is on.
@@ -43,6 +47,9 @@ const DELETED: u8 = b't';
 
 /// The version of this schema.
 pub const STORAGE_VERSION: &str = "3.6.0";
+
+/// The latest schema that is read. That of 3.7 has no change from 3.6.
+const NEWEST_READABLE: (u32, u32) = (3, 7);
 
 /// A lease in the bucket of leases.
 #[derive(Clone, PartialEq, Message)]
@@ -60,10 +67,9 @@ pub(super) fn revision(main: i64, sub: u32) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
-/// The key of a deletion at revision `main`. With an empty value it deletes no key that a client
-/// can read or watch.
-pub(super) fn deletion(main: i64) -> Vec<u8> {
-    [revision(main, 0), vec![DELETED]].concat()
+/// The key of a deletion. With an empty value it deletes no key that a client can read or watch.
+pub(super) fn deletion(main: i64, sub: u32) -> Vec<u8> {
+    [revision(main, sub), vec![DELETED]].concat()
 }
 
 /// Decodes the revision in a key, and whether it is that of a deletion.
@@ -93,10 +99,9 @@ pub(super) fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Refuses a schema that is later than this one, since its entries may have other meanings.
+/// Refuses an unknown schema, since its entries may have other meanings.
 pub(super) fn check_version(text: &[u8]) -> Result<(), Error> {
-    let newest = parse_version(STORAGE_VERSION.as_bytes());
-    if parse_version(text).is_some_and(|version| Some(version) <= newest) {
+    if parse_version(text).is_some_and(|version| version <= NEWEST_READABLE) {
         return Ok(());
     }
     Err(Error::Version(String::from_utf8_lossy(text).chars().take(20).collect()))
@@ -117,9 +122,10 @@ pub(super) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
+/// Without the remaining time. etcd clears that field only if its own checkpoints are on, so every
+/// renewal would give the lease that time instead of its full one.
 pub(super) fn lease(state: LeaseState) -> Vec<u8> {
-    let LeaseState { id, ttl_s, remaining_s } = state;
-    Lease { id: id.0, ttl: ttl_s, remaining: remaining_s }.encode_to_vec()
+    Lease { id: state.id.0, ttl: state.ttl_s, remaining: 0 }.encode_to_vec()
 }
 
 /// The entries of a bucket, in order.
@@ -132,16 +138,7 @@ pub(super) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
         (AUTH_REVISION.to_vec(), auth.revision().to_be_bytes().to_vec()),
     ];
     let role = |(name, permissions): (String, Vec<Permission>)| {
-        let message = |permission| {
-            let Permission { kind, key, range_end } = permission;
-            let kind = match kind {
-                PermissionKind::Read => Type::Read,
-                PermissionKind::Write => Type::Write,
-                PermissionKind::ReadWrite => Type::Readwrite,
-            };
-            authpb::Permission { perm_type: kind.into(), key, range_end }
-        };
-        let key_permission = permissions.into_iter().map(message).collect();
+        let key_permission = permissions.into_iter().map(permission_message).collect();
         let name = name.into_bytes();
         let role = authpb::Role { name: name.clone().into(), key_permission };
         (name, role.encode_to_vec())
@@ -178,6 +175,16 @@ pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Erro
 pub(super) fn repeats_a_range(role: Bytes) -> bool {
     let listed = authpb::Role::decode(role.clone()).map_or(0, |role| role.key_permission.len());
     parse_role(role).is_ok_and(|(_, merged)| merged.len() < listed)
+}
+
+pub(super) fn permission_message(permission: Permission) -> authpb::Permission {
+    let Permission { kind, key, range_end } = permission;
+    let kind = match kind {
+        PermissionKind::Read => Type::Read,
+        PermissionKind::Write => Type::Write,
+        PermissionKind::ReadWrite => Type::Readwrite,
+    };
+    authpb::Permission { perm_type: kind.into(), key, range_end }
 }
 
 pub(super) fn permission(message: &authpb::Permission) -> Permission {
@@ -219,6 +226,6 @@ pub(super) fn meta(revision_now: i64, index: u64, term: u64) -> Vec<(&'static st
         ("finishedCompactRev", compacted.clone()),
         ("scheduledCompactRev", compacted),
         (VERSION, STORAGE_VERSION.as_bytes().to_vec()),
-        ("term", term.to_be_bytes().to_vec()),
+        (TERM, term.to_be_bytes().to_vec()),
     ]
 }

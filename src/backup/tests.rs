@@ -3,6 +3,7 @@
 use prost::Message;
 use sha2::{Digest, Sha256};
 
+use super::cluster::Cluster;
 use super::page::PAGE_BYTES;
 use super::reader::Reader;
 use super::{Backup, Content, Error, Export, schema};
@@ -316,4 +317,68 @@ fn corrupt_file_with_valid_hash_does_not_panic() {
             assert!(sound || imported(&file).is_err(), "what cannot be restored is found");
         }
     }
+}
+
+/// The keys of the events from `revision` on, or the revision at which a watch may resume.
+fn watched(store: &Store, revision: i64) -> Result<Vec<bytes::Bytes>, i64> {
+    let all = crate::kv::KeySet::new("\0".into(), "\0".into()).expect("all keys");
+    let history = store.history(&all, revision, false, 100, 1 << 20).map_err(|at| at.revision)?;
+    Ok(history.events.into_iter().map(|event| event.kv.key).collect())
+}
+
+#[test]
+fn watch_from_the_last_revision_gets_its_deletions_and_no_invented_one() {
+    use crate::kv::{RequestOp, TxnRequest};
+    let delete = |key: &'static str| {
+        RequestOp::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })
+    };
+    let write = RequestOp::Put(PutRequest { key: "b".into(), ..Default::default() });
+    for success in [vec![delete("\0")], vec![delete("c"), write, delete("a")]] {
+        let mut machine = Machine::new();
+        for key in ["\0", "a", "c"] {
+            put(&mut machine, key, "", 0);
+        }
+        apply(&mut machine, Command::Txn(TxnRequest { success, ..Default::default() }));
+        let (last, file) = (machine.store().revision(), exported(&machine, 1));
+        let restored = |bump| {
+            let backup = Backup::read(&file[..]).and_then(|backup| backup.bump(bump));
+            Machine::restore(backup.expect("is valid").into_store().expect("a store"), 1)
+        };
+        assert_eq!(watched(restored(0).store(), last), watched(machine.store(), last));
+
+        let bumped = restored(10);
+        assert_eq!(watched(bumped.store(), last + 10), Ok(Vec::new()));
+        // This file only marks its revision, like those of earlier releases after a deletion.
+        let marked = imported(&exported(&bumped, 1)).expect("a store");
+        assert_eq!(watched(&marked, last + 10), Err(last + 11));
+        assert_eq!(watched(&marked, last + 11), Ok(Vec::new()));
+    }
+}
+
+#[test]
+fn remaining_time_of_a_lease_is_not_exported() {
+    use prost::Message;
+    let state = crate::kv::LeaseState { id: LeaseId(7), ttl_s: 600, remaining_s: 20 };
+    let row = schema::Lease::decode(&schema::lease(state)[..]).expect("decodes");
+    assert_eq!((row.id, row.ttl, row.remaining), (7, 600, 0));
+}
+
+#[test]
+fn only_a_backup_of_this_program_names_its_cluster() {
+    let text = r#"{"id":9,"peers":[{"id":4,"name":"a","address":"a:1","is_learner":false}]}"#;
+    let cluster: Cluster = serde_json::from_str(text).expect("is the first format");
+    assert_eq!(cluster.entry_of_backup(), ("raftNodeCluster1", text.into()));
+    let machine = filled(3);
+    let named = |mut export: Export| {
+        let mut file = Vec::new();
+        while let Some(bytes) = export.step(machine.store(), 100).expect("not replaced") {
+            file.extend(bytes);
+        }
+        Cluster::of_backup(&file[..]).expect("reads")
+    };
+    let export = || Export::new(machine.store(), 7, 3);
+    let last = LogPosition { term: 3, index: 7 };
+    assert_eq!(named(export().naming(&cluster)), Some((cluster.clone(), last)));
+    assert_eq!(named(export()), None);
+    assert_eq!(named(export().for_member_of(&cluster).naming(&cluster)), None);
 }

@@ -1,8 +1,9 @@
 //! The command `raft-node etcd --check`: reports what a start in etcd's place would do. It writes
-//! nothing and contacts nobody, so etcd may be running.
+//! nothing and contacts nobody, so etcd may be running. `--revert` reports in the same form.
 
 use std::fmt::{Display, Write as _};
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
@@ -10,12 +11,13 @@ use bytesize::ByteSize;
 use rustix::fs::{Access, access};
 
 use crate::backup::data_dir::History;
-use crate::compat::DryRun;
+use crate::compat::{Action, DryRun};
 use crate::config::Config;
 use crate::net::tls::Port;
 use crate::process::{exit, log};
 use crate::start::StartError;
 use crate::start::capacity::{loading_bytes, planned_bytes};
+use crate::start::import::revert::{self, Reverted};
 use crate::start::import::{Content, Preview, preview};
 use crate::start::security::Security;
 
@@ -34,15 +36,23 @@ pub(crate) fn check(
     load: impl FnOnce(&Config) -> Result<Security, StartError>,
 ) -> ExitCode {
     let mut report = Report::default();
-    report.section("Settings", &dry_run.fates);
-    match &dry_run.config {
-        Ok(config) => {
-            report.certificates(config, load(config));
-            report.directory(config, preview(config));
+    let code = match &dry_run.action {
+        Action::Report => {
+            report.section("Settings", &dry_run.fates);
+            match &dry_run.config {
+                Ok(config) => {
+                    report.certificates(config, load(config));
+                    report.directory(config, preview(config));
+                }
+                Err(faults) => report.refuse(faults),
+            }
+            report.verdict()
         }
-        Err(faults) => report.refuse(faults),
-    }
-    let code = report.verdict();
+        Action::Revert(backup) => match &dry_run.config {
+            Ok(config) => report.revert(config, backup.as_deref()),
+            Err(faults) => report.not_reverted(faults),
+        },
+    };
     log::print(&mut io::stdout(), report.text.trim_end());
     ExitCode::from(code)
 }
@@ -175,6 +185,50 @@ impl Report {
             ));
         }
         lines
+    }
+
+    /// Takes the way back, and returns the exit code.
+    fn revert(&mut self, config: &Config, backup: Option<&Path>) -> u8 {
+        match revert::revert(config, backup) {
+            Ok(Some(reverted)) => self.reverted(&reverted),
+            Ok(None) => {
+                self.section("Verdict: reverted already; nothing was changed", &[]);
+                exit::CLEAN
+            }
+            Err(error @ revert::Error::Refused(_)) => self.not_reverted(&error),
+            Err(error @ revert::Error::Failed { .. }) => {
+                self.section("Verdict: failed; do not start etcd", &[error.to_string()]);
+                exit::DISK
+            }
+        }
+    }
+
+    fn not_reverted(&mut self, why: &impl Display) -> u8 {
+        let lines: Vec<_> = why.to_string().lines().map(str::to_owned).collect();
+        self.section("Verdict: refused; nothing was changed", &lines);
+        exit::CONFIGURATION
+    }
+
+    fn reverted(&mut self, reverted: &Reverted) -> u8 {
+        let Reverted { cluster, member_id, footprint, undecided, kept, notes } = reverted;
+        let lines = cluster.peers.iter().map(|peer| {
+            let role = if peer.is_learner { "learner" } else { "voter" };
+            let remark = if peer.id == *member_id { ", this member" } else { "" };
+            format!("{:x} {:?} at {}: {role}{remark}", peer.id, peer.name, cluster.url(peer))
+        });
+        let title = format!("Members of etcd's cluster {:x}", cluster.id);
+        self.section(&title, &lines.collect::<Vec<_>>());
+        let mut lines = vec![
+            format!(
+                "revision {}; keys: {}, leases: {}, users: {}",
+                footprint.revision, footprint.keys, footprint.leases, footprint.users
+            ),
+            format!("later entries in the log, which etcd applies once committed: {undecided}"),
+        ];
+        lines.extend(kept.iter().map(|path| format!("raft-node's data are in {}", path.display())));
+        self.section("Data", &lines);
+        self.section("Verdict: reverted; start etcd once all members are", notes);
+        exit::CLEAN
     }
 
     /// Ends the report, and returns the exit code.

@@ -109,3 +109,32 @@ fn bitnamis_configuration_file_replaces_the_variables() {
     let refusal = launched(&root, &format!("{BITNAMI} ETCD_CFG_CLIENT_CERT_AUTH=true"));
     assert!(refusal.unwrap_err().contains("ETCD_CFG_CLIENT_CERT_AUTH is refused"));
 }
+
+#[test]
+fn single_member_at_a_socket_gets_a_closed_peer_port() {
+    let own = "--name=a --listen-peer-urls=unixs://127.0.0.1:8003 --force-new-cluster \
+               --initial-advertise-peer-urls=unixs://127.0.0.1:8003 \
+               --initial-cluster=a=unixs://127.0.0.1:8003";
+    let config = launched(&root(&[]), own).expect("it needs no peer");
+    assert_eq!(config.peer_listen.to_string(), "127.0.0.1:0");
+    assert!(config.peer_secret_file.is_some());
+    launched(&root(&[]), &format!("{own},b=unixs://127.0.0.1:8004")).expect_err("b dials it");
+}
+
+#[test]
+fn revert_takes_an_optional_backup_and_no_other_command() {
+    let action = |line: &str| {
+        let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        match launch_in(Path::new("/no"), &arguments, Environment::new()).ok()? {
+            Launch::Check(command) => command.config.is_ok().then_some(command.action),
+            other => panic!("{line}: {other:?}"),
+        }
+    };
+    let with_backup = || Some(Action::Revert(Some("now.db".into())));
+    assert_eq!(action("--revert --name=a"), Some(Action::Revert(None)));
+    assert_eq!(action("--name=a --revert now.db"), with_backup());
+    assert_eq!(action("--revert=now.db --initial-cluster-state=existing"), with_backup());
+    for line in ["--revert --check", "--check --revert", "--revert=", "--revert --revert=a"] {
+        assert_eq!(action(line), None, "{line}");
+    }
+}

@@ -1,6 +1,7 @@
 //! Collects etcd's settings: a configuration file alone, or else flags before `ETCD_*` variables.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use crate::config;
 
@@ -11,10 +12,12 @@ use super::{Environment, bitnami, config_file};
 
 pub(super) const ETCD_PREFIX: &str = "ETCD_";
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Command {
     Run,
     Check,
+    /// With the backup to go back with, if one is named.
+    Revert(Option<PathBuf>),
     PrintEnv,
     Help,
     Version,
@@ -24,7 +27,8 @@ pub(super) enum Command {
 /// of repeated flags counts.
 pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settings), String> {
     let text = |word: &OsString| word.clone().into_string().map_err(|_| "an argument is not UTF-8");
-    let mut words = arguments.iter().map(text).collect::<Result<Vec<_>, _>>()?.into_iter();
+    let mut words =
+        arguments.iter().map(text).collect::<Result<Vec<_>, _>>()?.into_iter().peekable();
     let (mut command, mut settings) = (Command::Run, Settings::new());
     while let Some(word) = words.next() {
         if word == "--" {
@@ -37,6 +41,18 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
         match name {
             "h" | "help" => return Ok((Command::Help, settings)),
             "version" => return Ok((Command::Version, settings)),
+            "check" | "print-env" | "revert"
+                if matches!(command, Command::Revert(_))
+                    || (name == "revert" && !matches!(command, Command::Run)) =>
+            {
+                return Err("--revert is given once, and without --check or --print-env".to_owned());
+            }
+            "revert" if value == Some("") => return Err("--revert= names no backup".to_owned()),
+            "revert" => {
+                let next = || words.next_if(|word| !word.starts_with('-'));
+                command =
+                    Command::Revert(value.map(str::to_owned).or_else(next).map(PathBuf::from));
+            }
             "check" => command = Command::Check,
             "print-env" => command = Command::PrintEnv,
             _ => {
@@ -64,7 +80,7 @@ fn positional(word: &str) -> String {
 fn unknown(name: &str) -> String {
     let hint = config::nearest(name, flags::all().map(|flag| flag.name))
         .map_or_else(|| "--help lists them".to_owned(), |near| format!("did you mean --{near}?"));
-    format!("--{} is not a flag of etcd 3.4 to 3.6; {hint}", name.escape_debug())
+    format!("--{} is not a flag of etcd 3.4 to 3.7; {hint}", name.escape_debug())
 }
 
 /// Adds the variables to the `settings` of the command line, or replaces both by the file.

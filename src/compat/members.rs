@@ -16,13 +16,15 @@ const OWN_DIRECTORY: &str = "raft-node";
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const FORCE_NEW_CLUSTER: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-pub(super) fn translate(translation: &mut Translation, environment: &Environment) {
+/// `is_revert`: the members are in the data or in a backup, even if the directory is empty.
+pub(super) fn translate(translation: &mut Translation, environment: &Environment, is_revert: bool) {
     let name = name(translation);
     let token = translation.text("initial-cluster-token");
     translation.set("RAFT_NODE_NAME", &name);
     translation.set("RAFT_NODE_ID", "auto");
     translation.set("RAFT_CLUSTER_TOKEN", token.as_deref().unwrap_or("etcd-cluster"));
-    let has_data = directories(translation);
+    let has_data = directories(translation) || is_revert;
+    close_socket_port(translation, &name);
     let was_discovered = discovery(translation, has_data);
 
     let listen = translation.urls("listen-peer-urls");
@@ -90,6 +92,29 @@ fn directories(translation: &mut Translation) -> bool {
     translation.set("RAFT_ETCD_DATA_DIR", &of_etcd);
     translation.copy("wal-dir", "RAFT_ETCD_WAL_DIR");
     has_data(directory)
+}
+
+/// A single member whose peer port is a Unix socket needs none, as in a restore by kOps. The node
+/// always has one, so it gets a free port on the loopback interface, and an unknown secret.
+fn close_socket_port(translation: &mut Translation, name: &str) {
+    const LISTEN: &str = "listen-peer-urls";
+    /// Linux gives each reader of this file another random number.
+    const RANDOM: &str = "/proc/sys/kernel/random/uuid";
+    let is_own = |entry: &str| entry.split_once('=').is_some_and(|(of, _)| of.trim() == name);
+    let has_only = |flag, is_wanted: &dyn Fn(&str) -> bool| {
+        translation.peek(flag).map(|list| list.split(',').map(str::trim).all(is_wanted))
+    };
+    if has_only(LISTEN, &url::is_socket) != Some(true)
+        || has_only(INITIAL_CLUSTER, &is_own) == Some(false)
+    {
+        return;
+    }
+    translation.warn(LISTEN, " is a Unix socket: this member runs alone, and no other can join it");
+    for flag in [LISTEN, "initial-advertise-peer-urls", INITIAL_CLUSTER] {
+        translation.unset(flag);
+    }
+    translation.default_to(LISTEN, "http://127.0.0.1:0", "--listen-peer-urls");
+    translation.set("RAFT_PEER_SECRET_FILE", RANDOM);
 }
 
 /// Returns whether the flags ask for discovery. etcd needs that only to form a cluster.

@@ -26,7 +26,7 @@ mod yaml;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::{self, Config, FullConfig};
 
@@ -34,10 +34,12 @@ use input::{Command, ETCD_PREFIX};
 use translation::Translation;
 
 const USAGE: &str = "\
-usage: etcd [FLAGS]              runs raft-node with etcd's flags and ETCD_* variables
-       etcd --config-file FILE   the same with etcd's configuration file, and nothing else
-       etcd --check [FLAGS]      says what a start would do with etcd's data, and writes nothing
-       etcd --print-env [FLAGS]  prints the equivalent RAFT_* variables
+usage: etcd [FLAGS]                runs raft-node with etcd's flags and ETCD_* variables
+       etcd --config-file FILE     the same with etcd's configuration file, and nothing else
+       etcd --check [FLAGS]        says what a start would do with etcd's data, and writes nothing
+       etcd --revert [FLAGS]       turns the data of a stopped member back into etcd's
+       etcd --revert=FILE [FLAGS]  the same with the data of a backup
+       etcd --print-env [FLAGS]    prints the equivalent RAFT_* variables
        etcd --version, --help";
 
 /// The variables of a process.
@@ -55,7 +57,7 @@ pub enum Launch {
         /// The warnings that the node would log.
         warnings: Vec<String>,
     },
-    /// A report on the start that these settings would make.
+    /// A command that starts no member: the dry run, or the way back.
     Check(Box<DryRun>),
     /// This help text.
     Help(String),
@@ -63,9 +65,19 @@ pub enum Launch {
     Version,
 }
 
-/// The settings of a dry run.
+/// What a command without a member does with etcd's directory.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Reports on the start that the settings would make.
+    Report,
+    /// Gives the directory back to etcd, with the data of this backup or else the member's own.
+    Revert(Option<PathBuf>),
+}
+
+/// The settings of a command that starts no member.
 #[derive(Debug)]
 pub struct DryRun {
+    pub(crate) action: Action,
     /// What becomes of each, in lines.
     pub(crate) fates: Vec<String>,
     /// The result, or a line for each fault.
@@ -96,19 +108,25 @@ fn launch_in(
     match command {
         Command::Help => return Ok(Launch::Help(help())),
         Command::Version => return Ok(Launch::Version),
-        Command::Run | Command::Check | Command::PrintEnv => {}
+        Command::Run | Command::Check | Command::Revert(_) | Command::PrintEnv => {}
     }
     bitnami::add_config_file(&mut flags, &environment, root);
     let mut translation = input::collect(flags, &environment)?;
     bitnami::translate(&mut translation, &environment, root);
-    members::translate(&mut translation, &environment);
+    let is_revert = matches!(command, Command::Revert(_));
+    members::translate(&mut translation, &environment, is_revert);
     ports::translate_clients(&mut translation);
     let config = translation.finish().and_then(|()| configure(&translation, environment));
-    if matches!(command, Command::Check) {
+    let action = match &command {
+        Command::Check => Some(Action::Report),
+        Command::Revert(backup) => Some(Action::Revert(backup.clone())),
+        _ => None,
+    };
+    if let Some(action) = action {
         let mut fates = translation.fates();
         let warnings = config.as_ref().map_or(&translation.warnings, |config| &config.warnings);
         fates.extend_from_slice(warnings);
-        return Ok(Launch::Check(Box::new(DryRun { fates, config })));
+        return Ok(Launch::Check(Box::new(DryRun { action, fates, config })));
     }
     let config = config?;
     Ok(match command {

@@ -258,7 +258,7 @@ fn refusals_name_the_setting_and_the_reason() {
         ("grpc-proxy start", "there is no `etcd grpc-proxy`"),
         ("ETCD_PROXY=on", "ETCD_PROXY is refused"),
         ("--discovery-srv example.org", "--discovery-srv is refused"),
-        ("--listen-peer-urls=unix://socket:0", "unix sockets"),
+        ("--listen-peer-urls=unix://a:0 --initial-cluster=b=unix://b:0", "unix sockets"),
         ("--listen-client-urls=localhost:2379", "expected URLs such as"),
         ("--election-timeout=1s", "--election-timeout=\"1s\": expected a whole number"),
         ("--initial-cluster-state=existing", "names no other to join"),

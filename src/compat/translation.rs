@@ -60,6 +60,11 @@ impl Translation {
         self.settings.contains_key(flag)
     }
 
+    /// The value of `flag`. Does not mark it as read.
+    pub(super) fn peek(&self, flag: &str) -> Option<&str> {
+        self.settings.get(flag).map(|setting| setting.value.as_str())
+    }
+
     pub(super) fn set(&mut self, variable: &'static str, value: impl Into<String>) {
         self.variables.insert(variable, value.into());
     }

@@ -25,7 +25,7 @@ impl Url {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if is_socket(text) {
-            return Err("http or https URLs: unix sockets serve only clients".to_owned());
+            return Err("http or https URLs: unix sockets serve no peers or metrics".to_owned());
         }
         let parse = || {
             let (scheme, rest) = text.split_once("://")?;
@@ -90,7 +90,7 @@ impl fmt::Display for Url {
     }
 }
 
-fn is_socket(url: &str) -> bool {
+pub(super) fn is_socket(url: &str) -> bool {
     url.starts_with("unix:") || url.starts_with("unixs:")
 }
 

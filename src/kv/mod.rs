@@ -98,7 +98,7 @@ pub use read::live_scan::LiveScan;
 pub use read::range::RangeScan;
 pub use read::txn_scan::TxnScan;
 pub use snapshot::error::SnapshotError;
-pub(crate) use snapshot::foreign::ForeignVersions;
+pub(crate) use snapshot::foreign::{ForeignVersions, Placeholder};
 pub use snapshot::live::{LiveKeys, LiveSnapshot};
 pub use snapshot::{SnapshotCursor, SnapshotLoader};
 pub use store::Store;

@@ -34,6 +34,12 @@ fn path(config: &Config) -> PathBuf {
     config.data_dir.join("members")
 }
 
+/// The recorded peer addresses, if they can be read.
+pub(super) fn addresses(config: &Config) -> BTreeMap<NonZeroU64, String> {
+    let known = json_file::read::<KnownMembers>(&path(config)).ok().flatten();
+    known.filter(|known| known.version == VERSION).map(|known| known.members).unwrap_or_default()
+}
+
 /// Corrects the `identity` that the settings give by what the data directory knows.
 pub(super) fn recall(config: &Config, identity: Identity) -> Identity {
     if !is_launched(config) {

@@ -1,31 +1,36 @@
-//! Retires etcd's files as soon as the store differs from the one that was imported from them.
+//! Retires etcd's files as soon as the store or the members differ from what was imported.
 
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use crate::backup::data_dir::Outcome;
 use crate::config::Config;
 use crate::node::Handle;
 use crate::platform::threads::off_loop;
 use crate::start::Identity;
-use crate::start::import::{EtcdFiles, store_checksum};
+use crate::start::import::{EtcdFiles, has_other_members, store_checksum};
 
-/// Changes of users and leases make no revision.
+/// Changes of users, leases and members make no revision.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) fn start(runtime: &Runtime, config: &Config, identity: &Identity, handle: &Handle) {
     let is_plain = handle.status().cluster_id == identity.plain_cluster_id;
     if let Some(files) = EtcdFiles::find(config, identity.is_launched && !is_plain) {
-        let imported = identity.imported.as_ref().and_then(|outcome| outcome.store_checksum);
+        let imported = identity.imported.clone().filter(|_| !files.are_stale());
         runtime.spawn(run(files, imported, handle.clone()));
     }
 }
 
 /// Without the checksum of the `imported` store, any store counts as changed.
-async fn run(files: EtcdFiles, imported: Option<u32>, handle: Handle) {
+async fn run(files: EtcdFiles, imported: Option<Outcome>, handle: Handle) {
     let mut revisions = handle.revisions();
-    while handle.status().lacks_data || Some(handle.with_store(store_checksum)) == imported {
+    let is_unchanged = |imported: &Outcome| {
+        imported.store_checksum == Some(handle.with_store(store_checksum))
+            && !has_other_members(imported, &handle.membership())
+    };
+    while handle.status().lacks_data || imported.as_ref().is_some_and(is_unchanged) {
         if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
             return;
         }

@@ -15,7 +15,9 @@ use tonic::Status;
 use crate::api::STORAGE_VERSION;
 use crate::api::pipeline::stall::Stall;
 use crate::backup::Export;
+use crate::backup::cluster::{Cluster, Peer};
 use crate::net::listener::Traffic;
+use crate::node::Member;
 use crate::proto::etcdserverpb::SnapshotResponse;
 use crate::server::{Outgoing, STEP_KEYS, Server};
 use crate::sync::MutexExt;
@@ -67,6 +69,7 @@ impl Snapshots {
         let status = server.status();
         let (index, term) = (status.applied.0, status.term.0);
         let export = server.handle().with_store(|store| Export::new(store, index, term));
+        let export = export.naming(&cluster_of(server));
         let made = Making { export, _permit: permit };
         let state = State { making: Some(made), taken: Instant::now(), stall: Stall::new(traffic) };
         let shared = Arc::new(Shared(Mutex::new(state)));
@@ -82,6 +85,18 @@ impl Snapshots {
             hash: Some(Sha256::new()),
         })
     }
+}
+
+/// The way back to etcd needs the members, and the flags of a grown cluster disagree on them.
+fn cluster_of(server: &Server) -> Cluster {
+    let peer = |member: Member| Peer {
+        id: member.id.get(),
+        name: member.name,
+        address: member.peer_addr,
+        is_learner: member.learner,
+    };
+    let peers = server.handle().members().into_iter().map(peer).collect();
+    Cluster { id: server.handle().status().cluster_id, peers, ..Cluster::default() }
 }
 
 struct Making {

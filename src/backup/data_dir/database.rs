@@ -11,12 +11,14 @@ use crate::proto::{etcdserverpb as pb, mvccpb};
 use super::super::reader::{Bucket, Error, Reader, Source};
 use super::super::{check, restore, schema};
 use super::members::{Member, Membership};
-use super::messages::parse_id;
+use super::messages::{ConfState, parse_id};
 
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
 /// The first release that takes its members from the database.
 const MEMBERS_IN_DATABASE: (u32, u32) = (3, 6);
+/// The first release that also takes Raft's voters and learners from that list of members.
+const ROLES_FROM_MEMBERS: (u32, u32) = (3, 7);
 
 /// The metadata of a database.
 #[derive(Debug, Default)]
@@ -25,6 +27,10 @@ pub(super) struct Summary {
     pub(super) applied: u64,
     /// None if the cluster runs a release that does not take its members from the database.
     pub(super) membership: Option<Membership>,
+    /// Whether a start makes Raft's roles those of `membership`.
+    pub(super) list_decides_roles: bool,
+    /// Raft's voters and learners as of `applied`. None up to etcd 3.4.
+    pub(super) roles: Option<ConfState>,
     /// The active alarms, by member and kind.
     pub(super) alarms: BTreeSet<(u64, i32)>,
     /// Whether some role lists a range twice.
@@ -41,6 +47,11 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     // The storage version does not tell: an older etcd keeps that of a backup that it restores.
     let cluster = rows(schema::CLUSTER)?;
     let version = cluster.get(schema::CLUSTER_VERSION).and_then(|text| schema::parse_version(text));
+    summary.list_decides_roles = version >= Some(ROLES_FROM_MEMBERS);
+    if let Some(json) = rows(schema::META)?.get(schema::ROLES_IN_RAFT.as_bytes()) {
+        let roles = serde_json::from_slice(json);
+        summary.roles = Some(roles.map_err(|_| Error::Content("its voters cannot be decoded"))?);
+    }
     if version >= Some(MEMBERS_IN_DATABASE) {
         let membership = summary.membership.insert(Membership::default());
         for json in rows(schema::MEMBERS)?.values() {

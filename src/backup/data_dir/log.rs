@@ -64,7 +64,7 @@ impl Log {
         Ok(())
     }
 
-    fn mark(&mut self, SnapshotMark { index, term }: SnapshotMark) {
+    fn mark(&mut self, SnapshotMark { index, term, .. }: SnapshotMark) {
         if (Position { term, index }) == self.snapshot && self.term_at(index) != Some(term) {
             self.entries.clear();
             self.base_term = (index == self.base).then_some(term);
@@ -172,11 +172,11 @@ mod tests {
     }
 
     fn mark(term: u64, index: u64) -> Vec<Record> {
-        record(Record::SNAPSHOT, &SnapshotMark { index, term })
+        record(Record::SNAPSHOT, &SnapshotMark { index, term, members: None })
     }
 
     fn commit(commit: u64) -> Vec<Record> {
-        record(Record::HARD_STATE, &HardState { term: 9, commit })
+        record(Record::HARD_STATE, &HardState { term: 9, vote: 0, commit })
     }
 
     fn read((term, index): (u64, u64), applied: u64, records: &[Vec<Record>]) -> Log {

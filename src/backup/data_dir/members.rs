@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use super::messages::{ConfChange, Entry, Payload};
+use super::messages::{ConfChange, ConfState, Entry, Payload};
 
 /// A member, as etcd writes it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -31,6 +31,11 @@ impl Member {
         url.split_once("://").map_or(url, |(_, address)| address)
     }
 
+    /// Whether its first peer URL is a Unix socket.
+    pub(crate) fn is_at_socket(&self) -> bool {
+        self.urls().first().is_some_and(|url| url.starts_with("unix"))
+    }
+
     fn is_listed_as_learner(&self) -> bool {
         self.is_learner && !self.is_mislisted
     }
@@ -48,11 +53,24 @@ pub(super) enum LearnerLimit {
     Configured,
 }
 
+/// Since 3.5.31 and 3.6.12, an update leaves a learner listed as one. So after such an update, the
+/// release decides whether etcd accepts a promotion or another learner.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Evidence<'a> {
+    /// The release is 3.4, which lists every updated learner as a voter.
+    OldRelease,
+    /// The database has applied the change, and Raft has these roles by now.
+    Applied(&'a ConfState),
+    Unapplied,
+}
+
 /// The members at one index of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Membership {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) removed: BTreeSet<u64>,
+    /// See [`Evidence`].
+    has_updated_a_learner: bool,
 }
 
 impl Membership {
@@ -90,10 +108,15 @@ impl Membership {
     }
 
     /// Applies the next entry. The error says why its outcome in etcd is not known.
-    pub(super) fn apply(&mut self, entry: &Entry, limit: LearnerLimit) -> Result<(), &'static str> {
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        limit: LearnerLimit,
+        evidence: Evidence,
+    ) -> Result<(), &'static str> {
         if entry.is_change() {
             let Some(Payload::Change(change)) = entry.payload() else { return Err(UNDECODABLE) };
-            return self.change(&change, limit);
+            return self.change(&change, limit, evidence);
         }
         if let Some((id, name)) = entry.published() {
             self.members.entry(id).and_modify(|member| member.name = name);
@@ -102,7 +125,12 @@ impl Membership {
     }
 
     /// etcd validates a change when it applies it, so the log also has rejected ones.
-    fn change(&mut self, change: &ConfChange, limit: LearnerLimit) -> Result<(), &'static str> {
+    fn change(
+        &mut self,
+        change: &ConfChange,
+        limit: LearnerLimit,
+        evidence: Evidence,
+    ) -> Result<(), &'static str> {
         let id = change.member_id;
         if change.kind == ConfChange::REMOVE {
             self.removed.extend(self.members.remove(&id).map(|member| member.id));
@@ -112,11 +140,26 @@ impl Membership {
         let has_url = |other: &Member| other.urls().iter().any(|url| new.urls().contains(url));
         let is_url_taken = self.members.values().any(|other| other.id != id && has_url(other));
         let has_learner = self.members.values().any(Member::is_listed_as_learner);
+        let is_addition = matches!(change.kind, ConfChange::ADD | ConfChange::ADD_LEARNER);
+        if self.has_updated_a_learner && is_addition && (new.is_promote || new.is_learner) {
+            let is_affected = |one: &Member| one.is_mislisted && (!new.is_promote || one.id == id);
+            match evidence {
+                Evidence::Applied(roles) => {
+                    self.follow(roles, Member { id, ..new });
+                    return Ok(());
+                }
+                Evidence::Unapplied if self.members.values().any(is_affected) => {
+                    return Err("etcd's releases differ on the role of a learner that was updated");
+                }
+                Evidence::Unapplied | Evidence::OldRelease => {}
+            }
+        }
         match change.kind {
             ConfChange::UPDATE if is_url_taken => {}
             ConfChange::UPDATE => {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.peer_urls = new.peer_urls;
+                    self.has_updated_a_learner |= member.is_listed_as_learner() && !new.is_learner;
                     member.is_mislisted = member.is_learner && !new.is_learner;
                 }
             }
@@ -134,6 +177,20 @@ impl Membership {
         }
         Ok(())
     }
+
+    /// Promotes or adds `new` if Raft's later `roles` show that etcd did.
+    fn follow(&mut self, roles: &ConfState, new: Member) {
+        let votes = roles.voters.contains(&new.id);
+        match self.members.get_mut(&new.id) {
+            Some(member) if new.is_promote && votes => {
+                (member.is_learner, member.is_mislisted) = (false, false);
+            }
+            None if !new.is_promote && (votes || roles.learners.contains(&new.id)) => {
+                self.members.insert(new.id, new);
+            }
+            Some(_) | None => {}
+        }
+    }
 }
 
 const UNDECODABLE: &str = "it is a change of members that cannot be decoded";
@@ -149,12 +206,33 @@ mod tests {
 
     /// The members after `changes`, and whether each is a learner.
     fn after(changes: &[(i32, u64, &'static str)]) -> Vec<(u64, bool)> {
+        judged(changes, Evidence::OldRelease).expect("is certain")
+    }
+
+    fn judged(
+        changes: &[(i32, u64, &'static str)],
+        evidence: Evidence,
+    ) -> Result<Vec<(u64, bool)>, &'static str> {
         let mut membership = Membership::default();
         for &(kind, member_id, context) in changes {
-            let change = ConfChange { kind, member_id, context: context.into() };
-            membership.change(&change, LearnerLimit::One).expect("is certain");
+            let change = ConfChange { request_id: 0, kind, member_id, context: context.into() };
+            membership.change(&change, LearnerLimit::One, evidence)?;
         }
-        membership.members.values().map(|member| (member.id, member.is_learner)).collect()
+        Ok(membership.members.values().map(|member| (member.id, member.is_learner)).collect())
+    }
+
+    #[test]
+    fn change_after_the_update_of_a_learner_needs_evidence() {
+        let changes = [LEARNER, UPDATE, SECOND_LEARNER, PROMOTE];
+        let older = ConfState { voters: vec![], learners: vec![2, 3], auto_leave: false };
+        assert_eq!(judged(&changes, Evidence::Applied(&older)), Ok(vec![(2, true), (3, true)]));
+        let newer = ConfState { voters: vec![2], learners: vec![], auto_leave: false };
+        assert_eq!(judged(&changes, Evidence::Applied(&newer)), Ok(vec![(2, false)]));
+        for last in [PROMOTE, SECOND_LEARNER] {
+            judged(&[LEARNER, UPDATE, last], Evidence::Unapplied).expect_err("releases differ");
+        }
+        let ordinary = [LEARNER, PROMOTE, UPDATE, SECOND_LEARNER];
+        assert_eq!(judged(&ordinary, Evidence::Unapplied), Ok(vec![(2, false), (3, true)]));
     }
 
     #[test]

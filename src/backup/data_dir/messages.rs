@@ -1,4 +1,5 @@
-//! The messages in etcd's log and snapshot files, with the fields that an import reads.
+//! The messages in etcd's log and snapshot files, with the fields that an import reads or the way
+//! back writes. A `required` field is written even if it is zero, as etcd does.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -13,7 +14,7 @@ pub(super) struct Record {
     #[prost(int64, tag = "1")]
     pub(super) kind: i64,
     /// The CRC-32C of the data of all records so far.
-    #[prost(uint32, tag = "2")]
+    #[prost(uint32, required, tag = "2")]
     pub(super) crc: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) data: Bytes,
@@ -44,22 +45,26 @@ pub(super) struct Owner {
 pub(super) struct HardState {
     #[prost(uint64, tag = "1")]
     pub(super) term: u64,
+    #[prost(uint64, required, tag = "2")]
+    pub(super) vote: u64,
     #[prost(uint64, tag = "3")]
     pub(super) commit: u64,
 }
 
 /// The log record for a snapshot that was saved or received.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct SnapshotMark {
-    #[prost(uint64, tag = "1")]
+    #[prost(uint64, required, tag = "1")]
     pub(super) index: u64,
-    #[prost(uint64, tag = "2")]
+    #[prost(uint64, required, tag = "2")]
     pub(super) term: u64,
+    #[prost(message, optional, tag = "3")]
+    pub(super) members: Option<ConfState>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entry {
-    #[prost(int32, tag = "1")]
+    #[prost(int32, required, tag = "1")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
     pub(super) term: u64,
@@ -77,8 +82,8 @@ pub(super) enum Payload {
 }
 
 impl Entry {
-    const NORMAL: i32 = 0;
-    const CONF_CHANGE: i32 = 1;
+    pub(super) const NORMAL: i32 = 0;
+    pub(super) const CONF_CHANGE: i32 = 1;
 
     pub(super) fn position(&self) -> Position {
         Position { term: self.term, index: self.index }
@@ -133,7 +138,9 @@ pub(super) fn parse_id(hex: &[u8]) -> Option<u64> {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ConfChange {
-    #[prost(int32, tag = "2")]
+    #[prost(uint64, required, tag = "1")]
+    pub(super) request_id: u64,
+    #[prost(int32, required, tag = "2")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
     pub(super) member_id: u64,
@@ -269,10 +276,13 @@ pub(super) struct SnapshotMeta {
     pub(super) term: u64,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, serde::Deserialize)]
+#[serde(default)]
 pub(super) struct ConfState {
     #[prost(uint64, repeated, tag = "1")]
     pub(super) voters: Vec<u64>,
     #[prost(uint64, repeated, tag = "2")]
     pub(super) learners: Vec<u64>,
+    #[prost(bool, required, tag = "5")]
+    pub(super) auto_leave: bool,
 }

@@ -1,4 +1,5 @@
-//! The data directory of a stopped etcd member, 3.4 or later. It is read, never changed.
+//! The data directory of a stopped etcd member, 3.4 or later. It is read, never changed; for the
+//! way back, `write` makes a new one.
 //!
 //! etcd commits its database only every 100 ms. After a crash the last writes are in its log alone,
 //! so the state of a member is its `database` with a `replay` of the rest of its `log`, which is in
@@ -15,10 +16,12 @@ mod messages;
 mod replay;
 mod roster;
 mod snapshot;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod v2_keys;
 mod wal;
+mod write;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -47,6 +50,7 @@ use wal::Segments;
 pub(crate) use agreement::{Offer, Outcome, Successor, Turn, is_outvoted};
 pub(crate) use database::History;
 pub(crate) use members::Member;
+pub(crate) use write::NewDirectory;
 
 /// The id of an entry of etcd's log. Ordered as Raft compares logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,6 +72,13 @@ pub(crate) enum Error {
         .0.display()
     )]
     NoLog(PathBuf),
+    #[error(
+        "there is etcd's log, but no database {}. Mount all of etcd's volumes. If the file is \
+         lost, start and stop etcd, which rebuilds it if its log is complete. Otherwise: \
+         {DAMAGE_REMEDY}. If the log is left from an earlier cluster, move it away",
+        .0.display()
+    )]
+    NoDatabase(PathBuf),
     #[error("{}: {what}. {DAMAGE_REMEDY}", .path.display())]
     Damaged { path: PathBuf, what: &'static str },
     #[error("{}: {source}. {DAMAGE_REMEDY}", .path.display())]
@@ -78,7 +89,7 @@ pub(crate) enum Error {
     Content(#[from] SnapshotError),
     #[error(
         "entry {index} of etcd's log is not in its database yet, and {why}. Start etcd again on \
-         all members, write a key, stop etcd with SIGTERM, and repeat the swap"
+         all members, disarm any alarm, write a key, stop etcd with SIGTERM, and repeat the swap"
     )]
     Uncertain { index: u64, why: &'static str },
     #[error(
@@ -93,16 +104,32 @@ const DAMAGE_REMEDY: &str = "Start etcd again on the other members, remove this 
 
 fn io_remedy(error: &io::Error) -> &'static str {
     if error.kind() == ErrorKind::NotFound {
-        "Mount all of etcd's volumes. If the file is lost, start and stop etcd, which may make it \
-         again from its log; or restore a backup (docs/from-etcd.md)"
+        "Mount all of etcd's volumes"
     } else {
-        "Run as the user that ran etcd"
+        "Run as the user that ran etcd, or give the directory to this user with `chown -R`"
     }
 }
 
 impl Error {
+    /// The message without the remedy for an import.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Io { path, source } => format!("{}: {source}", path.display()),
+            Self::Damaged { path, what } => format!("{}: {what}", path.display()),
+            Self::Database { path, source } => format!("{}: {source}", path.display()),
+            other => other.to_string(),
+        }
+    }
+
     fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { path: path.to_owned(), source }
+    }
+
+    fn of_database(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| match source.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory => Self::NoDatabase(path.to_owned()),
+            _ => Self::io(path)(source),
+        }
     }
 }
 
@@ -140,9 +167,11 @@ impl Paths {
             || matches!(lock(&self.snap.join("db")), Err(Error::InUse))
     }
 
-    /// The footprint of the database alone; none if that cannot be read.
-    pub(crate) fn footprint(&self, keys_max: usize) -> Option<Footprint> {
-        Footprint::of(&OnDisk::open(&self.snap.join("db")).ok()?, keys_max).ok()
+    /// The footprint of the database alone.
+    pub(crate) fn footprint(&self, keys_max: usize) -> Result<Footprint, Error> {
+        let path = self.snap.join("db");
+        let file = OnDisk::open(&path).map_err(Error::of_database(&path))?;
+        Footprint::of(&file, keys_max).map_err(|source| Error::Database { path, source })
     }
 }
 
@@ -304,7 +333,7 @@ impl Start {
 
 /// Takes a shared lock on the file that a running etcd locks exclusively.
 fn lock(database: &Path) -> Result<File, Error> {
-    let file = File::open(database).map_err(Error::io(database))?;
+    let file = File::open(database).map_err(Error::of_database(database))?;
     match file.try_lock_shared() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Error::InUse),
@@ -319,7 +348,7 @@ fn is_locked(segment: &Path) -> bool {
 }
 
 fn open_database(path: &Path) -> Result<(Pinned<OnDisk>, Summary), Error> {
-    let file = Pinned::new(OnDisk::open(path).map_err(Error::io(path))?);
+    let file = Pinned::new(OnDisk::open(path).map_err(Error::of_database(path))?);
     let summary = database::summary(&file).map_err(|source| match source {
         reader::Error::Version(_) => Error::Version { path: path.to_owned(), source },
         _ => Error::Database { path: path.to_owned(), source },

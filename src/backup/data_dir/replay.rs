@@ -29,7 +29,7 @@ pub(super) struct Replay {
     pub(super) machine: Machine,
     /// Kept apart from the machine, because they are not imported.
     pub(super) alarms: BTreeSet<(u64, i32)>,
-    /// Whether some role in etcd's database lists a range twice. The machine has those merged.
+    /// Whether some role in etcd may list a range twice. The machine has those merged.
     pub(super) repeats_a_range: bool,
     pub(super) history: History,
     pub(super) convert: ConvertTxn,
@@ -141,7 +141,11 @@ impl Replay {
                 Some(request) if may_list_twice(store.auth(), &request, self.repeats_a_range) => {
                     return Err("etcd may add its permission to an earlier one, or replace that");
                 }
-                request => request.map(Command::Auth),
+                request => {
+                    let repeats = |request| may_repeat_a_range(store.auth(), request);
+                    self.repeats_a_range |= request.as_ref().is_some_and(repeats);
+                    request.map(Command::Auth)
+                }
             },
             _ => None,
         })
@@ -161,14 +165,18 @@ impl Replay {
             }
         };
         let txn = (self.convert)(txn).ok_or("it is a transaction that only etcd accepts")?;
-        // For its quota, etcd does not look into nested transactions.
-        let puts = txn.success.iter().chain(&txn.failure).any(|op| matches!(op, RequestOp::Put(_)));
-        if puts && self.has_alarm(pb::AlarmType::Nospace) {
+        let is_full = self.has_alarm(pb::AlarmType::Nospace);
+        if is_full && operations(&txn).any(|op| matches!(op, RequestOp::Put(_))) {
             return Ok(None);
         }
         let store = self.machine.store();
         let permits = |txn: &kv::TxnRequest| store.permits(identity, Access::Txn(txn)).is_ok();
         if permits(&txn) {
+            // Since 3.5.33, 3.6.14 and 3.7.1, etcd's quota also counts nested transactions.
+            if is_full && has_put(&txn) {
+                let why = "only some releases of etcd apply its nested put under the alarm NOSPACE";
+                return self.expect_no_change(txn, why).map(|()| None);
+            }
             return Ok(Some(Command::Txn(txn)));
         }
         if is_txn && permits(&always_checked(&txn)) {
@@ -176,6 +184,19 @@ impl Replay {
         }
         Ok(None)
     }
+}
+
+fn operations(txn: &kv::TxnRequest) -> impl Iterator<Item = &RequestOp> {
+    txn.success.iter().chain(&txn.failure)
+}
+
+/// Whether there is a put in any branch, at any depth.
+fn has_put(txn: &kv::TxnRequest) -> bool {
+    operations(txn).any(|op| match op {
+        RequestOp::Put(_) => true,
+        RequestOp::Txn(nested) => has_put(nested),
+        RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
+    })
 }
 
 /// Earlier releases of etcd check no permissions for nested transactions, nor for the lease and
@@ -197,14 +218,33 @@ fn always_checked(txn: &kv::TxnRequest) -> kv::TxnRequest {
 
 /// Whether `request` grants a permission that etcd may list beside the one that it replaces here.
 /// etcd looks only at a role's first permission with the same key, and the store has no such order.
-fn may_list_twice(auth: &kv::Auth, request: &AuthRequest, repeats_a_range: bool) -> bool {
-    let AuthRequest::RoleGrantPermission { name, permission: Some(new) } = request else {
-        return false;
-    };
-    let held = auth.roles().filter(|(role, _)| role == name).flat_map(|(_, held)| held);
-    let held: Vec<_> = held.filter(|old| old.key == new.key).collect();
+pub(super) fn may_list_twice(
+    auth: &kv::Auth,
+    request: &AuthRequest,
+    repeats_a_range: bool,
+) -> bool {
+    let Some((new, held)) = same_key(auth, request) else { return false };
     let changes_kind = held.iter().any(|old| old.range_end == new.range_end && old != new);
     (held.len() > 1 || repeats_a_range) && changes_kind && new.kind != kv::PermissionKind::ReadWrite
+}
+
+/// Whether etcd may list a range twice after `request`, even if both entries mean the same as one.
+fn may_repeat_a_range(auth: &kv::Auth, request: &AuthRequest) -> bool {
+    same_key(auth, request).is_some_and(|(new, held)| {
+        held.len() > 1 && held.iter().any(|old| old.range_end == new.range_end)
+    })
+}
+
+/// The permission that `request` grants, and those of its role that begin at the same key.
+fn same_key<'a>(
+    auth: &kv::Auth,
+    request: &'a AuthRequest,
+) -> Option<(&'a kv::Permission, Vec<kv::Permission>)> {
+    let AuthRequest::RoleGrantPermission { name, permission: Some(new) } = request else {
+        return None;
+    };
+    let held = auth.roles().filter(|(role, _)| role == name).flat_map(|(_, held)| held);
+    Some((new, held.filter(|old| old.key == new.key).collect()))
 }
 
 /// The change of users and roles in `body`; none if it has no valid one.
@@ -252,9 +292,10 @@ fn administration(body: Body) -> Option<AuthRequest> {
     })
 }
 
-/// etcd 3.4 writes the password to its log; later releases write the hash, in base64.
+/// etcd 3.4 writes the password to its log; later releases write the hash, in base64, and prefer
+/// the hash if there are both.
 fn password_hash(password: &str, hashed: &str) -> Option<Bytes> {
-    if password.is_empty() { STANDARD.decode(hashed).ok().map(Bytes::from) } else { hash(password) }
+    if hashed.is_empty() { hash(password) } else { STANDARD.decode(hashed).ok().map(Bytes::from) }
 }
 
 fn hash(password: &str) -> Option<Bytes> {

@@ -2,14 +2,17 @@
 //!
 //! Up to 3.5, etcd starts from the v2 store of the snapshot and applies the log after it. Its
 //! database is no source: it can lack promotions and updates, and keep removed members and those
-//! of a restored backup. From 3.6 on, etcd starts from the database.
+//! of a restored backup. From 3.6 on, etcd lists the members of the database. Raft takes its roles
+//! from the snapshot and the log up to 3.6, and from that list in 3.7.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::Error;
 use super::database::Summary;
 use super::log::Log;
-use super::members::{LearnerLimit, Member, Membership};
+use super::members::{Evidence, LearnerLimit, Member, Membership};
+use super::messages::{ConfChange, Payload};
 use super::snapshot::Snapshot;
 
 /// The members at the end of a log.
@@ -32,7 +35,13 @@ impl Roster {
     ) -> Result<Self, Error> {
         let damaged = |what| Error::Damaged { path: folder.to_owned(), what };
         let (mut membership, entries, limit) = if let Some(membership) = &database.membership {
-            (membership.clone(), log.unapplied(), LearnerLimit::Configured)
+            let mut membership = membership.clone();
+            if !database.list_decides_roles {
+                for id in learners_in_raft(database, snapshot, log) {
+                    membership.keep_learner(id);
+                }
+            }
+            (membership, log.unapplied(), LearnerLimit::Configured)
         } else {
             let membership = snapshot.membership();
             let mut membership =
@@ -51,7 +60,12 @@ impl Roster {
                 committed.get_or_insert_with(|| membership.voters());
             }
             let uncertain = |why| Error::Uncertain { index: entry.index, why };
-            membership.apply(entry, limit).map_err(uncertain)?;
+            let evidence = match &database.roles {
+                None => Evidence::OldRelease,
+                Some(roles) if entry.index <= database.applied => Evidence::Applied(roles),
+                Some(_) => Evidence::Unapplied,
+            };
+            membership.apply(entry, limit, evidence).map_err(uncertain)?;
         }
         if !snapshot.ids.voters.iter().chain(&snapshot.ids.learners).all(|id| membership.knows(*id))
         {
@@ -69,4 +83,20 @@ impl Roster {
         voters.extend(latest);
         Self { members: membership.members.into_values().collect(), voters, is_candidate }
     }
+}
+
+/// Whom Raft counts as learners, as far as the database has applied the log. The database's own
+/// record of that can be left from the cluster of a restored backup, so the log must agree.
+fn learners_in_raft(database: &Summary, snapshot: &Snapshot, log: &Log) -> BTreeSet<u64> {
+    let mut added: BTreeSet<u64> = snapshot.ids.learners.iter().copied().collect();
+    for entry in log.after_snapshot().iter().filter(|entry| entry.is_change()) {
+        if let Some(Payload::Change(change)) = entry.payload()
+            && change.kind == ConfChange::ADD_LEARNER
+        {
+            added.insert(change.member_id);
+        }
+    }
+    let recorded = database.roles.as_ref().map_or(&[][..], |roles| &roles.learners);
+    added.retain(|id| recorded.contains(id));
+    added
 }

@@ -1,11 +1,11 @@
-//! Reads etcd's write-ahead log.
+//! Reads and writes etcd's write-ahead log.
 //!
 //! A segment is named `SEQUENCE-INDEX.wal`, after the index that followed the log when it was
 //! begun. It holds frames, and then zeros. A frame is a little-endian word, a [`Record`], and
 //! padding to a multiple of eight bytes.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -127,6 +127,25 @@ pub(super) fn read_segment(
         if record.kind != Record::CRC_SEED {
             visit(record)?;
         }
+    }
+    Ok(())
+}
+
+/// Writes the first segment of a log, from the kind and the data of each record.
+pub(super) fn write_segment(
+    out: &mut impl Write,
+    records: impl Iterator<Item = (i64, Vec<u8>)>,
+) -> io::Result<()> {
+    const IS_PADDED: u64 = 0x80;
+    let mut crc = 0;
+    for (kind, data) in [(Record::CRC_SEED, Vec::new())].into_iter().chain(records) {
+        crc = crc32c::crc32c_append(crc, &data);
+        let record = Record { kind, crc, data: data.into() }.encode_to_vec();
+        let padding = record.len().next_multiple_of(WORD_BYTES) - record.len();
+        let highest = if padding == 0 { 0 } else { IS_PADDED | padding as u64 };
+        out.write_all(&(highest << 56 | record.len() as u64).to_le_bytes())?;
+        out.write_all(&record)?;
+        out.write_all(&[0; WORD_BYTES][..padding])?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use std::ops::Bound;
 use crate::kv::snapshot::error::SnapshotError;
 use crate::kv::store::Store;
 use crate::kv::store::key::Key;
+use crate::kv::store::key_index::{Record, Version};
 use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
@@ -33,6 +34,7 @@ pub struct LiveScan {
     revision: i64,
     pin: Pin,
     gathered_max: usize,
+    has_deletions: bool,
     stage: Stage,
 }
 
@@ -67,6 +69,12 @@ impl Stage {
     }
 }
 
+/// The version of `record` that a scan of revision `main` visits.
+fn visible(record: &Record, main: i64, has_deletions: bool) -> Option<&Version> {
+    let deletion = || record.retained(main, main).next().filter(|_| has_deletions);
+    record.live_at(Revision::end_of(main)).or_else(deletion)
+}
+
 impl LiveScan {
     /// Begins a scan of `store` as it is now.
     pub fn new(store: &Store) -> Self {
@@ -76,7 +84,13 @@ impl LiveScan {
     /// Like [`new`](Self::new), but collects up to `gathered_max` keys in one pass.
     pub(crate) fn within(store: &Store, gathered_max: usize) -> Self {
         let (revision, pin) = (store.revision, store.pins.pin(store.revision));
-        Self { revision, pin, gathered_max, stage: Stage::gather(None) }
+        Self { revision, pin, gathered_max, has_deletions: false, stage: Stage::gather(None) }
+    }
+
+    /// Like [`new`](Self::new), and also visits the keys that the last revision deleted, with
+    /// version 0. A watch may resume at that revision.
+    pub(crate) fn with_last_deletions(store: &Store) -> Self {
+        Self { has_deletions: store.placeholder(store.revision).is_none(), ..Self::new(store) }
     }
 
     /// The revision of the scan.
@@ -102,7 +116,7 @@ impl LiveScan {
         mut visit: impl FnMut(u32, KeyValue),
     ) -> Result<bool, SnapshotError> {
         self.pin.check(&store.pins)?;
-        let end = Revision::end_of(self.revision);
+        let (main, has_deletions) = (self.revision, self.has_deletions);
         match &mut self.stage {
             Stage::Gather { above, next, least, more } => {
                 let begin = match next.take() {
@@ -117,8 +131,8 @@ impl LiveScan {
                         *next = Some(key.clone());
                         return Ok(false);
                     }
-                    let version = store.index.record(*slot).live_at(end);
-                    let at = version.map(crate::kv::store::key_index::Version::revision);
+                    let version = visible(store.index.record(*slot), main, has_deletions);
+                    let at = version.map(Version::revision);
                     let Some(at) = at.filter(|at| Some(*at) > *above) else { continue };
                     if least.len() < self.gathered_max {
                         least.push((at, slot.number()));
@@ -137,7 +151,7 @@ impl LiveScan {
                 for _ in 0..keys_max.max(1) {
                     let Some(Reverse((at, number))) = left.pop() else { break };
                     let record = store.index.numbered(number);
-                    let version = record.and_then(|record| record.live_at(end));
+                    let version = record.and_then(|record| visible(record, main, has_deletions));
                     let version = version.expect("what lives at a pinned revision stays");
                     assert_eq!(version.revision(), at, "a record keeps its number");
                     visit(version.sub, version.to_key_value());

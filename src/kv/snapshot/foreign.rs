@@ -7,9 +7,40 @@ use std::cmp::Ordering;
 use std::collections::{BTreeSet, btree_set};
 use std::iter::Peekable;
 
+use crate::kv::store::Store;
 use crate::kv::store::key_index::{Fields, Version};
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{KeyValue, LeaseId};
+
+/// Every revision of a store must contain a change. Where the compacted revision has none, the
+/// deletion of a reserved key takes its place. No watch gets that deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Placeholder {
+    /// The revision may have deleted keys, which the source no longer names.
+    Lost,
+    /// A bump made the revision, so it changed nothing.
+    Bump,
+}
+
+impl Placeholder {
+    fn key(self) -> &'static [u8] {
+        match self {
+            Self::Lost => b"\0\0raft-node/lost",
+            Self::Bump => b"\0\0raft-node/bump",
+        }
+    }
+}
+
+impl Store {
+    /// The placeholder in revision `main`, if that has one.
+    pub(crate) fn placeholder(&self, main: i64) -> Option<Placeholder> {
+        if main != self.compacted_revision() || self.changes.count(main) != 1 {
+            return None;
+        }
+        let deleted = self.events(main).next().filter(|event| event.kv.version == 0)?.kv.key;
+        [Placeholder::Lost, Placeholder::Bump].into_iter().find(|kind| deleted == kind.key())
+    }
+}
 
 /// Versions of keys. A deletion has version 0.
 #[derive(Debug, Default)]
@@ -31,6 +62,16 @@ impl ForeignVersions {
         self.versions.insert(ByKeyAndAge(version));
     }
 
+    /// Adds the only change of revision `main`.
+    pub(crate) fn insert_placeholder(&mut self, main: i64, kind: Placeholder) {
+        let mut key = kind.key().to_vec();
+        // A client's key must survive, even if it is the reserved one.
+        while self.oldest(&key).is_some() {
+            key.push(0);
+        }
+        self.insert(0, &KeyValue { key: key.into(), mod_revision: main, ..KeyValue::default() });
+    }
+
     /// Removes all versions of `key`.
     pub(crate) fn remove(&mut self, key: &[u8]) {
         while let Some(oldest) = self.oldest(key) {
@@ -44,18 +85,10 @@ impl ForeignVersions {
 
     /// The versions that a compaction at `compacted` leaves. A key whose lease is not in `leases`
     /// is not attached to any.
-    ///
-    /// Every revision of a store must contain a change, but that of `compacted` may have been a
-    /// deletion, which has left nothing. Then a deletion of a key that does not exist is added.
     pub(super) fn retained(mut self, compacted: i64, leases: BTreeSet<LeaseId>) -> Retained {
         let is_written = compacted > Revision::EMPTY_MAIN;
         if is_written && !self.versions.iter().any(|version| version.0.main == compacted) {
-            let mut key = vec![0];
-            while self.oldest(&key).is_some() {
-                key.push(0);
-            }
-            let gone = KeyValue { key: key.into(), mod_revision: compacted, ..KeyValue::default() };
-            self.insert(0, &gone);
+            self.insert_placeholder(compacted, Placeholder::Lost);
         }
         Retained { versions: self.versions.into_iter().peekable(), compacted, leases }
     }

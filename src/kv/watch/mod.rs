@@ -24,6 +24,7 @@ use self::interval::{Interval, IntervalTree};
 use self::owners::Owners;
 use crate::testpoints::mutate;
 
+use super::snapshot::foreign::Placeholder;
 use super::store::Store;
 use super::store::pins::Pin;
 use super::store::revision::Revision;
@@ -319,6 +320,13 @@ impl Store {
         mutate!(CompactedWatchSilent => let is_compacted = false);
         if is_compacted {
             return Err(Compacted { revision: compacted });
+        }
+        match self.placeholder(from) {
+            Some(Placeholder::Lost) => return Err(Compacted { revision: from + 1 }),
+            Some(Placeholder::Bump) => {
+                return self.history(keys, from + 1, prev_kv, changes_max, bytes_max);
+            }
+            None => {}
         }
         let mut revisions = revisions.map(Vec::into_iter);
         let mut first_from = |from: i64| match &mut revisions {

@@ -1,6 +1,7 @@
 //! Turns this member's copy of etcd's data into the first snapshot of the cluster.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Instant, SystemTime};
 
@@ -18,6 +19,7 @@ use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, NodeId, Term};
 use crate::start::bootstrap::first_members;
 use crate::start::error::StartError;
+use crate::start::identity;
 use crate::storage::{self, Identity, Options, RealDisk};
 
 use super::record::Record;
@@ -71,9 +73,8 @@ fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, Sta
         } else {
             member.id.try_into().ok()
         };
-        // A single etcd is never dialled, so its peer URL is often an unusable default.
         let address = match members {
-            [_] => Some(config.peer_advertise.clone()),
+            [_] => Some(address_of_only(config, member)),
             _ => member.address().parse::<HostPort>().ok(),
         };
         let (Some(id), Some(address)) = (id, address) else {
@@ -92,6 +93,21 @@ fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, Sta
         return Err(refusal("the names of two members give the same id: rename one in etcd"));
     }
     Ok(members)
+}
+
+/// A single etcd is never dialled, so its peer URL is often an unusable default. Any other URL
+/// stays, unless the settings advertise an address: members that join later dial it.
+fn address_of_only(config: &Config, member: &Member) -> HostPort {
+    let is_derived = identity::lacks_address(config)
+        || (identity::is_launched(config)
+            && config.peer_advertise.as_str() == config.peer_listen.to_string());
+    let is_usable = |address: &HostPort| {
+        let ip = address.host().trim_matches(['[', ']']).parse::<IpAddr>();
+        let is_default = address.host() == "localhost" || ip.is_ok_and(|ip| ip.is_unspecified());
+        !is_default && !member.is_at_socket()
+    };
+    let recorded = member.address().parse().ok().filter(|address| is_derived && is_usable(address));
+    recorded.unwrap_or_else(|| config.peer_advertise.clone())
 }
 
 /// The store at the end of etcd's log.

@@ -11,14 +11,16 @@
 //! later starts, whatever the configuration says. Once the store changes, etcd's files are `stale`.
 //!
 //! A member without data must not serve an empty store meanwhile: the `witness` stops it, and so
-//! does a `running_etcd`. `preview` is the dry run of all this.
+//! does a `running_etcd`. `preview` is the dry run of all this, and `revert` the way back.
 
+mod crossed;
 mod decision;
 mod forced;
 mod install;
 mod offers;
 mod preview;
 mod record;
+pub(crate) mod revert;
 pub(super) mod running_etcd;
 mod stale;
 mod witness;
@@ -49,7 +51,7 @@ use record::{Record, marker_path, own_path};
 
 pub(crate) use preview::{Content, Preview, preview};
 pub(super) use stale::note_in;
-pub(crate) use stale::{EtcdFiles, store_checksum};
+pub(crate) use stale::{EtcdFiles, has_other_members, store_checksum};
 
 /// Imports etcd's data if that is due. Returns the identity of a member that succeeds an etcd
 /// member, and `None` for any other.
@@ -149,16 +151,9 @@ fn facts(
     let is_unmarked = own.is_ok() && matches!(marker, Ok(None));
     let has_unmarked_data = is_unmarked && etcd.has_data().map_err(refusal)?;
     let record = valid(own, marker);
-    let has_run_again =
-        |record: &Record| etcd.last_entry().is_ok_and(|last| last != record.last_entry);
-    // The logs of all restored directories end alike.
-    let is_replaced = |record: &Record| match record.database_checksum {
-        _ if record.is_retired => member.has_data().unwrap_or(true),
-        Some(recorded) => member
-            .footprint(Capacity::of(config).keys_max())
-            .is_some_and(|found| found.checksum != recorded),
-        None => false,
-    };
+    let compared = record.map(|record| compare(config, record, &etcd, &member)).transpose();
+    let (has_etcd_run_again, is_replaced) =
+        compared.map_err(|error| unreadable(&error, config))?.unwrap_or_default();
     Ok(Facts {
         own: of_record(own),
         marker: of_record(marker),
@@ -166,9 +161,35 @@ fn facts(
         names_backup: config.restore.is_some(),
         has_unmarked_data,
         is_unfinished: false,
-        has_etcd_run_again: record.is_some_and(has_run_again),
-        is_replaced: record.is_some_and(is_replaced),
+        has_etcd_run_again,
+        is_replaced,
     })
+}
+
+/// Whether etcd's log, and whether the rest of `member`, differs from the `record`. Files that are
+/// gone do not; files that cannot be read may.
+fn compare(
+    config: &Config,
+    record: &Record,
+    etcd: &Paths,
+    member: &Paths,
+) -> Result<(bool, bool), data_dir::Error> {
+    let has_run_again = match etcd.last_entry() {
+        Err(data_dir::Error::NoLog(_)) => false,
+        // Without its database, etcd cannot have run.
+        Err(_) if record.is_retired => false,
+        last => last? != record.last_entry,
+    };
+    // The logs of all restored directories end alike.
+    let is_replaced = match record.database_checksum {
+        _ if record.is_retired => member.has_data()?,
+        Some(recorded) => match member.footprint(Capacity::of(config).keys_max()) {
+            Err(data_dir::Error::NoDatabase(_)) => false,
+            found => found?.checksum != recorded,
+        },
+        None => false,
+    };
+    Ok((has_run_again, is_replaced))
 }
 
 /// The marker is written last. Until then, the next start repeats this.
@@ -180,6 +201,7 @@ async fn import(
 ) -> Result<Record, StartError> {
     info!(directory = %directory.display(), "found etcd's data; reading its log");
     let etcd = open_when_stopped(paths).await?;
+    crossed::check(config, &etcd)?;
     let is_alone = forced::is_alone(config, &etcd)?;
     let capacity = Capacity::of(config);
     let (etcd, footprint) = blocking(move || {
@@ -276,7 +298,11 @@ async fn open_when_stopped(paths: &Paths) -> Result<DataDir, StartError> {
 
 fn read(path: &Path) -> Read {
     Record::read(path).map_err(|error| {
-        refusal(format!("{} cannot be read: {error}. See docs/from-etcd.md", path.display()))
+        let remedy = match error.kind() {
+            ErrorKind::PermissionDenied => "Give the directory to this user with `chown -R`",
+            _ => "See docs/from-etcd.md",
+        };
+        refusal(format!("{} cannot be read: {error}. {remedy}", path.display()))
     })
 }
 
@@ -336,6 +362,16 @@ fn two_sources(config: &Config, directory: &Path) -> StartError {
         "etcd's data were never imported, and {other}. To import them, {remedy}; otherwise move {} \
          and any --wal-dir away",
         directory.join("member").display()
+    ))
+}
+
+fn unreadable(error: &data_dir::Error, config: &Config) -> StartError {
+    refusal(format!(
+        "etcd's files cannot be read, so it is unknown whether etcd has run again since the \
+         import: {}. If it has not, move `member` and the logs in any --wal-dir away: this \
+         member's data are in {}. If this user may not read the files, use `chown -R`",
+        error.cause(),
+        config.data_dir.display()
     ))
 }
 

@@ -12,7 +12,7 @@ use crate::start::restore::etcd_directory;
 
 use super::decision::{Decision, decide};
 use super::record::{marker_path, own_path};
-use super::{explain, facts, forced, install, read, refusal};
+use super::{crossed, explain, facts, forced, install, read, refusal};
 
 /// A running etcd may compact or take a snapshot during an attempt.
 const ATTEMPTS: usize = 3;
@@ -79,6 +79,7 @@ fn content(config: &Config, paths: &Paths, is_in_use: bool) -> Result<Content, d
     let (etcd, capacity) = (DataDir::inspect(paths)?, Capacity::of(config));
     let mut footprint = etcd.footprint(capacity.keys_max())?;
     let mut import = || {
+        crossed::check(config, &etcd)?;
         let is_alone = forced::is_alone(config, &etcd)?;
         let history = capacity.decide(&footprint).map_err(refusal)?;
         install::record(config, &etcd, is_alone)?;

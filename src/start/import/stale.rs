@@ -1,6 +1,7 @@
 //! Retires etcd's files once they are stale (ADR 40). Otherwise a job that copies `member/snap/db`
 //! would go on succeeding, and an etcd that is started again would serve the old data.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -9,22 +10,27 @@ use std::time::SystemTime;
 
 use tracing::{info, warn};
 
+use crate::backup::data_dir::Outcome;
 use crate::config::Config;
 use crate::kv::Store;
+use crate::raft::Configuration;
+use crate::start::bootstrap::first_members;
 
 use super::record::{Record, marker_path, own_path};
 
-const MEMBER: &str = "member";
+pub(super) const MEMBER: &str = "member";
 const RETIRED: &str = "member.imported";
+/// Inside etcd's `--wal-dir`, which is often a mount point and cannot be renamed.
+const RETIRED_LOG: &str = "imported";
 /// etcd needs a directory of this name, and has its database there.
-const NOTE: &str = "snap";
+pub(super) const NOTE: &str = "snap";
 const NOTE_TEXT: &str = "\
-raft-node has served this directory, and the store has changed. This file is here so that etcd,
+raft-node has served this directory, and the cluster has changed. This file is here so that etcd,
 and jobs that copy its database, fail instead of using old data or none. If etcd had files here,
 they are in ../member.imported; those of later imports have a number.
 
-The present data are in ../raft-node. For a backup, or to go back to etcd, use `etcdctl snapshot
-save`. See docs/from-etcd.md.
+The present data are in ../raft-node. For a backup, use `etcdctl snapshot save`. To go back to
+etcd, use `raft-node etcd --revert`. See docs/from-etcd.md.
 ";
 
 /// Changes with every write of a client that a return to etcd's files would lose.
@@ -39,6 +45,14 @@ pub(crate) fn store_checksum(store: &Store) -> u32 {
     crc32c::crc32c(numbers.map(u64::to_le_bytes).as_flattened())
 }
 
+/// Whether a return to etcd's files would undo a change of members.
+pub(crate) fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
+    let first = first_members(imported);
+    let has_moved = |(id, address)| now.addresses.get(id).is_some_and(|now| now != address);
+    (&first.voters, &first.learners) != (&now.voters, &now.learners)
+        || first.addresses.iter().any(has_moved)
+}
+
 /// The note in place of retired files, if etcd's `directory` has one.
 pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
     Some(directory.join(MEMBER).join(NOTE)).filter(|note| note.is_file())
@@ -48,6 +62,7 @@ pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
 #[derive(Debug)]
 pub(crate) struct EtcdFiles {
     directory: PathBuf,
+    wal_dir: Option<PathBuf>,
     records: Vec<(PathBuf, Record)>,
     /// The database at the start, which has compared it with the records.
     database: Option<(u64, SystemTime)>,
@@ -57,15 +72,32 @@ impl EtcdFiles {
     /// `has_joined`: the member is in another cluster than its flags would form. If it has imported
     /// nothing, it needs the note all the same, or etcd would form that other cluster here.
     pub(crate) fn find(config: &Config, has_joined: bool) -> Option<Self> {
-        let directory = config.etcd_data_dir.clone().filter(|directory| directory.is_dir())?;
-        let read = |path: PathBuf| Record::read(&path).ok()?.map(|record| (path, record));
-        let records: Vec<_> =
-            [own_path(config), marker_path(&directory)].into_iter().filter_map(read).collect();
-        let is_done = match records.first() {
-            Some((_, record)) => record.is_retired && note_in(&directory).is_some(),
+        let directory = config.etcd_data_dir.as_deref().filter(|directory| directory.is_dir())?;
+        let files = Self::of(config, directory);
+        let is_done = match files.records.first() {
+            Some((_, record)) => {
+                let has_log = !files.segments().is_ok_and(|segments| segments.is_empty());
+                record.is_retired && note_in(directory).is_some() && !has_log
+            }
             None => !has_joined || directory.join(MEMBER).exists(),
         };
-        (!is_done).then(|| Self { database: database_in(&directory), directory, records })
+        (!is_done).then_some(files)
+    }
+
+    pub(super) fn of(config: &Config, directory: &Path) -> Self {
+        let read = |path: PathBuf| Record::read(&path).ok()?.map(|record| (path, record));
+        let records = [own_path(config), marker_path(directory)].into_iter().filter_map(read);
+        Self {
+            directory: directory.to_owned(),
+            wal_dir: config.etcd_wal_dir.clone(),
+            records: records.collect(),
+            database: database_in(directory),
+        }
+    }
+
+    /// Whether a change has made the files stale before this start.
+    pub(crate) fn are_stale(&self) -> bool {
+        note_in(&self.directory).is_some()
     }
 
     /// Moves the files away. A failure is logged, and the next start tries again.
@@ -86,7 +118,7 @@ impl EtcdFiles {
         }
     }
 
-    fn replace_by_note(self) -> io::Result<()> {
+    pub(super) fn replace_by_note(self) -> io::Result<()> {
         let (directory, member) = (&self.directory, self.directory.join(MEMBER));
         if database_in(directory).is_some_and(|found| Some(found) != self.database) {
             return Err(io::Error::other("they have changed since this member started"));
@@ -100,16 +132,49 @@ impl EtcdFiles {
             note.sync_data()?;
             File::open(&prepared)?.sync_all()?;
             if member.exists() {
-                fs::rename(&member, unused_name(directory))?;
+                fs::rename(&member, unused_name(directory, RETIRED))?;
             }
             fs::rename(prepared, member)?;
             File::open(directory)?.sync_all()?;
         }
+        self.retire_log()?;
         for (path, record) in self.records {
             record.retired().write(&path)?;
         }
         Ok(())
     }
+
+    /// etcd would replay a log in a directory of its own over any database that it finds later.
+    fn retire_log(&self) -> io::Result<()> {
+        let segments = self.segments()?;
+        let Some(wal_dir) = self.wal_dir.as_deref().filter(|_| !segments.is_empty()) else {
+            return Ok(());
+        };
+        let retired = unused_name(wal_dir, RETIRED_LOG);
+        fs::create_dir(&retired)?;
+        // Oldest first, so that the log ends as recorded after an interruption.
+        for name in segments {
+            fs::rename(wal_dir.join(&name), retired.join(&name))?;
+        }
+        File::open(retired)?.sync_all()?;
+        File::open(wal_dir)?.sync_all()
+    }
+
+    fn segments(&self) -> io::Result<Vec<OsString>> {
+        self.wal_dir.as_deref().map_or(Ok(Vec::new()), segments_in)
+    }
+}
+
+/// The names of the segments of etcd's log, oldest first.
+pub(super) fn segments_in(directory: &Path) -> io::Result<Vec<OsString>> {
+    if !directory.is_dir() {
+        return Ok(Vec::new());
+    }
+    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| Path::new(name).extension().is_some_and(|ending| ending == "wal"));
+    names.sort();
+    Ok(names)
 }
 
 /// The inode of etcd's database, and when it was written.
@@ -119,11 +184,11 @@ fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
 }
 
 /// The files of earlier imports are kept.
-fn unused_name(directory: &Path) -> PathBuf {
-    let (mut path, mut number) = (directory.join(RETIRED), 1);
+pub(super) fn unused_name(directory: &Path, name: &str) -> PathBuf {
+    let (mut path, mut number) = (directory.join(name), 1);
     while path.exists() {
         number += 1;
-        path = directory.join(format!("{RETIRED}.{number}"));
+        path = directory.join(format!("{name}.{number}"));
     }
     path
 }
@@ -131,6 +196,8 @@ fn unused_name(directory: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::data_dir::Successor;
+    use crate::raft::NodeId;
 
     fn put_database(directory: &Path, content: &str) {
         fs::create_dir_all(directory.join("new/snap")).unwrap();
@@ -140,7 +207,46 @@ mod tests {
     }
 
     fn files(directory: &Path) -> EtcdFiles {
-        EtcdFiles { directory: directory.into(), records: vec![], database: database_in(directory) }
+        let (wal_dir, database) = (Some(directory.join("wal")), database_in(directory));
+        EtcdFiles { directory: directory.into(), wal_dir, records: vec![], database }
+    }
+
+    #[test]
+    fn separate_log_is_retired_also_after_the_database() {
+        let root = tempfile::tempdir().unwrap();
+        let wal = root.path().join("wal");
+        put_database(root.path(), "imported");
+        fs::create_dir_all(wal.join("lost+found")).unwrap();
+        for retired in ["imported", "imported.2"] {
+            fs::write(wal.join("0-0.wal"), retired).unwrap();
+            files(root.path()).replace_by_note().unwrap();
+            assert!(segments_in(&wal).unwrap().is_empty());
+            assert_eq!(fs::read_to_string(wal.join(retired).join("0-0.wal")).unwrap(), retired);
+        }
+        assert!(wal.join("lost+found").is_dir());
+    }
+
+    #[test]
+    fn only_a_change_of_members_counts_as_one() {
+        let member = |id: u64, is_learner| Successor {
+            etcd_id: id,
+            id: id.try_into().unwrap(),
+            address: format!("m{id}:1"),
+            is_learner,
+        };
+        let members = vec![member(1, false), member(2, true)];
+        let imported =
+            Outcome { cluster_id: 7, last: <_>::default(), members, store_checksum: None };
+        let second = NodeId::from(imported.members[1].id);
+        let differs = |change: &dyn Fn(&mut Configuration)| {
+            let mut now = first_members(&imported);
+            change(&mut now);
+            has_other_members(&imported, &now)
+        };
+        assert!(!differs(&|now| _ = now.attributes.insert(second, <_>::default())));
+        assert!(differs(&|now| now.learners.clear()));
+        assert!(differs(&|now| now.voters.append(&mut now.learners)));
+        assert!(differs(&|now| _ = now.addresses.insert(second, "moved:1".to_owned())));
     }
 
     #[test]

@@ -144,6 +144,46 @@ fn grant_over_a_range_that_is_listed_twice_is_uncertain() {
 }
 
 #[test]
+fn range_that_the_log_lists_twice_stays_uncertain() {
+    let mut etcd = Etcd::new();
+    etcd.send("root", grant(Type::Read, "app/z")).expect("is another range");
+    etcd.send("root", grant(Type::Readwrite, "app/z")).expect("etcd may list it twice");
+    let (role, key, range_end) = ("ann".into(), "app/".into(), "app0".into());
+    let revoke = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
+    etcd.send("root", Body::RoleRevokePermission(revoke)).expect("leaves one range");
+    etcd.send("root", grant(Type::Read, "app/z")).expect_err("etcd's second entry permits writes");
+}
+
+#[test]
+fn nested_put_is_uncertain_only_under_the_alarm() {
+    let txn = |op| pb::TxnRequest {
+        success: vec![pb::RequestOp { request: Some(op) }],
+        ..<_>::default()
+    };
+    let put = || Op::RequestPut(pb::PutRequest { key: "app/new".into(), ..<_>::default() });
+    let delete = || {
+        Op::RequestDeleteRange(pb::DeleteRangeRequest { key: "app/key".into(), ..<_>::default() })
+    };
+    let nested = |op| Body::Txn(txn(Op::RequestTxn(txn(op))));
+    let full = || {
+        let mut etcd = Etcd::new();
+        etcd.0.alarms.insert((1, pb::AlarmType::Nospace.into()));
+        etcd
+    };
+    Etcd::new().send("root", nested(put())).expect("is applied everywhere");
+    full().send("root", nested(put())).expect_err("releases differ");
+    full().send("root", nested(Op::RequestTxn(txn(put())))).expect_err("at any depth");
+    let mut unused_put = txn(delete());
+    unused_put.failure = txn(Op::RequestTxn(txn(put()))).success;
+    full().send("root", Body::Txn(unused_put)).expect_err("the quota counts both branches");
+
+    let mut etcd = full();
+    etcd.send("root", Body::Txn(txn(put()))).expect("is rejected everywhere");
+    etcd.send("root", nested(delete())).expect("is applied everywhere");
+    assert!(keys(etcd.store()).is_empty());
+}
+
+#[test]
 fn empty_password_of_3_4_is_hashed() {
     let mut etcd = Etcd::new();
     let add = pb::AuthUserAddRequest { name: "bob".into(), ..<_>::default() };

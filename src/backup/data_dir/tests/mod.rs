@@ -1,7 +1,9 @@
 //! Reads the files that `testdata/make.sh` has made with etcd 3.5.30.
 
 mod doubts;
+mod new_releases;
 mod releases;
+mod written;
 
 use tempfile::TempDir;
 
@@ -172,6 +174,14 @@ fn database_without_log_is_refused() {
     assert!(Paths::new(fixture.0.path(), None).has_data().expect("looks"));
     assert!(matches!(fixture.open(), Err(Error::NoLog(_))));
     DataDir::open(&Paths::new(fixture.0.path(), Some(&fixture.path("elsewhere")))).expect("opens");
+}
+
+#[test]
+fn log_without_database_is_refused() {
+    let fixture = Fixture::with(DATABASE);
+    fs::remove_file(fixture.path(DATABASE)).expect("removes");
+    assert!(Paths::new(fixture.0.path(), None).has_data().expect("looks"));
+    assert!(matches!(fixture.open(), Err(Error::NoDatabase(_))));
 }
 
 #[test]

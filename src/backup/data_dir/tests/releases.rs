@@ -166,7 +166,8 @@ fn unknown_storage_version_is_refused() {
     for (version, is_known) in [
         (b"3.6.1", true),
         (b"3.5.0", true),
-        (b"3.7.0", false),
+        (b"3.7.0", true),
+        (b"3.8.0", false),
         (b"4.0.0", false),
         (b"later", false),
     ] {

@@ -1,0 +1,107 @@
+//! Writes directories for the way back, and imports them. `tests/histories` starts etcd on such.
+
+use crate::backup::cluster::{Cluster, Peer};
+use crate::kv::{
+    AuthRequest, Command, DeleteRangeRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest,
+    LogPosition, PutRequest, RequestOp, TxnRequest,
+};
+
+use super::super::tail::Tail;
+use super::*;
+
+/// Members by id, port and whether they are learners.
+fn cluster(members: &[(u64, u16, bool)]) -> Cluster {
+    let peer = |&(id, port, is_learner)| Peer {
+        id,
+        name: format!("m{id}"),
+        address: format!("m{id}:{port}"),
+        is_learner,
+    };
+    Cluster { id: 7, peers: members.iter().map(peer).collect(), ..Cluster::default() }
+}
+
+fn put(key: &'static str, lease: i64) -> PutRequest {
+    PutRequest { key: key.into(), value: key.into(), lease, ..PutRequest::default() }
+}
+
+fn delete(key: &'static str, range_end: &'static str) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false }
+}
+
+fn written(mut new: NewDirectory, store: &Store) -> Fixture {
+    let fixture = Fixture(tempfile::tempdir().expect("a directory"));
+    new.write(store, &Paths::new(fixture.0.path(), None)).expect("writes");
+    fixture
+}
+
+fn commands() -> Vec<Command> {
+    let txn = |success| Command::Txn(TxnRequest { success, ..TxnRequest::default() });
+    let puts = ["a", "b", "c", "d", "e", "f"].map(|key| RequestOp::Put(put(key, 0)));
+    let (root, password_hash) = (|| "root".to_owned(), "hash".into());
+    vec![
+        txn(puts.to_vec()),
+        Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(5), ttl_s: 60 }),
+        Command::Put(put("leased", 5)),
+        Command::Put(put("rejected", 6)),
+        Command::Auth(AuthRequest::UserAdd { name: root(), password_hash, no_password: false }),
+        Command::Auth(AuthRequest::UserGrantRole { name: root(), role: root() }),
+        // `b` stays between the two.
+        txn([("a", ""), ("c", "")].map(|(a, b)| RequestOp::DeleteRange(delete(a, b))).to_vec()),
+        txn(vec![RequestOp::DeleteRange(delete("d", "g")), RequestOp::Put(put("a", 0))]),
+        Command::DeleteRange(delete("none", "")),
+        Command::LeaseRevoke(LeaseRevokeRequest { id: LeaseId(5), expired_in: None }),
+    ]
+}
+
+#[test]
+fn any_split_between_database_and_log_gives_the_same_store() {
+    for committed in 1..=commands().len() as u64 {
+        let (mut machine, mut commands) = (Machine::new(), (1..).zip(commands()));
+        for (index, command) in commands.by_ref().take(committed as usize) {
+            let _ = machine.apply(LogPosition { term: 2, index }, command);
+        }
+        let (at, from) = (Position { term: 2, index: committed }, machine.store().revision());
+        let mut new = NewDirectory::new(cluster(&[(1, 1, false)]), 1, at, machine.store());
+        for (index, command) in commands {
+            let at = Position { term: 3, index };
+            new.tail.push_command(at, &mut machine, command.into()).expect("translates");
+        }
+        let (store, fixture) = (machine.store(), written(new, machine.store()));
+        let imported = fixture.machine();
+        let imported = imported.store();
+        assert_eq!((keys(imported), imported.revision()), (keys(store), store.revision()));
+        for revision in from..=store.revision() {
+            let changes = |store: &Store| store.events(revision).map(|e| e.kv).collect::<Vec<_>>();
+            assert_eq!(changes(imported), changes(store), "{committed}: {revision}");
+        }
+        assert!(imported.auth().users().eq(store.auth().users()), "{committed}");
+        assert_eq!(fixture.open().expect("opens").committed(), at);
+    }
+}
+
+#[test]
+fn single_change_of_members_is_translated_and_any_other_refused() {
+    let (voter, learner) = ((1, 1, false), (2, 1, true));
+    let (at, next) = (Position { term: 1, index: 4 }, Position { term: 1, index: 5 });
+    let (machine, before) = (Machine::new(), cluster(&[voter, learner]));
+    for after in [
+        &[voter, learner][..],
+        &[voter],
+        &[voter, (2, 1, false)],
+        &[voter, (2, 9, true)],
+        &[voter, learner, (3, 1, false)],
+    ] {
+        let mut new = NewDirectory::new(before.clone(), 1, at, machine.store());
+        let after = cluster(after);
+        new.tail.push_change(next, &before, &after).expect("translates");
+        let opened = written(new, machine.store()).open().expect("opens");
+        let peer = |one: &Member| {
+            let (name, address) = (one.name.clone(), one.address().to_owned());
+            Peer { id: one.id, name, address, is_learner: one.is_learner }
+        };
+        assert_eq!(opened.members().iter().map(peer).collect::<Vec<_>>(), after.peers);
+    }
+    for after in [&[voter, (3, 1, false)][..], &[voter, learner, (3, 1, true)], &[(1, 1, true)]] {
+        Tail::default().push_change(next, &before, &cluster(after)).expect_err("etcd cannot");
+    }
+}

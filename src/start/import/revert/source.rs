@@ -1,0 +1,273 @@
+//! Reads what etcd's directory will hold, from the member's own directory or from a backup.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use crate::backup::cluster::{Cluster, Peer};
+use crate::backup::data_dir::{NewDirectory, Position};
+use crate::backup::{Backup, OnDisk};
+use crate::config::Config;
+use crate::kv::{Envelope, LogPosition, Machine};
+use crate::node::replay::{Replayed, replay};
+use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};
+use crate::start::known_members;
+use crate::storage::{self, Disk, Fence, Options, PeerDirectories, RealDisk};
+
+use super::super::{crossed, store_checksum};
+use super::Error;
+use super::read_only::ReadOnly;
+
+/// For a member whose data are unfit, while those of the others may be.
+const REMEDY: &str = "Start raft-node on the members that are not reverted, write a key, stop \
+    them, and repeat the command. If they have no quorum, start etcd on the others, and replace \
+    this member with `etcdctl member remove` and `member add`";
+
+pub(super) struct Source {
+    pub(super) directory: NewDirectory,
+    /// The revision and the number of keys of the directory's database.
+    pub(super) expected: (i64, u64),
+    pub(super) machine: Machine,
+    /// Keeps the member from starting.
+    _lock: Option<File>,
+}
+
+pub(super) fn of_member(config: &Config, disk: RealDisk) -> Result<Source, Error> {
+    let (disk, lock) = (ReadOnly(disk), lock(config)?);
+    let (replayed, own, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
+    let directories = PeerDirectories::open(&disk, DirectoryId::new(0, 1));
+    let directories = directories.map_err(|why| unreadable(&why))?;
+    let Replayed { mut machine, mut applied, config: mut members, restored, .. } = replayed;
+    let unfit = |why: &str| Error::refused(format!("{why}. {REMEDY}"));
+    if Fence::read(&disk).map_err(|why| unreadable(&why))?.is_some() {
+        return Err(unfit("this member's data are fenced (docs/recovery.md)"));
+    }
+    // It has forgotten votes and entries that others rely on.
+    let named = restored.membership().directories.get(&own);
+    if named.map_or(directories.rejoined().is_some(), |named| *named != directories.own()) {
+        return Err(unfit("this member has lost its data, and is not rebuilt yet"));
+    }
+
+    let first = restored.entries.partition_point(|entry| entry.id.index <= applied.index);
+    let mut entries = restored.entries[first..].iter().peekable();
+    // The only voter commits whatever it has written.
+    while let Some(entry) = entries.next_if(|entry| {
+        let after = if let Payload::Config(after) = &entry.payload { after } else { &members };
+        [&members, after].iter().all(|one| one.voters == [own].into() && !one.is_joint())
+    }) {
+        if let Payload::Config(after) = &entry.payload {
+            members.clone_from(after);
+        }
+        apply(&mut machine, entry)?;
+        applied = entry.id;
+    }
+    if applied == EntryId::default() || !members.is_member(own) {
+        return Err(unfit("this member has not received the cluster's data, or was removed"));
+    }
+    if machine.store().is_corrupt(own.get()) {
+        return Err(unfit("this member has the alarm CORRUPT, so it must be rebuilt first"));
+    }
+
+    let cluster_of = |members: &Configuration| cluster(config, cluster_id, members);
+    let mut before = cluster_of(&members)?;
+    check_owner(config, &before, own.get())?;
+    let store = machine.store();
+    let expected = (store.revision(), store.live_keys() as u64);
+    let mut directory = NewDirectory::new(before.clone(), own.get(), position(applied), store);
+    directory.term = restored.hard_state.term.0;
+    directory.vote = restored.hard_state.vote.map_or(0, NodeId::get);
+    for entry in entries {
+        let (at, tail) = (position(entry.id), &mut directory.tail);
+        let pushed = match &entry.payload {
+            Payload::Noop => {
+                tail.push_empty(at);
+                Ok(())
+            }
+            Payload::Command(proposal) => {
+                tail.push_command(at, &mut machine, decode(&proposal.data)?)
+            }
+            Payload::Config(after) => {
+                let earlier = std::mem::replace(&mut before, cluster_of(after)?);
+                tail.push_change(at, &earlier, &before)
+            }
+        };
+        pushed.map_err(|why| {
+            unfit(&format!("entry {} is not known to be committed, and {why}", at.index))
+        })?;
+    }
+    Ok(Source { directory, expected, machine, _lock: lock })
+}
+
+/// `disk` is the member's own directory, if it has one.
+pub(super) fn of_backup(
+    config: &Config,
+    path: &Path,
+    disk: Option<RealDisk>,
+) -> Result<Source, Error> {
+    let lock = lock(config)?;
+    let unusable = |why: &dyn Display| Error::refused(format!("{}: {why}", path.display()));
+    let file = OnDisk::open(path).map_err(|why| unusable(&why))?;
+    // A damaged directory is a reason to use a backup.
+    let own = disk.and_then(|disk| end_of_log(&ReadOnly(disk)));
+    let backup = Backup::read(&file).map_err(|why| unusable(&why))?;
+    let named = Cluster::of_backup(&file).map_err(|why| unusable(&why))?;
+    let Some((cluster, LogPosition { term, index })) = named else {
+        return Err(unusable(
+            &"it names no members, because etcd, the archive or a release up to 0.2.0 wrote it. \
+              Use --revert without a file. If the members have no data, start them with this file \
+              in RAFT_RESTORE first (docs/backup.md)",
+        ));
+    };
+    if cluster.peers.iter().any(|peer| peer.address.is_empty()) {
+        return Err(unusable(&"it lacks the peer URL of a member. Save one at another member"));
+    }
+    let cluster = Cluster { is_https: is_https(config), ..cluster };
+    let store = backup.into_store().map_err(|why| unusable(&why))?;
+    let to_lose = format!("To lose that data, move {} away", config.data_dir.display());
+    match own {
+        Some(own) if own.cluster_id != cluster.id => {
+            return Err(unusable(&format!("this member has data of another cluster. {to_lose}")));
+        }
+        Some(own) if own.index > index && own.checksum != store_checksum(&store) => {
+            return Err(unusable(&format!(
+                "this member has writes that the backup lacks. Use --revert without a file on all \
+                 members. {to_lose}"
+            )));
+        }
+        Some(_) | None => {}
+    }
+    let only = |is_own: &dyn Fn(&Peer) -> bool| {
+        let found: Vec<_> = cluster.peers.iter().filter(|peer| is_own(peer)).collect();
+        (found.len() == 1).then(|| found[0].id)
+    };
+    let member_id = only(&|peer| peer.address == config.peer_advertise.as_str())
+        .or_else(|| only(&|peer| peer.name == config.node_name));
+    let Some(member_id) = member_id else {
+        let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
+        return Err(unusable(&format!(
+            "none of its members has this name or peer URL. They are {}",
+            members.collect::<Vec<_>>().join(",")
+        )));
+    };
+    check_owner(config, &cluster, member_id)?;
+    let last = Position { term: term.max(1), index: index.max(1) };
+    let expected = (store.revision(), store.live_keys() as u64);
+    let directory = NewDirectory::new(cluster, member_id, last, &store);
+    Ok(Source { directory, expected, machine: Machine::restore(store, index), _lock: lock })
+}
+
+/// The member's data, if all of its log were committed.
+#[derive(Clone, Copy)]
+struct EndOfLog {
+    cluster_id: u64,
+    index: u64,
+    checksum: u32,
+}
+
+fn end_of_log(disk: &ReadOnly) -> Option<EndOfLog> {
+    let (Replayed { mut machine, mut applied, restored, .. }, _, cluster_id) = open(disk).ok()?;
+    for entry in restored.entries.iter().filter(|entry| entry.id.index > restored.applied) {
+        apply(&mut machine, entry).ok()?;
+        applied = entry.id;
+    }
+    Some(EndOfLog { cluster_id, index: applied.index.0, checksum: store_checksum(machine.store()) })
+}
+
+/// Replays the directory. Returns the ids of its member and its present cluster too.
+fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
+    let text = |error: storage::Error| error.to_string();
+    let owner = storage::identity(disk).map_err(text)?;
+    let owner = owner.ok_or_else(|| format!("{} is missing", disk.path("identity").display()))?;
+    let cluster_id = storage::cluster(disk).map_err(text)?.unwrap_or(owner.cluster_id);
+    let options = Options::for_disk(disk.0.total_bytes().map_err(text)?);
+    let replayed = replay(disk, options, owner, &Configuration::default(), 0);
+    Ok((replayed.map_err(|error| error.to_string())?, owner.node_id, cluster_id))
+}
+
+/// None if no member has ever run in the directory.
+fn lock(config: &Config) -> Result<Option<File>, Error> {
+    let path = config.data_dir.join("lock");
+    let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(failed)?,
+    };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => {
+            Err(Error::refused("raft-node is running on this directory. Stop all members first"))
+        }
+        Err(TryLockError::Error(why)) => Err(failed(why)),
+    }
+}
+
+pub(super) fn unreadable(why: &impl Display) -> Error {
+    Error::refused(format!(
+        "{why}. If this user may not read the data, run as their owner. If they are damaged, \
+         revert the other members, and replace this one with `etcdctl member remove` and `member \
+         add`; or use --revert=BACKUP on all members"
+    ))
+}
+
+fn decode(command: &bytes::Bytes) -> Result<Envelope, Error> {
+    Envelope::decode(command).map_err(|why| {
+        Error::refused(format!(
+            "the log has a command of a later release ({why}): use that release"
+        ))
+    })
+}
+
+fn apply(machine: &mut Machine, entry: &Entry) -> Result<(), Error> {
+    if let Payload::Command(proposal) = &entry.payload {
+        let Position { term, index } = position(entry.id);
+        // A rejection is an outcome like any other.
+        let _ = machine.apply(LogPosition { term, index }, decode(&proposal.data)?);
+    }
+    Ok(())
+}
+
+fn position(id: EntryId) -> Position {
+    Position { term: id.term.0, index: id.index.0 }
+}
+
+fn is_https(config: &Config) -> bool {
+    config.peer_tls.is_some()
+}
+
+/// The members for etcd. Of a joint configuration only the new half counts: once that is committed,
+/// Raft lets the new half decide alone.
+fn cluster(config: &Config, id: u64, members: &Configuration) -> Result<Cluster, Error> {
+    // The log lacks the addresses of the initial members until the membership changes.
+    let mut addresses: BTreeMap<NodeId, String> =
+        config.peers.iter().map(|peer| (peer.id.into(), peer.addr.to_string())).collect();
+    addresses.extend(known_members::addresses(config).into_iter().map(|(id, at)| (id.into(), at)));
+    addresses.extend(members.addresses.clone());
+    let peer = |id: &NodeId| {
+        let address = addresses.get(id).cloned().ok_or_else(|| {
+            let why = "has no recorded peer URL. List all members in --initial-cluster";
+            Error::refused(format!("member {:x} {why}", id.get()))
+        })?;
+        let name = members.attributes.get(id).map(|one| one.name.clone()).unwrap_or_default();
+        Ok(Peer { id: id.get(), name, address, is_learner: !members.voters.contains(id) })
+    };
+    let peers = members.voters.union(&members.learners).map(peer).collect::<Result<_, Error>>()?;
+    let removed = members.removed.iter().filter(|id| !members.is_member(**id));
+    Ok(Cluster {
+        id,
+        peers,
+        removed: removed.map(|id| id.get()).collect(),
+        is_https: is_https(config),
+    })
+}
+
+fn check_owner(config: &Config, cluster: &Cluster, own: u64) -> Result<(), Error> {
+    let Some(owner) = cluster.peer(own) else {
+        return Err(Error::refused("this member was removed. Revert the other members"));
+    };
+    let others = cluster.peers.iter().filter(|peer| peer.id != own);
+    let others: Vec<_> = others.map(|peer| (peer.name.as_str(), peer.address.as_str())).collect();
+    let fault = crossed::fault(config, (&owner.name, &owner.address), &others);
+    fault.map_or(Ok(()), |why| Err(Error::Refused(why)))
+}
