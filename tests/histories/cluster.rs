@@ -21,6 +21,9 @@ const SHARED_FLAGS: [&str; 3] =
 /// Members are named by their position in `hosts`, which a removal changes.
 pub struct Cluster {
     pub hosts: Vec<Host>,
+    /// Whether a start runs the replacement.
+    pub is_swapped: bool,
+    has_wal_dir: bool,
     etcd: PathBuf,
     etcd_flags: [String; 3],
     hosts_made: usize,
@@ -33,6 +36,8 @@ impl Cluster {
     pub async fn start(etcd: &Path, plan: &Plan) -> Fallible<Self> {
         let mut cluster = Self {
             hosts: Vec::new(),
+            is_swapped: false,
+            has_wal_dir: plan.has_wal_dir,
             etcd: etcd.to_owned(),
             etcd_flags: [
                 format!("--snapshot-count={}", plan.snapshot_count),
@@ -62,6 +67,10 @@ impl Cluster {
         self.hosts.len() - 1
     }
 
+    pub fn is_3_4(&self) -> bool {
+        self.etcd.components().any(|part| part.as_os_str() == "etcd-3.4")
+    }
+
     fn select(&self, is_wanted: impl Fn(&Host) -> bool) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| is_wanted(&self.hosts[*at])).collect()
     }
@@ -88,39 +97,66 @@ impl Cluster {
         self.partition.send_replace(at.map(|at| isolated(&self.hosts[at])));
     }
 
-    fn add_shared_flags(&self, command: &mut Command) {
+    /// The command line of the member `at`, whose `--initial-cluster` lists the `first` hosts.
+    fn command(&self, at: usize, is_swapped: bool, first: usize) -> Command {
+        let mut command = Command::new(&self.etcd);
+        if is_swapped {
+            command = Command::new(env!("CARGO_BIN_EXE_raft-node"));
+            command.arg("etcd");
+        } else {
+            command.args(&self.etcd_flags);
+        }
         let entry = |host: &Host| format!("{}={}", host.name, host.peer_url());
-        let entries = self.hosts.iter().map(entry).collect::<Vec<_>>().join(",");
+        let entries = self.hosts[..first].iter().map(entry).collect::<Vec<_>>().join(",");
         command.args(SHARED_FLAGS).args(["--initial-cluster-state=existing", "--initial-cluster"]);
         command.arg(entries);
+        if self.has_wal_dir {
+            // Outside `member`, and part of every copy.
+            command.arg("--wal-dir").arg(self.hosts[at].data_dir.join("log"));
+        }
+        command
     }
 
-    /// `flags` take precedence over the usual ones.
-    pub fn start_etcd(&mut self, at: usize, flags: &[&str]) {
-        let mut command = Command::new(&self.etcd);
-        self.add_shared_flags(&mut command);
-        command.args(&self.etcd_flags).args(flags);
+    /// Starts etcd, or its replacement after the swap. `flags` take precedence over the usual ones.
+    pub fn start_member(&mut self, at: usize, flags: &[&str]) {
+        let mut command = self.command(at, self.is_swapped, self.hosts.len());
+        command.args(flags);
         self.hosts[at].start(command);
     }
 
     pub fn start_swapped(&mut self, at: usize) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_raft-node"));
-        self.add_shared_flags(command.arg("etcd"));
+        let command = self.command(at, true, self.hosts.len());
         self.hosts[at].start(command);
     }
 
-    /// Kills these members if they run, starts etcd on them, and waits until they serve.
+    /// As in a cluster that kubeadm has grown, the member's list ends with itself.
+    pub fn start_grown(&mut self, at: usize) {
+        let command = self.command(at, self.is_swapped, at + 1);
+        self.hosts[at].start(command);
+    }
+
+    /// Takes the way back with such a list, and returns the report.
+    pub fn revert(&self, at: usize, backup: Option<&Path>) -> String {
+        let mut command = self.command(at, true, at + 1);
+        self.hosts[at].add_flags(&mut command);
+        let output = command.arg("--revert").args(backup).output().expect("it runs");
+        let report = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "{}: {report}", self.hosts[at].name);
+        report
+    }
+
+    /// Kills these members if they run, starts them again, and waits until they serve.
     pub async fn restart(&mut self, members: &[usize], flags: &[&str]) -> Fallible<()> {
         self.kill(members);
         for at in members {
-            self.start_etcd(*at, flags);
+            self.start_member(*at, flags);
         }
-        until("etcd to serve", async || {
+        until("the members to serve", async || {
             for &at in members {
                 // A new member exits if the one that it asks does not know it yet.
                 if self.hosts[at].exit_status().is_some() {
                     let last_words = log_tail(&self.hosts[at].log_file, 25);
-                    self.start_etcd(at, flags);
+                    self.start_member(at, flags);
                     return Err(last_words.into());
                 }
             }

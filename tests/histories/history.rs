@@ -13,7 +13,7 @@ use tonic::Code;
 
 use crate::cluster::Cluster;
 use crate::host::Role;
-use crate::plan::{Ending, Plan, Step};
+use crate::plan::{Ending, Plan, Return, Step};
 use crate::requests::{
     Generator, PASSWORDS, Request, USERS, first_users, plain_put, write_beside_failing_read,
 };
@@ -126,6 +126,33 @@ impl History {
         Ok(())
     }
 
+    /// Ends the history of the replacement. A quorum still runs, and has answered every request.
+    pub async fn end_swapped(&mut self, way_back: Return) -> Fallible<()> {
+        if matches!(way_back, Return::Diverged | Return::Lagging) {
+            self.cluster.grow().await?;
+            self.cluster.settle().await?;
+            let at = self.cluster.leader().await?;
+            if matches!(way_back, Return::Diverged) {
+                let root = Session::root(&self.cluster.hosts[at]).await?;
+                let mut others = self.cluster.connected();
+                others.retain(|other| *other != at);
+                self.cluster.kill(&others);
+                let writes: Vec<_> = (0..50).map(|number| plain_put("lost", number)).collect();
+                let sent = join_all(writes.iter().map(|write| root.send(write)));
+                drop(tokio::time::timeout(Duration::from_millis(400), sent).await);
+                self.cluster.kill(&[at]);
+                self.cluster.restart(&others, &[]).await?;
+            }
+            self.cluster.kill(&[at]);
+        }
+        self.some_requests().await?;
+        if self.cluster.is_3_4() {
+            // etcd 3.4 takes no password from the end of the log.
+            self.cluster.surely(plain_put("a/0", 0)).await?;
+        }
+        Ok(())
+    }
+
     fn pick(&mut self, members: &[usize]) -> usize {
         members[self.rng.random_range(0..members.len())]
     }
@@ -160,7 +187,8 @@ impl History {
                     user = user.or(root.login(name, password).await.ok());
                 }
             }
-            let (is_root, has_doubts) = (user.is_none(), self.has_doubts);
+            let (is_root, has_doubts) =
+                (user.is_none(), self.has_doubts && !self.cluster.is_swapped);
             let (kind, request) =
                 Generator { rng: &mut self.rng, revision, is_root, has_doubts }.request();
             if !is_wanted(&request) {

@@ -64,9 +64,7 @@ impl Host {
         &self.proxies.last().expect("it begins with one").url
     }
 
-    /// Adds the flags of this host to `command`, and runs it in place of an earlier process.
-    pub fn start(&mut self, mut command: Command) {
-        self.kill();
+    pub fn add_flags(&self, command: &mut Command) {
         command
             .args(["--name", &self.name, "--data-dir"])
             .arg(&self.data_dir)
@@ -75,6 +73,12 @@ impl Host {
             .arg(format!("--listen-peer-urls=http://{}", self.listen_addr))
             .arg(format!("--initial-advertise-peer-urls={}", self.peer_url()))
             .env_clear();
+    }
+
+    /// Adds the flags of this host to `command`, and runs it in place of an earlier process.
+    pub fn start(&mut self, mut command: Command) {
+        self.kill();
+        self.add_flags(&mut command);
         self.log_offset = fs::metadata(&self.log_file).map_or(0, |file| file.len() as usize);
         self.process = Some(Process::spawn_logged(&mut command, &self.log_file).expect("starts"));
     }

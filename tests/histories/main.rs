@@ -3,6 +3,7 @@
 //!
 //! A seed determines the `plan` and the `requests` of a `history`, but not their timing. The `swap`
 //! then must give the same `state` as etcd, or be refused for a reason that the plan has provoked.
+//! After more history, the `way_back` must give etcd the state that its replacement had.
 //!
 //! `ETCD` names the newest release's binary, and `OLDER_ETCDS` the folder with `etcd-3.4` and
 //! `etcd-3.5.16`, as `.ci/fetch-etcd` fills them. `HISTORY_SEEDS`, such as `0..100`, selects seeds.
@@ -19,6 +20,7 @@ mod requests;
 mod session;
 mod state;
 mod swap;
+mod way_back;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -70,9 +72,9 @@ async fn attempt(etcd: &Path, plan: &Plan) -> Fallible<Tally> {
         Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
     }
     Box::pin(history.end(plan)).await.map_err(|why| format!("the ending: {why}"))?;
-    let History { mut cluster, mut tally, .. } = history;
-    Box::pin(swap::compare(&mut cluster, plan, &mut tally)).await?;
-    Ok(tally)
+    Box::pin(swap::compare(&mut history.cluster, plan, &mut history.tally)).await?;
+    Box::pin(way_back::compare(&mut history, plan)).await.expect("the way back");
+    Ok(history.tally)
 }
 
 async fn run(etcd: &Path, usual_seeds: Range<u64>) {

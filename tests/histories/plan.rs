@@ -74,10 +74,38 @@ impl Ending {
     }
 }
 
+/// The steps that the replacement takes too. The others need etcd's protocol or its limits.
+const LATER_STEPS: [Step; 7] = [
+    Step::Promote,
+    Step::Update,
+    Step::Remove,
+    Step::Crash,
+    Step::CrashAll,
+    Step::Auth,
+    Step::Expiry,
+];
+
+/// The state from which the members go back to etcd.
+#[derive(Clone, Copy, Debug)]
+pub enum Return {
+    /// `kill -9` right after a request, which the members do not know to be committed.
+    Killed,
+    /// Also, a former leader is down, with writes that it could not commit.
+    Diverged,
+    /// Also, a voter is down, and has missed requests.
+    Lagging,
+    Sigterm,
+    Backup,
+}
+
+const RETURNS: [Return; 5] =
+    [Return::Diverged, Return::Backup, Return::Killed, Return::Lagging, Return::Sigterm];
+
 /// etcd's default, which no history reaches.
 const NO_SNAPSHOTS: u64 = 100_000;
 
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent choices")]
 pub struct Plan {
     pub seed: u64,
     /// The number of members at the start.
@@ -93,6 +121,11 @@ pub struct Plan {
     pub batch_interval: &'static str,
     pub steps: Vec<Step>,
     pub ending: Ending,
+    /// Whether the members have `--wal-dir`.
+    pub has_wal_dir: bool,
+    /// The steps after the swap.
+    pub later_steps: Vec<Step>,
+    pub way_back: Return,
 }
 
 impl Plan {
@@ -117,12 +150,29 @@ impl Plan {
             batch_interval: if is_lazy || rng.random() { "1h" } else { "100ms" },
             steps,
             ending: ENDINGS[seed as usize % ENDINGS.len()],
+            has_wal_dir: seed % 3 != 1,
+            later_steps: (0..2)
+                .map(|_| LATER_STEPS[rng.random_range(0..LATER_STEPS.len())])
+                .collect(),
+            // The six seeds of a usual run have each.
+            way_back: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
         }
     }
 
     /// Whether the database is certain to lack the end of the log. A snapshot brings it up to date.
     pub fn leaves_entries_to_replay(&self) -> bool {
         matches!(self.ending, Ending::UnderLoad) && self.snapshot_count == NO_SNAPSHOTS
+    }
+
+    /// Whether the log may have a change of members on which etcd's releases differ.
+    pub fn may_update_a_learner(&self) -> bool {
+        let updates = self.steps.iter().any(|step| matches!(step, Step::Update));
+        updates || matches!(self.ending, Ending::Lagging)
+    }
+
+    /// Whether the log may have a nested put under the alarm, on which etcd's releases differ.
+    pub fn has_alarm(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Alarm))
     }
 
     pub fn is_complete(&self) -> bool {

@@ -19,6 +19,15 @@ use crate::{Fallible, ensure, until};
 
 /// Reads the state. It turns authentication on, since only a login shows a password.
 pub async fn read(host: &Host) -> Fallible<Vec<String>> {
+    read_with(host, true).await
+}
+
+/// Like `read`, without the history.
+pub async fn read_present(host: &Host) -> Fallible<Vec<String>> {
+    read_with(host, false).await
+}
+
+async fn read_with(host: &Host, has_history: bool) -> Fallible<Vec<String>> {
     let had_auth = until("a login", async || {
         Session::root(host).await?.revision().await?;
         // A member answers a login from its own state, which that read has brought up to date.
@@ -30,7 +39,7 @@ pub async fn read(host: &Host) -> Fallible<Vec<String>> {
     until("the state", async || {
         let root = Session::root(host).await?;
         let mut lines = vec![format!("authentication: {had_auth}")];
-        lines.extend(Box::pin(store(&root)).await?);
+        lines.extend(Box::pin(store(&root, has_history)).await?);
         lines.extend(leases(&root).await?);
         lines.extend(users(&root).await?);
         lines.extend(roles(&root).await?);
@@ -46,10 +55,10 @@ fn describe(kv: &mvccpb::KeyValue) -> String {
 }
 
 /// The keys at the oldest revision, each change since, and the present keys.
-async fn store(root: &Session) -> Fallible<Vec<String>> {
+async fn store(root: &Session, has_history: bool) -> Fallible<Vec<String>> {
     let present = root.keys(0).await?;
     let pb::ResponseHeader { cluster_id, revision, .. } = present.header.ok_or("no header")?;
-    let oldest = oldest_revision(root, revision).await?;
+    let oldest = if has_history { oldest_revision(root, revision).await? } else { revision };
     let mut lines = vec![format!("cluster {cluster_id:x}, revisions {oldest} to {revision}")];
     let first = root.keys(oldest).await?;
     lines.extend(first.kvs.iter().map(|kv| format!("oldest {}", describe(kv))));

@@ -22,11 +22,13 @@ enum Verdict {
 }
 
 pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> Fallible<()> {
+    let mut is_replay_due = plan.leaves_entries_to_replay();
     let importer = match swap(cluster).await {
         Verdict::ImportedBy(at) => at,
         Verdict::RefusedBy(at) => {
             check_refusal(cluster, at, plan);
             tally.add("refused at first", 1);
+            is_replay_due = false;
             // The remedy that the refusal names.
             cluster.restart(&cluster.with_data(), &[]).await?;
             cluster.stop_all().await?;
@@ -35,41 +37,58 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
         }
     };
     let replayed = replayed_entries(&cluster.hosts[importer].log());
-    ensure(replayed > 0 || !plan.leaves_entries_to_replay(), "the database has all entries")?;
+    ensure(replayed > 0 || !is_replay_due, "the database has all entries")?;
     tally.add("replayed entries", replayed);
     let ours = Box::pin(imported_state(cluster, importer)).await.expect("the import serves");
     cluster.kill_all();
+    let originals = cluster.hosts.iter().map(|host| host.data_dir.clone()).collect();
     let etcds = Box::pin(etcds_state(cluster, importer, plan)).await?;
+    let import = format!("the import of {}", cluster.hosts[importer].name);
+    assert_equal((&import, &ours), ("etcd", &etcds));
+    tally.add("compared lines", ours.len());
+    cluster.kill_all();
+    use_directories(cluster, originals);
+    Ok(())
+}
+
+/// Each side is a name and its lines.
+pub fn assert_equal((name, lines): (&str, &[String]), (other, others): (&str, &[String])) {
     let only_in = |one: &[String], other: &[String]| {
         one.iter().filter(|line| !other.contains(line)).cloned().collect::<Vec<_>>()
     };
     assert!(
-        ours == etcds,
-        "the import of {} differs from etcd, in these lines or in their order\n\
-         only in the import: {:#?}\nonly in etcd: {:#?}",
-        cluster.hosts[importer].name,
-        only_in(&ours, &etcds),
-        only_in(&etcds, &ours),
+        lines == others,
+        "{name} differs from {other}, in these lines or in their order\n\
+         only in {name}: {:#?}\nonly in {other}: {:#?}",
+        only_in(lines, others),
+        only_in(others, lines),
     );
-    tally.add("compared lines", ours.len());
-    Ok(())
 }
 
-fn copy_of(host: &Host) -> PathBuf {
+pub fn copy_of(host: &Host) -> PathBuf {
     host.data_dir.with_extension("copy")
 }
 
-/// Copies the directories, and starts the replacement on the originals.
-async fn swap(cluster: &mut Cluster) -> Verdict {
-    let members = cluster.with_data();
-    for &at in &members {
-        let host = &cluster.hosts[at];
+pub fn copy_directories(cluster: &Cluster) {
+    for host in cluster.with_data().into_iter().map(|at| &cluster.hosts[at]) {
         // An error means that there is no earlier copy.
         drop(fs::remove_dir_all(copy_of(host)));
         let mut copy = Command::new("cp");
         copy.args(["--archive", "--sparse=always"]).args([&host.data_dir, &copy_of(host)]);
         assert!(copy.status().expect("cp runs").success());
     }
+}
+
+fn use_directories(cluster: &mut Cluster, directories: Vec<PathBuf>) {
+    for (host, directory) in cluster.hosts.iter_mut().zip(directories) {
+        host.data_dir = directory;
+    }
+}
+
+/// Copies the directories, and starts the replacement on the originals.
+async fn swap(cluster: &mut Cluster) -> Verdict {
+    let members = cluster.with_data();
+    copy_directories(cluster);
     for &at in &members {
         cluster.start_swapped(at);
     }
@@ -91,7 +110,10 @@ async fn swap(cluster: &mut Cluster) -> Verdict {
 fn check_refusal(cluster: &mut Cluster, at: usize, plan: &Plan) {
     let host = &mut cluster.hosts[at];
     assert_eq!(host.exit_status().and_then(|status| status.code()), Some(EXIT_REFUSED));
-    assert!(plan.has_doubts && host.log().contains("is not in its database yet"), "no reason");
+    let is_in_doubt = plan.has_doubts && host.log().contains("is not in its database yet");
+    let is_updated = plan.may_update_a_learner() && host.log().contains("learner that was updated");
+    let is_nested = plan.has_alarm() && host.log().contains("nested put");
+    assert!(is_in_doubt || is_updated || is_nested, "no reason");
     cluster.kill_all();
     for host in cluster.with_data().into_iter().map(|at| &cluster.hosts[at]) {
         assert!(!host.data_dir.join("raft-node.imported").exists(), "{} has imported", host.name);
@@ -133,7 +155,7 @@ async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fal
         // its log lacks a committed entry, it gets no majority, and etcd serves that entry.
         let patient = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
         let timing = if plan.ending.is_open() && at != importer { &patient[..] } else { &[] };
-        cluster.start_etcd(at, &[&["--pre-vote"][..], timing].concat());
+        cluster.start_member(at, &[&["--pre-vote"][..], timing].concat());
     }
     let host = &cluster.hosts[importer];
     let mut lines = state::read(host).await?;

@@ -6,6 +6,7 @@ mod empty_members;
 mod first_start_flags;
 mod fixture;
 mod stale_files;
+mod way_back;
 
 use std::fs;
 use std::sync::Arc;

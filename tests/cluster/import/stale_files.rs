@@ -10,6 +10,7 @@ use harness::steps::host::Host;
 use harness::steps::import::{content, copy_fixture};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
 use rustix::process::Signal;
 
 use super::{Deployment, entries};
@@ -20,7 +21,7 @@ fn run(tool: &str, arguments: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-fn save(host: &Host, name: &str) -> String {
+pub(super) fn save(host: &Host, name: &str) -> String {
     let file = host.data_dir.with_file_name(name).display().to_string();
     run("etcdctl", &["--endpoints", &host.client_addr, "snapshot", "save", &file]);
     file
@@ -144,4 +145,34 @@ async fn stale_member_does_not_override_a_restored_majority() {
     put_back_in(&cluster, stale, &backup);
     stale.start_swapped();
     assert_eq!(stale.client().sure_value("key").await, Some(b"new".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreadable_files_are_refused_and_a_new_member_retires_them() {
+    let root = tempfile::tempdir().expect("a directory");
+    let mut host = Host::new(root.path(), "one");
+    copy_fixture(&host.data_dir);
+    host.start_swapped();
+    let before = content(&host).await;
+    host.stop(Signal::TERM).await;
+    for file in ["member/snap/db", "member/wal/0000000000000000-0000000000000000.wal"] {
+        let path = host.data_dir.join(file);
+        let whole = fs::read(&path).expect("read");
+        fs::write(&path, [&whole[..16], &[0xff; 9000]].concat()).expect("write");
+        let log = host.refusal().await;
+        assert!(log.contains("unknown whether etcd has run again") && log.contains(file), "{log}");
+        fs::write(&path, whole).expect("write");
+    }
+    host.start_swapped();
+    assert_eq!(content(&host).await, before);
+    assert!(host.data_dir.join("member/snap/db").exists());
+
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    let login = AuthClient::new(host.client().channel()).authenticate(login).await;
+    let peer_ur_ls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
+    let mut add = tonic::Request::new(pb::MemberAddRequest { peer_ur_ls, is_learner: true });
+    let token = login.expect("log in").into_inner().token;
+    add.metadata_mut().insert("token", token.parse().expect("a token is text"));
+    ClusterClient::new(host.client().channel()).member_add(add).await.expect("add");
+    host.logged("stale, and retired").await;
 }

@@ -73,8 +73,13 @@ impl Host {
 
     /// The exit code and the report of the dry run.
     pub fn check(&self) -> (i32, String) {
-        let mut command = self.swapped();
-        let output = self.add_flags(&mut command).arg("--check").output().expect("it runs");
+        self.run("--check")
+    }
+
+    /// The exit code and the report of a `command` such as `--revert`.
+    pub fn run(&self, command: &str) -> (i32, String) {
+        let mut swapped = self.swapped();
+        let output = self.add_flags(&mut swapped).arg(command).output().expect("it runs");
         (output.status.code().expect("a code"), String::from_utf8_lossy(&output.stdout).into())
     }
 

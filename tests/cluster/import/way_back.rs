@@ -1,0 +1,149 @@
+//! `--revert`: its refusals, and the writes in flight. `tests/histories` compares the whole state.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use harness::eventually;
+use harness::steps::host::Host;
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
+use rustix::process::Signal;
+
+use super::stale_files::save;
+use super::{Deployment, User, set_up};
+
+fn files(directory: &Path) -> BTreeMap<PathBuf, u32> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(directory).expect("list").map(|entry| entry.expect("entry").path()) {
+        if path.is_dir() {
+            found.extend(files(&path));
+            found.insert(path, 0);
+        } else {
+            found.insert(path.clone(), crc32c::crc32c(&fs::read(path).expect("read")));
+        }
+    }
+    found
+}
+
+fn assert_refused(host: &Host, command: &str, cause: &str) {
+    let before = files(&host.data_dir);
+    let (code, report) = host.run(command);
+    assert!(code == 78 && report.contains(cause), "{code}: {report}");
+    assert_eq!(files(&host.data_dir), before);
+}
+
+fn assert_reverted(host: &Host, command: &str) {
+    let (code, report) = host.run(command);
+    assert_eq!(code, 0, "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn crash_under_load_loses_no_acknowledged_write() {
+    let mut deployment = Deployment::of_etcd(3, &[]).await;
+    deployment.stop(Signal::TERM).await;
+    let [first, second, _] = &mut deployment.hosts[..] else { panic!("three") };
+    std::mem::swap(&mut first.data_dir, &mut second.data_dir);
+    assert_refused(first, "--check", "Mount each member's own volume");
+    std::mem::swap(&mut first.data_dir, &mut second.data_dir);
+    deployment.start_swapped().await;
+
+    let (client, acknowledged) = (deployment.hosts[0].client(), Cell::new(0));
+    let write = async {
+        while client.put(&format!("key{}", acknowledged.get() + 1), "").await.is_ok() {
+            acknowledged.set(acknowledged.get() + 1);
+        }
+    };
+    let crash = async {
+        let is_loaded = async || (acknowledged.get() > 50).then_some(()).ok_or_else(String::new);
+        eventually("writes", is_loaded).await;
+        deployment.stop(Signal::KILL).await;
+    };
+    tokio::join!(write, crash);
+
+    let [first, second, _] = &mut deployment.hosts[..] else { panic!("three") };
+    std::mem::swap(&mut first.data_dir, &mut second.data_dir);
+    assert_refused(first, "--revert", "Mount each member's own volume");
+    std::mem::swap(&mut first.data_dir, &mut second.data_dir);
+    deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
+    // Any majority has the write.
+    deployment.hosts[1..].iter_mut().for_each(Host::start_etcd);
+    let last = format!("key{}", acknowledged.get());
+    assert_eq!(deployment.hosts[1].client().sure_value(&last).await, Some(Vec::new()));
+    deployment.hosts[0].start_etcd();
+    deployment.hosts[0].client().surely_put("back", "yes").await;
+
+    deployment.stop(Signal::KILL).await;
+    deployment.start_swapped().await;
+    assert_eq!(deployment.hosts[2].client().sure_value("back").await, Some(b"yes".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
+    let mut deployment = Deployment::of_etcd(1, &[]).await;
+    let host = &mut deployment.hosts[0];
+    let of_etcd = format!("--revert={}", save(host, "etcd.db"));
+    assert!(host.run("--revert").1.contains("etcd is running"));
+    host.stop(Signal::TERM).await;
+    assert_refused(host, "--revert", "never imported");
+
+    host.start_swapped();
+    host.client().surely_put("key", "saved").await;
+    let of_backup = format!("--revert={}", save(host, "backup.db"));
+    host.client().surely_put("key", "later").await;
+    assert!(host.run("--revert").1.contains("raft-node is running"));
+    host.stop(Signal::KILL).await;
+    assert_refused(host, &of_backup, "has writes that the backup lacks");
+    assert_refused(host, &of_etcd, "names no members");
+
+    assert_reverted(host, "--revert");
+    assert_reverted(host, "--revert");
+    assert!(host.data_dir.join("raft-node.reverted/identity").exists());
+    assert_refused(host, &of_backup, "may be newer than the backup");
+    host.start_etcd();
+    assert_eq!(host.client().sure_value("key").await, Some(b"later".to_vec()));
+    host.stop(Signal::TERM).await;
+
+    fs::remove_dir_all(&host.data_dir).expect("remove");
+    assert_reverted(host, &of_backup);
+    host.start_etcd();
+    assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
+}
+
+/// The commit index reaches the disk only with the next entry, so etcd gets these from its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn last_change_of_users_or_members_reaches_etcd() {
+    async fn go_back(deployment: &mut Deployment) {
+        deployment.stop(Signal::KILL).await;
+        deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
+        deployment.hosts.iter_mut().for_each(Host::start_etcd);
+        deployment.healthy().await;
+    }
+    let mut deployment = Deployment::of_etcd(3, &[]).await;
+    set_up(&deployment.hosts[0]).await;
+    deployment.stop(Signal::TERM).await;
+    deployment.start_swapped().await;
+    let root = User::login(&deployment.hosts[0], "root").await;
+    let add =
+        pb::AuthUserAddRequest { name: "new".into(), password: "new".into(), ..<_>::default() };
+    AuthClient::new(root.client.channel()).user_add(root.request(add)).await.expect("add a user");
+    go_back(&mut deployment).await;
+    User::login(&deployment.hosts[1], "new").await;
+
+    deployment.stop(Signal::TERM).await;
+    deployment.start_swapped().await;
+    let root = User::login(&deployment.hosts[0], "root").await;
+    let urls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
+    let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
+    ClusterClient::new(root.client.channel()).member_add(root.request(add)).await.expect("add");
+    go_back(&mut deployment).await;
+    let root = User::login(&deployment.hosts[1], "root").await;
+    let list = root.request(pb::MemberListRequest { linearizable: true });
+    let listed = ClusterClient::new(root.client.channel()).member_list(list).await.expect("list");
+    assert!(listed.get_ref().members.iter().any(|one| one.is_learner && one.peer_ur_ls == urls));
+}

@@ -1,0 +1,132 @@
+//! Takes the swapped cluster through more history, reverts its directories, and compares etcd on
+//! them with the replacement, restarted on a copy.
+//!
+//! A fault of the replacement or of the way back is a panic.
+
+use std::path::PathBuf;
+
+use futures_util::stream;
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
+use raft_node::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use crate::cluster::Cluster;
+use crate::history::History;
+use crate::host::{Host, Role};
+use crate::plan::{Plan, Return, Step};
+use crate::requests::{Request, plain_put};
+use crate::session::{Session, call};
+use crate::{Fallible, ensure, state, swap, until};
+
+const LEASE: i64 = 98;
+
+pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
+    resume(&mut history.cluster).await?;
+    let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 3000 };
+    history.cluster.surely(Request::LeaseGrant(grant)).await?;
+    for step in &plan.later_steps {
+        if matches!(step, Step::Update) && history.cluster.voters().len() == 2 {
+            // The replacement changes an address only if the other voters are a quorum.
+            history.cluster.grow().await?;
+        }
+        Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
+    }
+    Box::pin(history.end_swapped(plan.way_back)).await?;
+    let History { cluster, tally, .. } = history;
+    let at = cluster.leader().await?;
+    let backup = match plan.way_back {
+        Return::Backup => Some(save(&cluster.hosts[at]).await?),
+        _ => None,
+    };
+    if matches!(plan.way_back, Return::Sigterm) {
+        cluster.stop_all().await?;
+    }
+    cluster.kill_all();
+
+    swap::copy_directories(cluster);
+    for at in cluster.with_data() {
+        let report = cluster.revert(at, backup.as_deref());
+        tally.add("undecided entries", usize::from(!report.contains("once committed: 0")));
+    }
+    cluster.is_swapped = false;
+    let etcds = Box::pin(served(cluster, at)).await?;
+    renew_leases(&cluster.hosts[at]).await?;
+    cluster.surely(plain_put("a/0", 1)).await?;
+    cluster.kill_all();
+
+    for host in &mut cluster.hosts {
+        host.data_dir = swap::copy_of(host);
+    }
+    cluster.is_swapped = true;
+    let ours = Box::pin(served(cluster, at)).await?;
+    swap::assert_equal(("the replacement", &ours), ("etcd after the way back", &etcds));
+    tally.add(format!("back: {:?}", plan.way_back), 1);
+    Ok(())
+}
+
+/// Starts the replacement again, and learns the ids that the import gave the members.
+async fn resume(cluster: &mut Cluster) -> Fallible<()> {
+    cluster.is_swapped = true;
+    cluster.restart(&cluster.with_data(), &[]).await?;
+    let listed = until("the members", async || cluster.root().await?.members().await).await?;
+    for host in &mut cluster.hosts {
+        let member = listed.iter().find(|one| one.peer_ur_ls == [host.peer_url()]);
+        host.id = member.ok_or("a member is not listed")?.id;
+        if host.role == Role::Mislisted {
+            host.role = Role::Learner;
+        }
+    }
+    Ok(())
+}
+
+async fn save(host: &Host) -> Fallible<PathBuf> {
+    let root = Session::root(host).await?;
+    let mut parts = call!(root, MaintenanceClient::snapshot, pb::SnapshotRequest {})?;
+    let mut content = Vec::new();
+    while let Some(part) = parts.message().await? {
+        content.extend(part.blob);
+    }
+    let file = host.log_file.with_extension("db");
+    std::fs::write(&file, content)?;
+    Ok(file)
+}
+
+/// Starts all members with the flags of a grown cluster, and returns what the one `at` serves once
+/// all have the same keys.
+async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Vec<String>> {
+    for member in cluster.with_data() {
+        cluster.start_grown(member);
+    }
+    let mut lines = state::read_present(&cluster.hosts[at]).await?;
+    let mut members = until("all members to have the keys and their names", async || {
+        let root = Session::root(&cluster.hosts[at]).await?;
+        let (keys, members) = (root.keys(0).await?.kvs, root.members().await?);
+        for host in cluster.connected().into_iter().map(|at| &cluster.hosts[at]) {
+            ensure(root.at(host).local_keys().await?.kvs == keys, &host.name)?;
+            ensure(members.iter().any(|member| member.name == host.name), &host.name)?;
+        }
+        Ok(members)
+    })
+    .await?;
+    members.sort_by_key(|member| member.id);
+    lines.extend(members.iter().map(|one| {
+        format!("member {:x} {:?} at {:?}: {}", one.id, one.name, one.peer_ur_ls, one.is_learner)
+    }));
+    Ok(lines)
+}
+
+async fn renew_leases(host: &Host) -> Fallible<()> {
+    /// Far more than a slow machine needs between two calls.
+    const SLACK_S: i64 = 120;
+    let root = Session::root(host).await?;
+    let listed = call!(root, LeaseClient::lease_leases, pb::LeaseLeasesRequest {})?;
+    assert!(listed.leases.iter().any(|lease| lease.id == LEASE));
+    for pb::LeaseStatus { id } in listed.leases {
+        let renewal = stream::iter([pb::LeaseKeepAliveRequest { id }]);
+        call!(root, LeaseClient::lease_keep_alive, renewal)?.message().await?;
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+        let lease = call!(root, LeaseClient::lease_time_to_live, request)?;
+        assert!(lease.ttl > lease.granted_ttl - SLACK_S, "{lease:?}");
+    }
+    Ok(())
+}
