@@ -103,7 +103,9 @@ async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
 
     call(&addr, "kv/compaction", json!({"revision": 7})).await;
     browser.reload().await;
-    browser.shows("#undo", "raft-node archive restore --to 6 FILE").await;
+    browser.shows("#undo", "raft-node archive undo --prefix '' --to 6").await;
+    browser.open(&addr, "keys?prefix=/it%27s%20%ff&panel=undo&to=5").await;
+    browser.shows("#undo", r"raft-node archive undo --prefix '/it\x27s\x20\xff' --to 5").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,5 +132,30 @@ async fn undo_follows_an_edited_revision_and_returns_no_released_lock() {
     browser.press("Confirm").await;
     browser.shows("#undo", "Returned 2 keys to revision 4. Skipped 1 key.").await;
     assert_eq!(client.sure_value("/job/setting").await.expect("a value"), b"first");
+    assert_eq!(client.sure_value("/job/lock/1a").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn held_lock_is_deleted_only_on_request() {
+    let (browser, cluster, addr) = single().await;
+    let client = cluster.client(1);
+    for value in ["good", "bad"] {
+        client.surely_put("/job/setting", value).await;
+    }
+    call(&addr, "lease/grant", json!({"ID": 26, "TTL": 600})).await;
+    call(&addr, "lock/lock", json!({"name": base64("/job/lock"), "lease": 26})).await;
+    browser.open(&addr, "keys?prefix=/job/&panel=undo&to=2").await;
+    browser.shows(".changes", "/job/lock/1a\nit belongs to a live lease").await;
+    browser.press("Write 1 key").await;
+    browser.press("Confirm").await;
+    browser.shows("#undo", "Returned 1 key to revision 2. Skipped 1 key.").await;
+    assert!(client.sure_value("/job/lock/1a").await.is_some());
+
+    browser.run("document.querySelector('[name=leased]').click()").await;
+    browser.press("Write 1 key").await;
+    browser.shows("dialog", "A client may lose a lock").await;
+    browser.press("Confirm").await;
+    browser.shows("#undo", "Returned 1 key to revision 2.").await;
     assert_eq!(client.sure_value("/job/lock/1a").await, None);
 }

@@ -129,7 +129,7 @@ function history(all, undoLink) {
     h("h3", {}, "Versions"),
     h("div", {}, shown.map((_, at) => versionRow(all, at, undoLink))),
     all.length > shown.length ? h("button.quiet", { onclick: deepen }, "Show earlier versions")
-      : compacted() > 0n && compactionNotice());
+      : compacted() > 0n && compactionNotice(chosen.key));
 }
 
 /** @param {KeyValue} kv */
@@ -175,5 +175,5 @@ export function detail(may, key, params) {
     form ?? (kv ? valueOf(kv) : all && h("p.empty", {}, "This key does not exist.")),
     kv && !form && exportButtons(kv),
     all && (all.length > 1 ? history(all, mayWrite && !form && undoLink)
-      : kv?.version !== 1n && compacted() > 0n && compactionNotice()));
+      : kv?.version !== 1n && compacted() > 0n && compactionNotice(key)));
 }

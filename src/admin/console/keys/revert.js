@@ -3,6 +3,8 @@
 //
 // A key that has its earlier value and lease is left alone, so a second plan for the same revision
 // contains only what an interrupted one did not do.
+//
+// `raft-node archive undo` has the same rules, in `cli/archive/undo/plan.rs`.
 
 import { covers, only } from "../lib/bytes.js";
 import { reason } from "../lib/format.js";
@@ -19,11 +21,24 @@ import { currentRevision, scan } from "./scan.js";
  * @property {string} [skipped] why it is not written
  * @property {boolean} [isDone]
  */
-/** @typedef {{changes: Change[], isPartial: boolean, readAt: bigint}} Plan */
+/**
+ * @typedef {object} Plan
+ * @property {Change[]} changes
+ * @property {boolean} isPartial whether more keys are to be written than one plan holds
+ * @property {number} unlisted skipped keys beyond those that one plan holds
+ * @property {bigint} readAt
+ */
+/**
+ * @typedef {object} Scope
+ * @property {boolean} deletes whether keys that were created since are to be deleted
+ * @property {boolean} includesLeased whether keys of live leases are to be changed
+ * @property {Span[]} writes the ranges that the user may write
+ */
 
 /** What one plan holds in the browser's memory. */
 const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
 const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
+const LEASED = "it belongs to a live lease, as a held lock does";
 const LEASE_ENDED = "its lease has ended";
 const LOCK_RELEASED = "it is a released lock";
 const CHANGED = "it was changed meanwhile";
@@ -55,39 +70,51 @@ async function* differences(span, revision, readAt, isWanted) {
 }
 
 /**
+ * Why a key is not to be written, if its earlier lease is alive.
+ * @param {Change} change
+ * @param {Scope} scope
+ */
+function objection({ key, earlier, current }, { includesLeased, writes }) {
+  // The holder of a lock would not know that it has lost the lock.
+  if (current?.lease && !includesLeased) return LEASED;
+  // The owner of a released lock or election would not know that it holds the lock again.
+  if (!current && earlier?.lease && key.endsWith(`/${earlier.lease.toString(16)}`)) {
+    return LOCK_RELEASED;
+  }
+  return covers(writes, only(key)) ? "" : "you may not write it";
+}
+
+/**
+ * Skipped keys have a bound of their own, so that a repeated undo gets past them.
  * @param {Span} span
  * @param {bigint} revision
- * @param {boolean} deletes whether keys that were created since are to be deleted
- * @param {Span[]} writes the ranges that the user may write
+ * @param {Scope} scope
  * @param {() => boolean} isWanted false once nothing waits for the result
  * @returns {Promise<Plan>}
  */
-export async function plan(span, revision, deletes, writes, isWanted) {
+export async function plan(span, revision, scope, isWanted) {
   const readAt = await currentRevision(span);
-  /** @type {Change[]} */
-  const changes = [];
+  /** @type {Plan} */
+  const made = { changes: [], isPartial: false, unlisted: 0, readAt };
   const isAlive = new Map([[0n, true]]);
-  let [keys, bytes] = [0, 0];
-  for await (const change of differences(span, revision, readAt, isWanted)) {
-    if (!change.earlier && !deletes) continue;
-    if (keys === PLAN_KEYS_MAX || bytes > PLAN_BYTES_MAX) {
-      return { changes, isPartial: true, readAt };
-    }
+  const [written, skipped] = [{ keys: 0, bytes: 0 }, { keys: 0, bytes: 0 }];
+  for await (let change of differences(span, revision, readAt, isWanted)) {
+    if (!change.earlier && !scope.deletes) continue;
     const lease = change.earlier?.lease ?? 0n;
     if (!isAlive.has(lease)) {
       isAlive.set(lease, (await call("lease/timetolive", { ID: lease })).TTL !== "-1");
     }
-    if (isAlive.get(lease)) {
-      // The owner of a released lock or election would not know that it holds the lock again.
-      const isLock = lease !== 0n && change.key.endsWith(`/${lease.toString(16)}`);
-      if (isLock && !change.current) change.skipped = LOCK_RELEASED;
-      else if (!covers(writes, only(change.key))) change.skipped = "you may not write it";
-      changes.push(change);
-      keys += 1;
-      bytes += bytesOf(change) + (change.current?.value.length ?? 0);
-    } else changes.push({ key: change.key, skipped: LEASE_ENDED });
+    change = isAlive.get(lease) ? { ...change, skipped: objection(change, scope) }
+      : { key: change.key, skipped: LEASE_ENDED };
+    const held = change.skipped ? skipped : written;
+    if (held.keys < PLAN_KEYS_MAX && held.bytes <= PLAN_BYTES_MAX) {
+      made.changes.push(change);
+      held.keys += 1;
+      held.bytes += bytesOf(change) + (change.current?.value.length ?? 0);
+    } else if (change.skipped) made.unlisted += 1;
+    else return { ...made, isPartial: true };
   }
-  return { changes, isPartial: false, readAt };
+  return made;
 }
 
 /**

@@ -1,7 +1,7 @@
 // The panel that returns a key or a prefix to an earlier revision. The revision is in the URL, so
 // the same undo can be repeated after a reload, or at another member.
 
-import { label, only, prefixed } from "../lib/bytes.js";
+import { escaped, label, only, prefixed } from "../lib/bytes.js";
 import { act, h, redraw } from "../lib/dom.js";
 import { compacted, hasLeader } from "../lib/feed.js";
 import { counted, grouped, listed, reason } from "../lib/format.js";
@@ -12,6 +12,7 @@ import { diff } from "./diff.js";
 import { apply, plan } from "./revert.js";
 import { preview } from "./value.js";
 
+/** @import { Bytes } from "../lib/bytes.js" */
 /** @import { Tree } from "../lib/dom.js" */
 /** @import { Params } from "../lib/router.js" */
 /** @import { Access } from "../lib/session.js" */
@@ -34,10 +35,19 @@ let state = stateFor("");
 
 addEventListener("hashchange", () => { state = stateFor(""); });
 
-export const compactionNotice = (to = "TIME|REVISION") => h("p.faint.small", {},
+/**
+ * The command for a shell. The command reads the console's escapes, so no quote ends its argument.
+ * @param {Bytes} prefix
+ * @param {string} to
+ */
+const archiveUndo = (prefix, to) => "raft-node archive undo --prefix "
+  + `'${escaped(prefix).replaceAll("'", "\\x27").replaceAll(" ", "\\x20")}' --to ${to}`;
+
+/** @param {Bytes} prefix */
+export const compactionNotice = (prefix, to = "TIME|REVISION") => h("p.faint.small", {},
   `History before revision ${grouped(compacted())} is compacted. If the cluster has an archive `
-    + "(docs/archive.md), ", h("code", {}, `raft-node archive restore --to ${to} FILE`),
-  " writes a backup of an earlier state.");
+    + "(docs/archive.md), ", h("code", {}, archiveUndo(prefix, to)),
+  " goes further back. It previews all keys with this prefix, and asks before it writes.");
 
 /** @param {Change} change */
 const verbOf = ({ skipped, earlier, current }) =>
@@ -113,13 +123,15 @@ function previewIfEdited(to) {
  * @param {bigint} to
  */
 function body(known, to) {
-  const { changes, isPartial } = known;
+  const { changes, isPartial, unlisted } = known;
   const own = state;
   const skipped = changes.filter((change) => change.skipped);
   const due = changes.length - skipped.length;
   const done = changes.filter(({ isDone }) => isDone).length;
-  const rest = isPartial && h("p.notice.warn", {},
-    "More keys differ than one undo holds. Preview again afterwards for the rest.");
+  const rest = (isPartial || unlisted > 0) && h("p.notice.warn", {},
+    isPartial && "More keys differ than one undo holds. Preview again afterwards for the rest. ",
+    unlisted > 0 && `Another ${counted(unlisted, "key")} are skipped, and not listed.`);
+  const leased = changes.filter((change) => !change.skipped && change.current?.lease).length;
   if (own.stage !== "preview") {
     const isWhole = skipped.length === 0 && own.error === "";
     return [problem(own.error), own.stage === "running"
@@ -133,10 +145,12 @@ function body(known, to) {
   const onclick = () => previewIfEdited(to) || confirmChange({
     title: `Return ${counted(due, "key")} to revision ${grouped(to)}?`,
     effects: [`This will ${tally(changes)}.`,
+      leased > 0 && `That includes ${counted(leased, "key")} with a live lease. A client may lose `
+        + "a lock without noticing.",
       "A key that has changed since the preview is skipped.",
       due > 1 && "The keys are written in batches, so clients can see a part of the undo."],
     verb: "Confirm",
-    destroys: changes.some((change) => verbOf(change) === "delete"),
+    destroys: leased > 0 || changes.some((change) => verbOf(change) === "delete"),
     run: async () => { void run(own, known); },
   });
   return [rest, h("div.buttons", {}, h("p.what", {}, `This will ${tally(changes)}.`),
@@ -157,12 +171,15 @@ async function choose({ target }, params) {
       const atMs = Math.max(new Date(String(data.get("time"))).getTime(), 0);
       to = (await consoleCall("revision", { at_ms: atMs })).revision;
       if (!to) {
+        const prefix = params.key || params.prefix || "";
+        const command = archiveUndo(prefix, new Date(atMs).toISOString());
         throw new Error("this member has noted the times of revisions only since its start. Give "
-          + "a revision, ask another member, or restore from the archive (docs/archive.md).");
+          + `a revision, or ask another member. If the cluster has an archive, run: ${command}`);
       }
       /** @type {HTMLInputElement} */ (form.elements.namedItem("time")).value = "";
     }
-    location.replace(href("keys", { ...params, to, keep: data.get("keep") ? "1" : "" }));
+    const [keep, leased] = ["keep", "leased"].map((name) => (data.get(name) ? "1" : ""));
+    location.replace(href("keys", { ...params, to, keep, leased }));
     state = stateFor("");
   } catch (error) {
     state = { ...stateFor(state.subject), error: reason(error) };
@@ -171,12 +188,13 @@ async function choose({ target }, params) {
 
 /**
  * @param {Access} may
- * @param {Params} params `to` is the revision, and `keep` spares the keys created since
+ * @param {Params} params `to` is the revision, `keep` spares the keys created since, and `leased`
+ *   includes the keys of live leases
  */
 export function undoPanel(may, params) {
-  const { prefix = "", key = "", to: text = "", keep = "" } = params;
+  const { prefix = "", key = "", to: text = "", keep = "", leased = "" } = params;
   const to = /^\d{1,18}$/.test(text) ? BigInt(text) : 0n;
-  const subject = JSON.stringify([login.name, prefix, key, text, keep]);
+  const subject = JSON.stringify([login.name, prefix, key, text, keep, leased]);
   const isCompacted = to > 0n && to < compacted();
   if (state.subject !== subject) {
     const own = stateFor(subject);
@@ -184,7 +202,8 @@ export function undoPanel(may, params) {
     if (to === 0n) own.error = "Give a revision, such as 120, or a time.";
     else if (!isCompacted) {
       const span = key ? only(key) : prefixed(prefix);
-      plan(span, to, !keep, may.writes, () => state === own).then((made) => {
+      const scope = { deletes: !keep, includesLeased: leased !== "", writes: may.writes };
+      plan(span, to, scope, () => state === own).then((made) => {
         own.plan = made;
         if (state === own && made.changes.length === 1) unfold(made.changes[0]);
       }, (error) => { own.error = reason(error); }).finally(redraw);
@@ -197,7 +216,8 @@ export function undoPanel(may, params) {
     h("header", {},
       h("h2", {}, key ? "Undo changes of " : prefix ? "Undo changes below " : "Undo all changes",
         h("span.mono", {}, label(key || prefix))),
-      h("a", { href: href("keys", { ...params, panel: "", to: "", keep: "" }) }, "Close")),
+      h("a", { href: href("keys", { ...params, panel: "", to: "", keep: "", leased: "" }) },
+        "Close")),
     h("form", { key: subject, onsubmit },
       h("fieldset.buttons.fields", { disabled: state.stage === "running" },
         h("label", {}, "Back to revision",
@@ -207,7 +227,11 @@ export function undoPanel(may, params) {
         h("button", {}, "Preview"),
         !key && h("label.check", {},
           h("input", { type: "checkbox", name: "keep", checked: keep !== "", onchange }),
-          "Keep the keys that were created since"))),
+          "Keep the keys that were created since"),
+        h("label.check", {},
+          h("input", { type: "checkbox", name: "leased", checked: leased !== "", onchange }),
+          "Include the keys of live leases"))),
     state.plan ? body(state.plan, to)
-      : isCompacted && !state.error ? compactionNotice(text) : pending(state.error));
+      : isCompacted && !state.error ? compactionNotice(key || prefix, text)
+        : pending(state.error));
 }

@@ -29,7 +29,7 @@ import { bar, bytesOf, measure, quotaLine } from "./usage.js";
 /** Each search makes the member count keys, so it waits for a pause in typing. */
 const TYPING_MS = 150;
 
-const NO_PANEL = { key: "", panel: "", to: "", keep: "" };
+const NO_PANEL = { key: "", panel: "", to: "", keep: "", leased: "" };
 const SIZES_HINT = "Keys, values and their overhead, as the quota counts them. A compaction frees "
   + "the history.";
 
