@@ -18,6 +18,8 @@ pub struct Catalog {
     pub(super) states: Vec<Name>,
     /// The complete bases, oldest first.
     pub(super) bases: Vec<Base>,
+    /// The histories that this one's leaders have seen being written.
+    pub(super) overlaps: Vec<History>,
     /// Unbroken sequences of segments: the index before each, and its last segment.
     runs: Vec<(u64, Label)>,
 }
@@ -35,6 +37,17 @@ pub struct Range {
     pub from: Moment,
     /// Its end.
     pub to: Moment,
+}
+
+/// What decides the age of a segment.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
+pub(super) struct Retention {
+    pub(super) period_ms: u64,
+    /// The longest step between the stamps of two segments that counts as elapsed time.
+    pub(super) step_max_ms: u64,
+    /// The age of the newest segment, by a monotonic clock.
+    pub(super) newest_age_ms: u64,
 }
 
 impl Catalog {
@@ -56,17 +69,21 @@ impl Catalog {
             let is_whole = (0..).zip(parts).all(|(number, part)| part.label.count == number);
             (is_whole && label.kind == Kind::Base).then(|| Base { label, parts: parts.to_vec() })
         });
-        Self { history, bases: bases.collect(), segments, states, runs }
+        Self { history, bases: bases.collect(), segments, states, overlaps: Vec::new(), runs }
     }
 
     /// What can be restored, oldest first.
     pub fn ranges(&self) -> Vec<Range> {
-        let chains = self.bases.chunk_by(|one, next| self.reach(one).end >= next.label.end);
         let range = |bases: &[Base]| Range {
             from: bases[0].label.moment(),
             to: self.reach(&bases[bases.len() - 1]).moment(),
         };
-        chains.map(range).collect()
+        self.chains().map(range).collect()
+    }
+
+    /// The bases of each range.
+    pub(super) fn chains(&self) -> impl Iterator<Item = &[Base]> {
+        self.bases.chunk_by(|one, next| self.reach(one).end >= next.label.end)
     }
 
     /// The newest state that any object stands for, even if it cannot be restored.
@@ -80,6 +97,11 @@ impl Catalog {
         reached.is_some() && reached == self.end().map(|label| label.end)
     }
 
+    /// The cluster that wrote the history.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.history.cluster_id
+    }
+
     /// The number of objects, and their size.
     pub(crate) fn size(&self) -> (usize, u64) {
         (self.names().count(), size_bytes(self.names()))
@@ -90,7 +112,7 @@ impl Catalog {
         self.names().map(|name| name.key_id).collect()
     }
 
-    fn names(&self) -> impl Iterator<Item = &Name> {
+    pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         self.states.iter().chain(&self.segments)
     }
 
@@ -109,26 +131,67 @@ impl Catalog {
         })
     }
 
-    /// The objects that no restore to `cutoff_ms` or later needs. The newest base and its chain are
-    /// never among them. Bases come first, so that an interrupted deletion shows no gap.
-    pub(super) fn expired(&self, cutoff_ms: u64) -> impl Iterator<Item = &Name> {
-        let older = self.bases.iter().take_while(|base| base.label.time_ms <= cutoff_ms);
-        let kept = older.last().or(self.bases.first()).map(|base| base.parts[0].label);
-        let newest = self.bases.last().map(|base| base.label);
-        self.names().filter(move |name| {
-            let Label { end, time_ms, count, kind, .. } = name.label;
-            let Some(kept) = kept else { return false };
+    /// The newest segment that is older than the retention. None if the history is younger.
+    ///
+    /// No single clock decides that. A running cluster stamps a segment at least every heartbeat,
+    /// so the age of a segment is the sum of the steps from stamp to stamp after it. A step beyond
+    /// `step_max_ms` is a jump of a clock or an outage, and counts for nothing.
+    pub(super) fn horizon(&self, retention: Retention) -> Option<Label> {
+        let mut age_ms = i128::from(retention.newest_age_ms);
+        let mut later_ms = self.segments.last()?.label.time_ms;
+        self.segments.iter().rev().map(|name| name.label).find(|label| {
+            let earlier_ms = std::mem::replace(&mut later_ms, label.time_ms);
+            if earlier_ms.abs_diff(label.time_ms) <= retention.step_max_ms {
+                age_ms += i128::from(earlier_ms) - i128::from(label.time_ms);
+            }
+            age_ms >= retention.period_ms.into()
+        })
+    }
+
+    /// The objects that no restore to `horizon` or later needs. Bases come first, so that an
+    /// interrupted deletion shows no gap.
+    pub(super) fn expired(&self, horizon: Option<Label>) -> Vec<Name> {
+        let Some(newest) = self.bases.last() else { return Vec::new() };
+        let position = |label: Label| (label.end, label.time_ms);
+        let is_old = |base: &&Base| Some(position(base.label)) <= horizon.map(position);
+        let oldest = self.bases.iter().rfind(is_old).unwrap_or(&self.bases[0]);
+        let kept = oldest.parts[0].label;
+        let is_expired = |name: &&Name| {
+            let Label { end, count, kind, .. } = name.label;
             match kind {
                 Kind::Segment if Some(*name) == self.segments.last() => false,
-                Kind::Segment => end < kept.end || (count == 0 && time_ms < cutoff_ms),
+                Kind::Segment => end < kept.end || (count == 0 && Some(name.label) < horizon),
                 Kind::Hash => end < kept.end,
                 Kind::Part | Kind::Base => {
                     let is_used = |base: &Base| base.parts.binary_search(name).is_ok();
-                    let is_abandoned = Some(name.label) < newest && !self.bases.iter().any(is_used);
+                    let is_abandoned = name.label < newest.label && !self.bases.iter().any(is_used);
                     name.label < kept || is_abandoned
                 }
             }
-        })
+        };
+        let expired: Vec<Name> = self.names().filter(is_expired).copied().collect();
+        self.assert_retained(oldest, &expired);
+        expired
+    }
+
+    /// Deleted objects may be the only copy, so a wrong rule must end the process instead.
+    fn assert_retained(&self, oldest: &Base, expired: &[Name]) {
+        let rest = self.without(expired);
+        assert_eq!(rest.segments.last(), self.segments.last(), "a leader resumes from this one");
+        for base in self.bases.iter().filter(|base| base.label >= oldest.label) {
+            let is_whole = rest.bases.iter().any(|left| left.parts == base.parts);
+            assert!(is_whole, "the base {:?} is within the retention", base.label);
+            assert!(rest.chain(base).eq(self.chain(base)), "the chain of {:?} is cut", base.label);
+        }
+    }
+
+    /// The catalog after the deletion of `deleted`.
+    pub(super) fn without(&self, deleted: &[Name]) -> Self {
+        let deleted: BTreeSet<&Name> = deleted.iter().collect();
+        let rest = |names: &[Name]| {
+            names.iter().filter(|name| !deleted.contains(name)).copied().collect::<Vec<_>>()
+        };
+        Self::new(self.history, rest(&self.segments), rest(&self.states))
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytesize::ByteSize;
 
+use super::format::keys::NO_KEY;
 use super::time::{Moment, Utc};
 
 /// Why the archive cannot be read or written. A `String` names the object, unless noted.
@@ -52,6 +53,33 @@ pub enum Error {
         Utc(*.0), Utc(*.1)
     )]
     InexactTime(u64, u64),
+    /// The target time fits states from the first to the second of these revisions.
+    #[error(
+        "a member's clock ran backwards around this time, so the state of that moment is not \
+         known. Choose a revision instead, probably from {0} to {1}: `raft-node archive log \
+         --since {0} --until {1}` lists their changes"
+    )]
+    ClockRanBackwards(i64, i64),
+    /// This member would upload plain text after this history's objects with this key.
+    #[error(
+        "history {0} is encrypted with the key {1:08x}, so this member uploads no plain text: set \
+         RAFT_ARCHIVE_KEY_FILE to a file with that key. To end the encryption, put the line `none` \
+         before the key"
+    )]
+    Encrypted(String, u32),
+    /// The newest object has this key id, which this member lacks.
+    #[error(
+        "the members' keys differ: the leader writes the archive {}. Give all members the same \
+         RAFT_ARCHIVE_KEY_FILE",
+        encryption(*.0)
+    )]
+    OtherKey(u32),
+    /// Another cluster writes this history now.
+    #[error(
+        "another cluster writes history {0} to the same archive, so every restore needs \
+         `--history`. Give each cluster its own RAFT_ARCHIVE_URL"
+    )]
+    Shared(String),
     /// The data exceed this many bytes.
     #[error(
         "the data and their history exceed {}, which is all that fits the memory limit. Give the \
@@ -74,6 +102,13 @@ pub enum Error {
     /// No history has a complete base.
     #[error("the archive has no complete base, so nothing can be restored: check its URL")]
     Empty,
+}
+
+fn encryption(key_id: u32) -> String {
+    match key_id {
+        NO_KEY => "without encryption".to_owned(),
+        _ => format!("with the key {key_id:08x}, which this member lacks"),
+    }
 }
 
 impl Error {

@@ -1,16 +1,24 @@
 //! Reads, writes and lists the objects of an archive: the format on top of a bucket.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use bytes::Bytes;
+use bytesize::ByteSize;
+use tokio::time::sleep;
 
 use crate::config::{ArchiveAccess, ArchiveUrl};
 
-use super::bucket::{Bucket, ObjectStorage};
+use super::bucket::{Bucket, ObjectStorage, Usage};
 use super::catalog::Catalog;
 use super::error::Error;
 use super::format::envelope;
 use super::format::keys::Keys;
-use super::format::name::{History, LOG, Label, Name, STATE};
+use super::format::name::{History, LOG, Label, Name, OVERLAPS, STATE};
 use super::format::segment::Segment;
+
+/// The time without progress after which [`Archive::report_waits`] reports.
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A bucket, and the keys for its objects.
 pub struct Archive<B> {
@@ -20,14 +28,39 @@ pub struct Archive<B> {
 
 impl Archive<ObjectStorage> {
     /// Reads the key file and the credentials. Sends no request.
-    pub(crate) fn open(url: &ArchiveUrl, access: &ArchiveAccess) -> Result<Self, String> {
+    pub(crate) fn open(
+        url: &ArchiveUrl,
+        access: &ArchiveAccess,
+        usage: Usage<'_>,
+    ) -> Result<Self, String> {
         let keys = access.key_file.as_ref().map(|path| {
             let text = std::fs::read(path).map_err(|error| error.to_string());
             text.and_then(|text| Keys::parse(&String::from_utf8_lossy(&text)))
                 .map_err(|why| format!("RAFT_ARCHIVE_KEY_FILE={}: {why}", path.display()))
         });
         let keys = keys.transpose()?.unwrap_or_default();
-        ObjectStorage::open(url, access.uses_metadata).map(|bucket| Self::new(bucket, keys))
+        ObjectStorage::open(url, access.uses_metadata, usage).map(|bucket| Self::new(bucket, keys))
+    }
+
+    /// Describes the transfer every few seconds while `progress` returns the same value, so that
+    /// a slow bucket can be told from one that hangs.
+    pub(crate) async fn report_waits(
+        &self,
+        progress: impl Fn() -> u64,
+        report: impl Fn(&str),
+    ) -> Infallible {
+        let mut silence = Duration::ZERO;
+        loop {
+            let before = (progress(), self.bucket.received_bytes());
+            sleep(WAIT_REPORT_INTERVAL).await;
+            let now = (progress(), self.bucket.received_bytes());
+            silence = if now == before { silence + WAIT_REPORT_INTERVAL } else { Duration::ZERO };
+            if now == before {
+                report(&format!("waiting for the archive: no data for {} s", silence.as_secs()));
+            } else if let Some(bytes) = now.1.filter(|_| now.0 == before.0) {
+                report(&format!("{} received", ByteSize(bytes)));
+            }
+        }
     }
 }
 
@@ -41,7 +74,12 @@ impl<B: Bucket> Archive<B> {
     pub async fn catalogs(&self) -> Result<Vec<Catalog>, Error> {
         let mut catalogs = Vec::new();
         for history in self.histories().await? {
-            catalogs.push(self.catalog(history).await?);
+            catalogs.push(self.catalog(history, None).await?);
+        }
+        if catalogs.len() > 1 {
+            for catalog in &mut catalogs {
+                catalog.overlaps = self.overlaps(catalog.history).await?;
+            }
         }
         Ok(catalogs)
     }
@@ -59,10 +97,35 @@ impl<B: Bucket> Archive<B> {
         Ok(histories)
     }
 
-    pub(super) async fn catalog(&self, history: History) -> Result<Catalog, Error> {
+    /// The histories that the leaders of `history` have seen being written.
+    async fn overlaps(&self, history: History) -> Result<Vec<History>, Error> {
+        let (folder, mut others) = (format!("{history}/{OVERLAPS}"), Vec::new());
+        let other = |path: &str| History::parse(path.rsplit_once('/')?.1.split_once('.')?.0);
+        let visit = |path: &str, _| others.extend(other(path));
+        self.bucket.list(&folder, &format!("{folder}/0"), visit).await?;
+        Ok(others)
+    }
+
+    /// Notes that `other` is written at the same time as `history`. The name says it all.
+    pub(super) async fn note_overlap(
+        &self,
+        history: History,
+        other: History,
+        time_ms: u64,
+    ) -> Result<(), Error> {
+        let path = format!("{history}/{OVERLAPS}/{other}.{time_ms}");
+        self.bucket.put(&path, Bytes::from_static(b"overlap\n")).await
+    }
+
+    /// The objects of `history`: all, or those from the base `from` on.
+    pub(super) async fn catalog(
+        &self,
+        history: History,
+        from: Option<Label>,
+    ) -> Result<Catalog, Error> {
         // Bases and hashes are written after the segments up to them, so they are listed first.
-        let states = self.list(history, STATE, 0).await?;
-        let mut segments = self.list(history, LOG, 0).await?;
+        let states = self.list_from(history, STATE, from).await?;
+        let mut segments = self.list_from(history, LOG, from).await?;
         // The listing of a directory may show a new file and miss the one written just before it.
         if let Some(before_hole) = segments
             .windows(2)
@@ -77,6 +140,13 @@ impl<B: Bucket> Archive<B> {
         Ok(Catalog::new(history, segments, states))
     }
 
+    /// The newest object of a history, without a listing of all its segments.
+    pub(super) async fn newest(&self, history: History) -> Result<Option<Name>, Error> {
+        let state = self.list(history, STATE, 0).await?.pop();
+        let segment = self.list_from(history, LOG, state.map(|name| name.label)).await?.pop();
+        Ok(segment.max(state))
+    }
+
     /// The objects of a folder that end at the entry `index` or later, in order.
     pub(super) async fn list(
         &self,
@@ -84,13 +154,34 @@ impl<B: Bucket> Archive<B> {
         folder: &str,
         index: u64,
     ) -> Result<Vec<Name>, Error> {
-        let folder = format!("{history}/{folder}");
+        self.list_after(history, folder, &format!("{history}/{folder}/{index:020}")).await
+    }
+
+    /// The objects of a folder from the position and time of `from` on, in order. Unlike an index,
+    /// this skips the older heartbeats of an idle cluster.
+    pub(super) async fn list_from(
+        &self,
+        history: History,
+        folder: &str,
+        from: Option<Label>,
+    ) -> Result<Vec<Name>, Error> {
+        match from {
+            Some(from) => self.list_after(history, folder, &from.offset(history, folder)).await,
+            None => self.list(history, folder, 0).await,
+        }
+    }
+
+    async fn list_after(
+        &self,
+        history: History,
+        folder: &str,
+        offset: &str,
+    ) -> Result<Vec<Name>, Error> {
         let mut names = Vec::new();
         let visit = |path: &str, size_bytes| {
-            let name = Name::parse(history, path, size_bytes);
-            names.extend(name.filter(|name| name.label.end.index >= index));
+            names.extend(Name::parse(history, path, size_bytes).filter(|_| path > offset));
         };
-        self.bucket.list(&folder, &format!("{folder}/{index:020}"), visit).await?;
+        self.bucket.list(&format!("{history}/{folder}"), offset, visit).await?;
         names.sort_unstable();
         Ok(names)
     }
@@ -101,9 +192,14 @@ impl<B: Bucket> Archive<B> {
         label: Label,
         content: Vec<u8>,
     ) -> Result<(), Error> {
-        let (name, object) = envelope::seal(history, label, &content, &self.keys, rand::random());
+        let (name, object) = self.seal(history, label, &content);
         drop(content);
         self.bucket.put(&name.path(history), object).await
+    }
+
+    /// The name and the bytes of an object, compressed and encrypted.
+    pub(super) fn seal(&self, history: History, label: Label, content: &[u8]) -> (Name, Bytes) {
+        envelope::seal(history, label, content, &self.keys, rand::random())
     }
 
     pub(super) async fn read(&self, history: History, name: Name) -> Result<Bytes, Error> {

@@ -1,7 +1,9 @@
-//! The stored format, and the choice among histories. `tests/sim/archive` drives the uploader.
+//! The stored format, the choice among histories, and the age of a segment.
+//! `tests/sim/archive` drives the uploader.
 
 use crate::config::{ArchiveAccess, ArchiveUrl};
 
+use super::catalog::Retention;
 use super::format::name::{Kind, Label, Name};
 use super::*;
 
@@ -10,7 +12,8 @@ const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archi
 async fn restored_fixture(limits: Limits) -> Result<Restored, Failure> {
     let key_file = Some(format!("{FIXTURE}/keys").into());
     let access = ArchiveAccess { key_file, uses_metadata: false };
-    let archive = Archive::open(&ArchiveUrl::Directory(FIXTURE.into()), &access).expect("opens");
+    let url = ArchiveUrl::Directory(FIXTURE.into());
+    let archive = Archive::open(&url, &access, Usage::Restore).expect("opens");
     let catalogs = archive.catalogs().await?;
     restore(&archive, &catalogs[0], Target::Latest, limits, &mut |_, _| {}).await
 }
@@ -21,7 +24,7 @@ async fn format_1_restores_with_its_recorded_hash() {
     let store = restored.machine.store();
     assert_eq!((store.revision(), store.live_keys(), store.leases().count()), (5, 2, 1));
     assert!(store.auth().credential("alice").is_some());
-    assert_eq!((restored.compared_at, restored.warnings), (5, Vec::new()));
+    assert_eq!((restored.compared_at, restored.warnings), (Some(5), Vec::new()));
 }
 
 #[tokio::test]
@@ -48,6 +51,9 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
     let unbumped = history(2, [50, 60], [61, 70]);
     let emptied = history(2, [1, 300], [61, 70]);
     let neighbour = history(2, [1, 500], [10, 61]);
+    let outlived = history(2, [1050, 1060], [10, 500]);
+    let mut noted = restored.clone();
+    noted.overlaps.push(history(1, [1, 100], [0, 60]).history);
     let minute = |minute: u64| Target::Time(minute * 60_000);
     for (second, target, named, expected) in [
         (&restored, Target::Latest, None, Some(2)),
@@ -63,6 +69,12 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
         (&emptied, Target::Latest, Some("3"), None),
         (&neighbour, Target::Latest, None, None),
         (&neighbour, minute(30), None, None),
+        (&outlived, Target::Latest, None, None),
+        (&outlived, minute(400), None, None),
+        (&outlived, Target::Revision(1055), None, None),
+        (&outlived, Target::Latest, Some("2"), Some(2)),
+        (&noted, Target::Latest, None, None),
+        (&noted, minute(30), None, None),
     ] {
         let catalogs = [history(1, [1, 100], [0, 60]), second.clone()];
         let chosen = select(&catalogs, target, named).map(|catalog| catalog.history.number);
@@ -76,4 +88,28 @@ fn second_restore_gets_a_higher_bump() {
     assert_eq!(bump(std::slice::from_ref(&first), 50), 1_000_000_000);
     let second = history(2, [1_000_000_050, 1_000_000_060], [61, 70]);
     assert_eq!(bump(&[first, second], 50), 2_000_000_000);
+}
+
+#[test]
+fn only_small_steps_of_the_clock_count_towards_the_retention() {
+    // The stamps of the segments; the age of the last; the newest that is 30 ms old.
+    for (stamps, newest_age_ms, expected) in [
+        (&[0, 10, 20, 30, 40][..], 0, Some(1)),
+        (&[0, 10, 20], 0, None),
+        (&[0, 10, 20], 25, Some(1)),
+        (&[0, 10, 9000, 9010], 0, None),
+        (&[0, 10, 9000, 20, 30, 40], 0, Some(0)),
+        (&[0, 10, 0, 10, 0, 10, 20], 0, None),
+    ] {
+        let name = |(index, time_ms): (u64, &u64)| {
+            let end = Point { index, term: 1, revision: 1 };
+            let (writer, kind) = (Writer(1), Kind::Segment);
+            let label = Label { end, time_ms: *time_ms, writer, count: 1, kind };
+            Name { label, key_id: 0, checksum: 0, size_bytes: 0 }
+        };
+        let history = History { number: 1, cluster_id: 1, founder: Writer(1) };
+        let catalog = Catalog::new(history, (0..).zip(stamps).map(name).collect(), Vec::new());
+        let horizon = catalog.horizon(Retention { period_ms: 30, step_max_ms: 15, newest_age_ms });
+        assert_eq!(horizon.map(|label| label.end.index), expected, "{stamps:?}");
+    }
 }

@@ -40,6 +40,7 @@ fn main() {
         membership::removed_leader_hands_over_and_exits,
         memory::memory_and_gauges_shrink_after_compaction,
         s3::loss_of_all_disks_costs_at_most_two_intervals needs "weed and curl",
+        s3::deleted_prefix_is_found_and_undone_under_load needs "weed and curl",
         s3::etcd_starts_from_the_second_before_a_deletion needs "weed, curl and etcd",
         stops::start_and_planned_stop_take_few_lines,
         stops::stopped_leader_hands_over_without_election_timeout,

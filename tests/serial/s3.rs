@@ -8,7 +8,9 @@ use harness::etcd::Etcd;
 use harness::steps::archive::{
     INTERVAL, archived, command, delete_a_prefix, keys, restore, restore_cluster,
 };
+use harness::steps::kv::{put, revision};
 use harness::{Client, Cluster, Load, Options, despite_stalls, free_port, within};
+use raft_node::proto::etcdserverpb as pb;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -134,6 +136,59 @@ pub async fn loss_of_all_disks_costs_at_most_two_intervals() {
         Ok(())
     })
     .await;
+}
+
+/// The story with which `docs/archive.md` begins.
+pub async fn deleted_prefix_is_found_and_undone_under_load() {
+    let server = Server::start().await;
+    let mut cluster = Cluster::start(server.options()).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    let load = Load::paced(cluster.clients(), Duration::from_millis(20));
+    for hundred in 0..12 {
+        let op = |number| {
+            let put = put(&format!("/app/{hundred:02}{number:02}"), &format!("value {number}"));
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+        };
+        let txn = pb::TxnRequest { success: (0..100).map(op).collect(), ..<_>::default() };
+        client.kv().txn(txn).await.expect("a write");
+    }
+    let app = async || {
+        let all = keys(&client, 0).await.into_iter().filter(|kv| kv.key.starts_with(b"/app/"));
+        all.map(|kv| (kv.key, kv.value)).collect::<Vec<_>>()
+    };
+    let expected = app().await;
+    client.surely_put("/application", "written before").await;
+    let prefix =
+        pb::DeleteRangeRequest { key: "/app/".into(), range_end: "/app0".into(), prev_kv: false };
+    let deletion = client.kv().delete_range(prefix).await.expect("a deletion");
+    let deleted_at = revision(deletion.get_ref().header.as_ref());
+    load.acknowledged(100).await;
+    let later = client.put("/application", "written later").await.expect("a write");
+    let compaction = pb::CompactionRequest { revision: later, physical: true };
+    client.kv().compact(compaction).await.expect("a compaction");
+    archived(&mut cluster, later).await;
+
+    let (code, log) = command(&mut cluster, &["log", "--prefix", "/app/", "--since", "10m ago"]);
+    let line = format!(" revision {deleted_at} - deleted 1,200 keys under /app/\n");
+    assert!(code == 0 && log.contains(&line) && !log.contains("value"), "{log}");
+    let to = (deleted_at - 1).to_string();
+    let (code, text) = command(&mut cluster, &["undo", "--prefix", "/app/", "--to", &to, "--yes"]);
+    assert!(
+        code == 0 && text.contains(&format!("Returned 1,200 keys to revision {to}.")),
+        "{text}"
+    );
+    assert_eq!((expected.len(), app().await), (1200, expected));
+    assert_eq!(client.sure_value("/application").await.expect("a value"), b"written later");
+    load.acknowledged(100).await;
+    drop(load.stop().await);
+    // Besides the load, the archive shows only the undo's 19 batches.
+    let last = client.put("load/last", "v").await.expect("a write");
+    archived(&mut cluster, last).await;
+    let (_, log) = command(&mut cluster, &["log", "--since", &(later + 1).to_string()]);
+    let undone = log.lines().filter(|line| line.contains("Z revision ") && !line.contains("load/"));
+    let is_below: Vec<bool> = undone.map(|line| line.ends_with(" keys under /app/")).collect();
+    assert_eq!(is_below, [true; 19], "{log}");
 }
 
 pub async fn etcd_starts_from_the_second_before_a_deletion() {

@@ -269,8 +269,9 @@ pub(super) const ARCHIVE: Card = Card {
     severity: Severity::Warning,
     title: "The archive is failing",
     effect: "Nothing, but some writes may not be restorable from the archive.",
-    remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials. The \
-             leader tries again by itself. Save a backup by hand meanwhile.",
+    remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials, and \
+             that only this cluster writes there, with one key file on all members. The leader \
+             tries again by itself. Save a backup by hand meanwhile.",
     command: "raft-node archive verify",
     manual: "docs/archive.md",
 };

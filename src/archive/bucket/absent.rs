@@ -5,13 +5,17 @@ use bytes::Bytes;
 use crate::archive::error::Error;
 use crate::config::ArchiveUrl;
 
-use super::Bucket;
+use super::{Bucket, Usage};
 
 pub(crate) enum ObjectStorage {}
 
 impl ObjectStorage {
-    pub(crate) fn open(_: &ArchiveUrl, _: bool) -> Result<Self, String> {
+    pub(crate) fn open(_: &ArchiveUrl, _: bool, _: Usage<'_>) -> Result<Self, String> {
         Err("this binary has no archive: build it with the cargo feature `archive`".to_owned())
+    }
+
+    pub(crate) fn received_bytes(&self) -> Option<u64> {
+        match *self {}
     }
 }
 

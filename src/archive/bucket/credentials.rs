@@ -10,6 +10,14 @@ use crate::config::Cloud;
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 const AWS_KEYS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
+/// The variables that name a file which a client reads when it is built.
+pub(super) const FILES: [&str; 4] = [
+    "AWS_CA_BUNDLE",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "GOOGLE_SERVICE_ACCOUNT",
+    "GOOGLE_SERVICE_ACCOUNT_PATH",
+];
+
 /// Variables by name. `object_store` takes the same names in lower case.
 pub(super) type Variables = BTreeMap<String, String>;
 

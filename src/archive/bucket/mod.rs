@@ -3,9 +3,18 @@
 #[cfg(not(feature = "archive"))]
 mod absent;
 #[cfg(feature = "archive")]
+mod cloud;
+#[cfg(feature = "archive")]
 mod credentials;
 #[cfg(feature = "archive")]
+mod directory;
+#[cfg(feature = "archive")]
 mod object_storage;
+#[cfg(test)]
+#[cfg(feature = "archive")]
+mod tests;
+
+use std::path::Path;
 
 use bytes::Bytes;
 
@@ -15,6 +24,16 @@ use super::error::Error;
 pub(crate) use absent::ObjectStorage;
 #[cfg(feature = "archive")]
 pub(crate) use object_storage::ObjectStorage;
+
+/// What a process opens the storage for.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "archive"), expect(dead_code, reason = "no storage is opened"))]
+pub(crate) enum Usage<'a> {
+    /// By the member with this data directory.
+    Upload { data_dir: &'a Path },
+    /// Only reads.
+    Restore,
+}
 
 /// Objects by path. A request that fails may still take effect, even much later.
 #[expect(async_fn_in_trait, reason = "the archive runs on one thread")]

@@ -11,6 +11,8 @@ use super::segment::Point;
 pub(crate) const LOG: &str = "log";
 /// The folder of a history for bases and hashes.
 pub(crate) const STATE: &str = "state";
+/// The folder of a history for its notes of other histories that were written at the same time.
+pub(crate) const OVERLAPS: &str = "overlaps";
 
 /// Identifies the data directory of the member that uploads. Cluster ids are not unique, but only
 /// members of one history know each other's directories.
@@ -86,6 +88,12 @@ impl Label {
     /// The index before the first entry of a segment.
     pub(crate) fn previous_index(&self) -> u64 {
         self.end.index.saturating_sub(self.count.into())
+    }
+
+    /// The path from which a listing of `folder` shows the objects from this one on.
+    pub(crate) fn offset(&self, history: History, folder: &str) -> String {
+        let Point { index, term, revision } = self.end;
+        format!("{history}/{folder}/{index:020}-{term}-{revision}-{}", self.time_ms)
     }
 
     pub(crate) fn moment(&self) -> Moment {

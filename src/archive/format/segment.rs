@@ -6,6 +6,10 @@ use prost::Message;
 /// Maximum entries per segment. It bounds the memory of the parser.
 pub(crate) const RECORDS_MAX: usize = 1 << 17;
 
+/// A time counts as exact if its bounds are this close. The real error is then a few milliseconds,
+/// unless the member stalled.
+pub(crate) const EXACT_MS: u64 = 1000;
+
 /// A position in the log, and the revision of the store after that entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Point {

@@ -3,6 +3,7 @@
 
 use std::sync::{PoisonError, RwLock};
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use crate::archive::base::{self, Snapshot};
@@ -13,8 +14,12 @@ use crate::archive::format::name::{Kind, Name};
 use crate::archive::format::segment::{Link, Point, Record, Segment};
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
-use crate::kv::{Envelope, LogPosition, Machine, SnapshotError, SnapshotLoader};
+use crate::kv::{
+    Command, Envelope, KeyValue, LeaseRevokeRequest, LogPosition, Machine, Origin, RangeRequest,
+    SnapshotError, SnapshotLoader, Store,
+};
 
+use super::clock;
 use super::target::Target;
 
 /// Changes examined by one step of physical compaction.
@@ -49,10 +54,27 @@ pub struct Restored {
     pub time_ms: u64,
     /// How much earlier that entry may have been committed.
     pub uncertainty_ms: u64,
-    /// The revision at which the state was known to equal the cluster's, by its hash.
-    pub compared_at: i64,
+    /// The revision at which the replayed state had the hash of the leader's store. None if the
+    /// archive has no hash between the base and the target.
+    pub compared_at: Option<i64>,
     /// Unreadable objects that the replay could do without.
     pub warnings: Vec<Error>,
+}
+
+impl Restored {
+    /// The keys from `key` to `range_end`, in order.
+    pub(crate) fn into_keys(self, key: Bytes, range_end: Bytes) -> Vec<KeyValue> {
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        self.machine.store().range(&request).expect("the current revision is readable").kvs
+    }
+}
+
+/// A command that has just changed keys.
+pub(super) struct Applied<'a> {
+    pub(super) record: &'a Record,
+    pub(super) origin: Origin,
+    pub(super) revocation: Option<LeaseRevokeRequest>,
+    pub(super) store: &'a Store,
 }
 
 /// Replays the history of `catalog` up to `target`. `progress` gets the bytes read and to be read.
@@ -85,45 +107,56 @@ pub async fn restore<B: Bucket>(
     }
     let after = later.iter().find(|base| archive.has_key(base.parts[0].key_id));
     let after = after.map(|base| base.label.moment());
-    let mut replay = Replay { archive, catalog, target, limits, progress, read: 0, total: 0 };
-    let mut warnings = Vec::new();
-    // An older base leads to the same state.
-    for base in earlier.into_iter().rev() {
-        match replay.load(base).await {
-            Ok(machine) => {
-                let (end, time_ms) = (base.label.end, base.label.time_ms);
-                let state = Restored {
-                    machine,
-                    end,
-                    time_ms,
-                    uncertainty_ms: 0,
-                    compared_at: end.revision,
-                    warnings,
-                };
-                return replay.finish(base, state, after).await;
-            }
-            Err(error) if error.is_unreadable_object() => warnings.push(error),
-            Err(error) => return Err(error.into()),
-        }
+    let observe = &mut |_: Applied<'_>| {};
+    let mut replay = Replay { archive, catalog, target, limits, progress, observe, bytes: (0, 0) };
+    let restored = replay.run(&earlier, after).await?;
+    if let Target::Time(time_ms) = target {
+        clock::check(archive, catalog, restored.end, time_ms).await?;
     }
-    Err(Failure { error: warnings.into_iter().next().unwrap_or(Error::Empty), before: None, after })
+    Ok(restored)
 }
 
-struct Replay<'a, B> {
-    archive: &'a Archive<B>,
-    catalog: &'a Catalog,
-    target: Target,
-    limits: Limits,
-    progress: &'a mut dyn FnMut(u64, u64),
-    read: u64,
-    total: u64,
+pub(super) struct Replay<'a, B> {
+    pub(super) archive: &'a Archive<B>,
+    pub(super) catalog: &'a Catalog,
+    pub(super) target: Target,
+    pub(super) limits: Limits,
+    pub(super) progress: &'a mut dyn FnMut(u64, u64),
+    pub(super) observe: &'a mut dyn FnMut(Applied<'_>),
+    /// Read so far, and to be read in all.
+    pub(super) bytes: (u64, u64),
 }
 
 impl<B: Bucket> Replay<'_, B> {
+    /// Begins at the last of `bases` that can be read: an older base leads to the same state.
+    /// `after` is the nearest point beyond the target, for a failure.
+    pub(super) async fn run(
+        &mut self,
+        bases: &[&Base],
+        after: Option<Moment>,
+    ) -> Result<Restored, Failure> {
+        let mut warnings = Vec::new();
+        for base in bases.iter().rev() {
+            match self.load(base).await {
+                Ok(machine) => {
+                    let (end, time_ms) = (base.label.end, base.label.time_ms);
+                    let (uncertainty_ms, compared_at) = (0, None);
+                    let state =
+                        Restored { machine, end, time_ms, uncertainty_ms, compared_at, warnings };
+                    return self.finish(base, state, after).await;
+                }
+                Err(error) if error.is_unreadable_object() => warnings.push(error),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let error = warnings.into_iter().next().unwrap_or(Error::Empty);
+        Err(Failure { error, before: None, after })
+    }
+
     async fn load(&mut self, base: &Base) -> Result<Machine, Error> {
         let (archive, history) = (self.archive, self.catalog.history);
         let segments = self.catalog.chain(base).filter(|name| self.includes(name));
-        (self.read, self.total) = (0, size_bytes(base.parts.iter().chain(segments)));
+        self.bytes = (0, size_bytes(base.parts.iter().chain(segments)));
         let invalid = |name: &Name, error: SnapshotError| {
             if error.is_of_later_release() {
                 return Error::LaterRelease(name.path(history));
@@ -207,13 +240,14 @@ impl<B: Bucket> Replay<'_, B> {
 
     /// Applies the entries of `segment` after `state`, as far as the target includes them.
     async fn apply_segment(
-        &self,
+        &mut self,
         name: &Name,
         segment: &Segment,
         hash: Option<&Name>,
         state: &mut Restored,
     ) -> Result<(), Error> {
-        let path = || name.path(self.catalog.history);
+        let history = self.catalog.history;
+        let path = || name.path(history);
         let applied = state.end.index - segment.previous.point.index;
         for record in &segment.records[applied as usize..] {
             if self.is_beyond_target(record, state.end.index + 1)? {
@@ -224,8 +258,17 @@ impl<B: Bucket> Replay<'_, B> {
                 let command = Envelope::decode(&record.command);
                 let command = command.map_err(|_| Error::LaterRelease(path()))?;
                 let at = LogPosition { term: end.term, index: end.index };
+                let origin = command.origin.clone();
+                let revocation = match command.command {
+                    Command::LeaseRevoke(request) => Some(request),
+                    _ => None,
+                };
                 // A refusal is an outcome like any other.
                 let _ = state.machine.apply(at, command);
+                let store = state.machine.store();
+                if store.revision() == end.revision && end.revision > state.end.revision {
+                    (self.observe)(Applied { record, origin, revocation, store });
+                }
                 (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
             }
             if state.machine.store().revision() != end.revision {
@@ -285,7 +328,7 @@ impl<B: Bucket> Replay<'_, B> {
         if expected != hash[..] {
             return Err(Error::Mismatch(name.path(self.catalog.history)));
         }
-        state.compared_at = state.end.revision;
+        state.compared_at = Some(state.end.revision);
         Ok(())
     }
 
@@ -294,8 +337,9 @@ impl<B: Bucket> Replay<'_, B> {
     }
 
     fn account(&mut self, name: &Name, store_bytes: u64) -> Result<(), Error> {
-        self.read += u64::from(name.size_bytes);
-        (self.progress)(self.read, self.total.max(self.read));
+        let (read, total) = &mut self.bytes;
+        *read += u64::from(name.size_bytes);
+        (self.progress)(*read, *total.max(read));
         if store_bytes > self.limits.store_bytes {
             return Err(Error::TooLarge(self.limits.store_bytes));
         }

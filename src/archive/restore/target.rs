@@ -1,19 +1,14 @@
-//! The state that a restore is to reach, and the history that has this state. No I/O.
+//! The state that a restore is to reach. No I/O.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 use chrono::{DateTime, FixedOffset, NaiveDateTime, NaiveTime, Offset, TimeZone};
 
-use crate::archive::catalog::{Catalog, Range};
+use crate::archive::catalog::Range;
 use crate::archive::error::{Error, Failure};
 use crate::archive::format::name::Label;
 use crate::archive::time::{Moment, Utc};
-
-/// More revisions than any cluster makes between its last upload and its end.
-const BUMP_STEP: u64 = 1_000_000_000;
-/// Histories that end this close to each other may belong to two running clusters.
-const CONCURRENT_MS: u64 = 120_000;
 
 /// A state of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,62 +121,6 @@ impl fmt::Display for Target {
             Self::Time(time_ms) => Utc(*time_ms).fmt(f),
         }
     }
-}
-
-/// The history to restore from: the one that is `named`, in full or by its number, or else the only
-/// one that `target` can mean.
-pub(crate) fn select<'a>(
-    catalogs: &'a [Catalog],
-    target: Target,
-    named: Option<&str>,
-) -> Result<&'a Catalog, Failure> {
-    // A span includes the gaps: damage to one history must not select another.
-    let span = |catalog: &'a Catalog| {
-        let first = catalog.states.first().into_iter().chain(catalog.segments.first()).min()?;
-        Some((catalog, Range { from: first.label.moment(), to: catalog.end()?.moment() }))
-    };
-    let all: Vec<(&Catalog, Range)> = catalogs.iter().filter_map(span).collect();
-    let (_, newest) = *all.iter().max_by_key(|(_, span)| span.to.time_ms).ok_or(Error::Empty)?;
-    let mut meant = all.clone();
-    meant.retain(|(Catalog { history, .. }, span)| match (named, target) {
-        (Some(name), _) => name == history.to_string() || name == history.number.to_string(),
-        // A history that begins below the end of another may be an accident: lost or old disks.
-        (None, Target::Latest) => {
-            let is_concurrent = span.to.time_ms >= newest.from.time_ms.min(newest.to.time_ms)
-                && newest.to.time_ms - span.to.time_ms < CONCURRENT_MS;
-            is_concurrent || span.to.revision > newest.from.revision
-        }
-        (None, _) => target.is_within(span),
-    });
-    // A cluster that was restored without a bump begins at the target, perhaps before its last
-    // member has read the archive.
-    if let (None, Target::Revision(revision) | Target::Entry { revision, .. }) = (named, target) {
-        meant.dedup_by(|(_, later), _| later.from.revision == revision);
-    }
-    match meant[..] {
-        [(catalog, _)] => Ok(catalog),
-        [] if named.is_none() => {
-            Err(target.outside(&catalogs.iter().flat_map(Catalog::ranges).collect::<Vec<_>>()))
-        }
-        _ => {
-            let line = |(catalog, span): &(&Catalog, Range)| {
-                format!("\n  {}: from {} to {}", catalog.history, span.from, span.to)
-            };
-            let (why, choices) = if meant.is_empty() {
-                ("no history has this name", all)
-            } else {
-                ("several histories fit", meant)
-            };
-            Err(Error::Ambiguous(why, choices.iter().map(line).collect()).into())
-        }
-    }
-}
-
-/// A bump that takes `revision` beyond every revision that a client of any history has seen.
-pub(crate) fn bump(catalogs: &[Catalog], revision: i64) -> u64 {
-    let highest = catalogs.iter().filter_map(Catalog::end).map(|label| label.end.revision).max();
-    let behind = highest.unwrap_or(revision).abs_diff(revision);
-    (behind + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
 }
 
 #[cfg(test)]

@@ -2,16 +2,24 @@
 //! runs this code as it is.
 //!
 //! A leader finds where to continue ([`resume`]), and then uploads segments ([`ship`]) while it
-//! writes bases, verifies and deletes ([`upkeep`]). A follower only lists the archive
-//! ([`observe`]), so that every member can say what is restorable.
+//! writes bases ([`bases`]), verifies and deletes ([`upkeep`]), and looks for other clusters
+//! ([`neighbours`]). A follower only lists the archive ([`observe`]), so that every member can say
+//! what is restorable.
+//!
+//! A listing costs as much as an upload. So the regular listings begin at the newest base or
+//! later, and the time between two listings of a whole history grows with the retention.
 
+mod bases;
+mod neighbours;
 mod observe;
 mod resume;
 mod ship;
+mod spool;
 mod upkeep;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::convert::Infallible;
+use std::fs::File;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -29,15 +37,22 @@ use super::objects::Archive;
 
 use observe::{Health, Job};
 use resume::Inspection;
+use ship::Shipped;
+pub use spool::DiskRoom;
 
 /// The time between the linearizable reads that bound the times of entries.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum pause after a failed upload.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Upload intervals between two listings of the whole history: 10 minutes by default.
+/// Upload intervals between two rounds of the upkeep: 10 minutes by default.
 const INTERVALS_PER_ROUND: u32 = 120;
+/// Listings of the whole history within one retention: one a day by default.
+const WHOLE_LISTINGS_PER_RETENTION: u32 = 7;
+/// An idle cluster uploads an empty segment this often. Without it, a restore could not tell a time
+/// without writes from a time whose writes were never uploaded.
+const HEARTBEAT: Duration = Duration::from_mins(1);
 
-/// What the uploader needs of consensus.
+/// What the uploader needs of its member.
 #[expect(async_fn_in_trait, reason = "the archive runs on one thread")]
 pub trait Member {
     /// Waits until the term in which the member leads differs from `known`, and returns that term.
@@ -48,6 +63,12 @@ pub trait Member {
 
     /// The data directories of the other members.
     fn peers(&self) -> Vec<Writer>;
+
+    /// An empty file on the member's disk. It has no name, so even a crash frees its space.
+    fn spool_file(&self) -> Option<File>;
+
+    /// The space on that disk.
+    fn disk_room(&self) -> DiskRoom;
 }
 
 /// The settings of an uploader.
@@ -63,8 +84,24 @@ pub struct Settings {
     pub retention: Duration,
     /// The time between two verifications.
     pub verify_interval: Duration,
-    /// Maximum size of the copy of the store that a verification builds.
+    /// Maximum memory for a verification's copy of the store, or for the parts of a base.
     pub replay_bytes: u64,
+}
+
+impl Settings {
+    fn round(&self) -> Duration {
+        self.interval * INTERVALS_PER_ROUND
+    }
+
+    /// The time between two listings of the whole history.
+    fn whole_listing_interval(&self) -> Duration {
+        self.retention / WHOLE_LISTINGS_PER_RETENTION
+    }
+
+    /// The time after which an empty segment is due. The retention is measured in these steps.
+    fn heartbeat(&self) -> Duration {
+        HEARTBEAT.min(self.retention / 4)
+    }
 }
 
 /// The last segment of a history.
@@ -72,6 +109,20 @@ pub struct Settings {
 struct Tip {
     history: History,
     label: Label,
+    /// When this member learnt of it.
+    seen: Instant,
+}
+
+/// What a member does for the archive.
+#[derive(Debug)]
+enum State {
+    /// It does not lead.
+    Observing,
+    /// It leads, and does not know yet which history continues its log.
+    Resuming,
+    /// It has proven, as the leader of `term`, that the tip is part of its own log. The state
+    /// outlasts the leadership by one interval, for a last upload.
+    Shipping { term: u64, inspection: Inspection },
 }
 
 /// The task.
@@ -83,11 +134,10 @@ pub struct Uploader<B, M> {
     settings: Settings,
     metrics: ArchiveMetrics,
     tip: watch::Sender<Option<Tip>>,
-    /// The term in which this member, as leader, has proven that `tip` is part of its own log.
-    shipping_term: Cell<Option<u64>>,
-    inspection: RefCell<Inspection>,
+    /// Only [`play_role`](Self::play_role) changes the variant.
+    state: RefCell<State>,
     base_needed: Notify,
-    verify_due: Cell<Option<Instant>>,
+    /// For reports, and for the upkeep's decisions.
     health: RefCell<Health>,
 }
 
@@ -110,10 +160,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             settings,
             metrics,
             tip: watch::Sender::new(None),
-            shipping_term: Cell::new(None),
-            inspection: RefCell::default(),
+            state: RefCell::new(State::Observing),
             base_needed: Notify::new(),
-            verify_due: Cell::new(None),
         }
     }
 
@@ -139,28 +187,30 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     async fn play_role(&self, leader_term: Option<u64>) -> Infallible {
+        self.health.borrow_mut().change_role();
         let Some(term) = leader_term else {
-            self.health.borrow_mut().step_down();
-            if self.shipping_term.get().is_some() {
-                // There may be no successor. A member that stops within the pause flushes again.
-                self.note(Job::Upload, self.flush().await);
+            // There may be no successor. A member that stops within the pause flushes again.
+            if self.shipping_term().is_some()
+                && self.note(Job::Upload, self.ship_applied().await) != Some(Shipped::TakenOver)
+            {
                 sleep(self.settings.interval).await;
-                self.shipping_term.set(None);
             }
+            self.state.replace(State::Observing);
             return self.observe().await;
         };
-        self.shipping_term.set(None);
         let mut may_continue = true;
         loop {
-            let Some(history) = self.note(Job::Upload, self.resume(may_continue).await) else {
+            self.state.replace(State::Resuming);
+            let Some(tip) = self.note(Job::Upload, self.resume(may_continue).await) else {
                 sleep(self.retry_pause()).await;
                 continue;
             };
-            self.shipping_term.set(Some(term));
+            self.state.replace(State::Shipping { term, inspection: Inspection::after(tip) });
             tokio::select! {
                 biased;
-                () = self.ship() => may_continue = false,
-                never = self.keep_up(history) => match never {},
+                () = self.ship_until_taken_over() => may_continue = false,
+                never = self.keep_up(tip.history) => match never {},
+                never = self.watch_neighbours(tip.history) => match never {},
             }
         }
     }
@@ -184,6 +234,17 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
 
     fn tip(&self) -> Option<Tip> {
         *self.tip.borrow()
+    }
+
+    fn set_tip(&self, history: History, label: Label) {
+        self.tip.send_replace(Some(Tip { history, label, seen: Instant::now() }));
+    }
+
+    fn shipping_term(&self) -> Option<u64> {
+        match *self.state.borrow() {
+            State::Shipping { term, .. } => Some(term),
+            State::Observing | State::Resuming => None,
+        }
     }
 
     fn retry_pause(&self) -> Duration {

@@ -9,15 +9,13 @@ use tracing::{info, warn};
 use crate::archive::bucket::Bucket;
 use crate::archive::catalog::{Catalog, Range};
 use crate::archive::error::Error;
-use crate::archive::format::name::{History, LOG};
+use crate::archive::format::name::{History, LOG, Label, Name};
 use crate::telemetry::metrics::ArchiveReport;
 
-use super::{CONFIRM_INTERVAL, INTERVALS_PER_ROUND, Member, Tip, Uploader};
+use super::{CONFIRM_INTERVAL, Member, Settings, Tip, Uploader};
 
-/// A follower spends at most about a hundredth of its time on listings.
-const PAUSE_PER_LISTING: u32 = 100;
-/// Maximum upload intervals between two listings of a follower.
-const INTERVALS_PER_LISTING_MAX: u32 = 12;
+/// Upload intervals between two listings of a follower. The first listings come sooner.
+const INTERVALS_PER_LISTING: u32 = 12;
 
 /// Work that fails on its own, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,16 +23,28 @@ pub(super) enum Job {
     /// At a follower: the listing.
     Upload,
     Verification,
+    /// A follower's comparison of its keys with the leader's.
+    Keys,
     Upkeep,
+    /// The search for other clusters.
+    Neighbours,
+}
+
+/// A successful verification.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Verified {
+    pub(super) at: Instant,
+    pub(super) time_ms: u64,
+    /// False if only the checksums were compared.
+    pub(super) is_replayed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// Whether the newest range extends to the tip.
-    pub(super) has_base: bool,
-    /// The time of the last verification, and whether it was a replay.
-    pub(super) verified: Option<(u64, bool)>,
-    ranges: Vec<Range>,
+    /// The first part of the newest base, if a replay from that base reaches the tip.
+    pub(super) base: Option<Label>,
+    pub(super) verified: Option<Verified>,
+    pub(super) ranges: Vec<Range>,
     errors: BTreeMap<Job, Error>,
     /// The archive has every write before this time.
     covered_ms: Option<u64>,
@@ -50,8 +60,8 @@ impl Health {
         self.errors.contains_key(&job)
     }
 
-    /// Forgets the errors of the jobs that only a leader repeats.
-    pub(super) fn step_down(&mut self) {
+    /// Forgets the errors of the jobs that only one role repeats.
+    pub(super) fn change_role(&mut self) {
         self.errors.retain(|job, _| *job == Job::Upload);
     }
 }
@@ -60,87 +70,148 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     /// Records the outcome of `job`. Logs only the first failure and the recovery.
     pub(super) fn note<T>(&self, job: Job, outcome: Result<T, Error>) -> Option<T> {
         let errors = &mut self.health.borrow_mut().errors;
-        match &outcome {
-            Ok(_) if errors.remove(&job).is_some() && errors.is_empty() => {
-                info!("the archive works again");
-            }
-            Ok(_) => {}
-            Err(error) => {
-                self.metrics.failures.inc();
-                if job == Job::Verification {
-                    warn!(%error, "the archive failed its verification. A new base follows");
-                } else if errors.is_empty() {
-                    warn!(%error, "the archive is unavailable; retrying. Clients are not affected");
+        let error = match outcome {
+            Ok(value) => {
+                if errors.remove(&job).is_some() && errors.is_empty() {
+                    info!("the archive works again");
                 }
-                errors.insert(job, error.clone());
+                return Some(value);
             }
+            Err(error) => error,
+        };
+        self.metrics.failures.inc();
+        let is_unavailable = errors.values().any(|known| matches!(known, Error::Unavailable(_)));
+        match &error {
+            _ if job == Job::Verification => {
+                warn!(%error, "the archive failed its verification. A new base follows");
+            }
+            Error::Unavailable(_) if is_unavailable => {}
+            Error::Unavailable(_) => {
+                warn!(%error, "the archive is unavailable; retrying. Clients are not affected");
+            }
+            _ if errors.get(&job) == Some(&error) => {}
+            _ => warn!(%error, "the archive needs attention. Clients are not affected"),
         }
-        outcome.ok()
+        if matches!(error, Error::OtherKey(_) | Error::Shared(_)) {
+            // These cause no lag, so no other alert would fire.
+            self.metrics.verification_failures.inc();
+        }
+        errors.insert(job, error);
+        None
     }
 
     /// Lists a whole history, and notes what it restores.
     pub(super) async fn look(&self, history: History) -> Result<Catalog, Error> {
-        let uploaded = self.tip().map(|tip| tip.label.end);
-        let catalog = self.archive.catalog(history).await?;
+        let (catalog, base) = self.listed(history, None).await?;
         let mut health = self.health.borrow_mut();
-        health.has_base =
-            catalog.restores_its_end() && catalog.end().map(|last| last.end) >= uploaded;
+        let had_base = std::mem::replace(&mut health.base, base).is_some();
         health.ranges = catalog.ranges();
-        if !health.has_base {
+        if base.is_none() {
             health.covered_ms = health.ranges.last().map(|range| range.to.time_ms);
+            if had_base && self.shipping_term().is_some() {
+                warn!(%history, "objects are missing from the archive. A new base follows");
+                self.metrics.verification_failures.inc();
+                self.base_needed.notify_one();
+            }
         }
         Ok(catalog)
     }
 
+    /// Lists a history from its newest base on, or all of it if that base does not reach the tip.
+    pub(super) async fn look_at_chain(&self, history: History) -> Result<Catalog, Error> {
+        let from = self.health.borrow().base;
+        if from.is_some()
+            && let (catalog, Some(newest)) = self.listed(history, from).await?
+            // A gap may have begun during the listing.
+            && let Some(base) = &mut self.health.borrow_mut().base
+        {
+            *base = newest;
+            return Ok(catalog);
+        }
+        self.look(history).await
+    }
+
+    /// The catalog, and the value for [`Health::base`].
+    async fn listed(
+        &self,
+        history: History,
+        from: Option<Label>,
+    ) -> Result<(Catalog, Option<Label>), Error> {
+        let uploaded = self.tip().map(|tip| tip.label.end);
+        let catalog = self.archive.catalog(history, from).await?;
+        let is_whole = catalog.restores_its_end() && catalog.end().map(|last| last.end) >= uploaded;
+        let base = catalog.bases.last().filter(|_| is_whole).map(|base| base.parts[0].label);
+        Ok((catalog, base))
+    }
+
     /// A follower's work.
     pub(super) async fn observe(&self) -> Infallible {
-        let interval = self.settings.interval;
-        let mut next_round = Instant::now();
+        let Settings { interval, .. } = self.settings;
+        let whole_interval = self.settings.whole_listing_interval().max(self.settings.round());
+        let (mut whole_due, mut pause) = (Instant::now(), interval);
         loop {
-            let began = Instant::now();
-            let is_round = began >= next_round || self.health.borrow().is_failing(Job::Upload);
-            if is_round || self.follow_tip().await != Ok(true) {
-                self.note(Job::Upload, self.find_tip().await);
-                next_round = began + interval * INTERVALS_PER_ROUND;
+            let is_due = Instant::now() >= whole_due;
+            let is_failing = self.health.borrow().is_failing(Job::Upload);
+            if is_due || is_failing || self.follow_tip().await != Ok(true) {
+                let found = self.note(Job::Upload, self.find_tip(is_due).await);
+                if is_due && found.is_some() {
+                    whole_due = Instant::now() + whole_interval;
+                }
             }
-            let pause = began.elapsed() * PAUSE_PER_LISTING;
-            sleep(pause.clamp(interval, interval * INTERVALS_PER_LISTING_MAX)).await;
+            sleep(pause).await;
+            pause = (pause * 2).min(interval * INTERVALS_PER_LISTING);
         }
     }
 
     /// Moves the tip over the leader's new segments. False if they do not continue the known range.
     async fn follow_tip(&self) -> Result<bool, Error> {
-        let Some(mut tip) = self.tip().filter(|_| self.health.borrow().has_base) else {
+        let Some(tip) = self.tip().filter(|_| self.health.borrow().base.is_some()) else {
             return Ok(false);
         };
-        let head = self.feed.head().0;
-        if tip.label.end.index >= head.index {
-            return Ok(tip.label.end == head);
+        let (head, mut end) = (self.feed.head().0, tip.label.end);
+        if end.index >= head.index {
+            return Ok(end == head);
         }
-        let names = self.archive.list(tip.history, LOG, tip.label.end.index + 1).await?;
+        let names = self.archive.list(tip.history, LOG, end.index + 1).await?;
         for name in &names {
-            if name.label.previous_index() > tip.label.end.index {
+            if name.label.previous_index() > end.index {
                 return Ok(false);
             }
-            tip.label = name.label;
+            end = name.label.end;
         }
-        self.tip.send_replace(Some(tip));
-        // The leader may have begun another history.
-        let overdue_ms = 3 * self.settings.interval.as_millis() as u64;
-        Ok(!names.is_empty() || self.report().lag_ms < overdue_ms)
+        let Some(last) = names.last() else {
+            // The leader may have begun another history.
+            return Ok(self.report().lag_ms < 3 * self.settings.interval.as_millis() as u64);
+        };
+        self.see_upload(tip.history, *last);
+        Ok(true)
     }
 
-    async fn find_tip(&self) -> Result<(), Error> {
+    /// Finds the leader's history. Lists all of it if `is_due`, or if its end has changed.
+    async fn find_tip(&self, is_due: bool) -> Result<(), Error> {
         for history in self.archive.histories().await?.into_iter().rev() {
-            if let Some(last) = self.own_tail(history).await?.last() {
-                self.health.borrow_mut().has_base = false;
-                self.tip.send_replace(Some(Tip { history, label: last.label }));
-                return self.look(history).await.map(drop);
+            let Some(last) = self.own_tail(history).await?.pop() else { continue };
+            let is_known = |tip: Tip| tip.history == history && tip.label.end == last.label.end;
+            if !self.tip().is_some_and(is_known) {
+                self.health.borrow_mut().base = None;
             }
+            self.see_upload(history, last);
+            if is_due || self.health.borrow().base.is_none() {
+                self.look(history).await?;
+            }
+            return Ok(());
         }
         let mut health = self.health.borrow_mut();
-        (health.has_base, health.ranges) = (false, Vec::new());
+        (health.base, health.ranges) = (None, Vec::new());
         Ok(())
+    }
+
+    /// Notes the leader's newest segment. If this member lacks its key, a failover would change
+    /// the archive's key, or end the uploads.
+    fn see_upload(&self, history: History, Name { label, key_id, .. }: Name) {
+        self.set_tip(history, label);
+        let has_key = self.archive.has_key(key_id);
+        self.note(Job::Keys, if has_key { Ok(()) } else { Err(Error::OtherKey(key_id)) });
     }
 
     pub(super) async fn report_regularly(&self) -> Infallible {
@@ -153,7 +224,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     fn report(&self) -> ArchiveReport {
         let mut health = self.health.borrow_mut();
         let (head, confirmed_ms) = self.feed.head();
-        let tip = self.tip().filter(|_| health.has_base).map(|tip| tip.label);
+        let tip = self.tip().filter(|_| health.base.is_some()).map(|tip| tip.label);
         let is_complete = tip.is_some_and(|tip| tip.end == head);
         let now_ms = self.feed.now_ms();
         let bounds = [tip.map(|tip| tip.time_ms), is_complete.then_some(confirmed_ms)];
@@ -161,15 +232,19 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         health.covered_ms = covered_ms.map(|covered_ms| covered_ms.min(now_ms));
         let behind_since_ms = covered_ms.unwrap_or(0).max(health.started_ms);
         let from_ms = health.ranges.last().map(|range| range.from.time_ms);
+        let to_ms = from_ms.and(from_ms.max(health.covered_ms));
+        // A follower learns late of what the leader has deleted.
+        let retained_ms = now_ms.saturating_sub(self.settings.retention.as_millis() as u64);
+        let retained_ms = self.shipping_term().is_none().then_some(retained_ms);
         ArchiveReport {
-            restorable_from_ms: from_ms,
-            restorable_to_ms: from_ms.and(from_ms.max(health.covered_ms)),
+            restorable_from_ms: from_ms.max(retained_ms).min(to_ms),
+            restorable_to_ms: to_ms,
             lag_ms: if is_complete { 0 } else { now_ms.saturating_sub(behind_since_ms) },
             interval_ms: self.settings.interval.as_millis() as u64,
             gaps: health.ranges.len().saturating_sub(1) as u64,
             error: health.errors.values().next().map(ToString::to_string),
-            verified_ms: health.verified.map(|(time_ms, _)| time_ms),
-            is_replayed: health.verified.is_some_and(|(_, is_replayed)| is_replayed),
+            verified_ms: health.verified.map(|verified| verified.time_ms),
+            is_replayed: health.verified.is_some_and(|verified| verified.is_replayed),
             verify_interval_ms: self.settings.verify_interval.as_millis() as u64,
         }
     }

@@ -6,27 +6,27 @@ use tracing::warn;
 use crate::archive::bucket::Bucket;
 use crate::archive::error::Error;
 use crate::archive::format::name::{History, Kind, Label};
-use crate::archive::format::segment::{Link, Record, Segment};
+use crate::archive::format::segment::{EXACT_MS, Link, Record, Segment};
 use crate::testpoints::mutate;
 
 use super::observe::Job;
-use super::{Member, Tip, Uploader};
+use super::{Member, State, Tip, Uploader};
 
-/// An idle cluster uploads an empty segment this often. Without it, a restore could not tell a time
-/// without writes from a time whose writes were never uploaded.
-const HEARTBEAT_MS: u64 = 60_000;
-/// A time counts as exact if its bounds are this close. The real error is then a few milliseconds,
-/// unless the member stalled.
-const EXACT_MS: u64 = 1000;
+/// How an upload of all applied entries has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shipped {
+    All,
+    /// A copy of the cluster continues the history, so this cluster must not.
+    TakenOver,
+}
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    /// Returns if a copy of the cluster has taken the history over.
-    pub(super) async fn ship(&self) {
+    pub(super) async fn ship_until_taken_over(&self) {
         loop {
             let next = Instant::now() + self.settings.interval;
-            match self.note(Job::Upload, self.flush().await) {
-                Some(()) if self.shipping_term.get().is_none() => return,
-                Some(()) => drop(timeout_at(next, self.feed.upload_due.notified()).await),
+            match self.note(Job::Upload, self.ship_applied().await) {
+                Some(Shipped::TakenOver) => return,
+                Some(Shipped::All) => drop(timeout_at(next, self.feed.upload_due.notified()).await),
                 None => sleep(self.retry_pause()).await,
             }
         }
@@ -34,23 +34,30 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
 
     /// Uploads all entries that are applied by now, if this member leads or has just led.
     pub async fn flush(&self) -> Result<(), Error> {
+        self.ship_applied().await.map(drop)
+    }
+
+    pub(super) async fn ship_applied(&self) -> Result<Shipped, Error> {
         let (head, confirmed_ms) = self.feed.head();
-        while let Some((Tip { history, label: tip }, term)) =
-            self.tip().zip(self.shipping_term.get())
+        let heartbeat_ms = self.settings.heartbeat().as_millis() as u64;
+        let is_fresh = self.feed.now_ms().abs_diff(confirmed_ms) <= EXACT_MS;
+        while let Some((Tip { history, label: tip, .. }, term)) =
+            self.tip().zip(self.shipping_term())
         {
-            let is_heartbeat_due = confirmed_ms.saturating_sub(tip.time_ms) >= HEARTBEAT_MS;
+            // A wrong clock may have stamped the tip in the future.
+            let is_heartbeat_due = confirmed_ms.abs_diff(tip.time_ms) >= heartbeat_ms
+                && (confirmed_ms > tip.time_ms || is_fresh);
             if tip.end.index > head.index || (tip.end == head && !is_heartbeat_due) {
                 break;
             }
-            if self.is_taken_over(Tip { history, label: tip }).await? {
+            if self.is_taken_over(history, tip, tip.end != head).await? {
                 warn!(
                     %history,
                     "a copy of this cluster writes to the same archive, so this cluster leaves the \
                      history to the copy. Give the copy another RAFT_ARCHIVE_URL"
                 );
                 self.metrics.verification_failures.inc();
-                self.shipping_term.set(None);
-                break;
+                return Ok(Shipped::TakenOver);
             }
             let Some(mut segment) = self.feed.read(tip.end.index) else {
                 self.skip_to_head(history).await?;
@@ -69,16 +76,21 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             let is_last = segment.end().index >= head.index;
             let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
             self.upload(history, segment, time_ms).await?;
+            if is_last {
+                break;
+            }
         }
-        Ok(())
+        Ok(Shipped::All)
     }
 
     /// Continues `history` after the newest entry. Nothing there restores until a base follows.
     pub(super) async fn skip_to_head(&self, history: History) -> Result<(), Error> {
+        // An old bound would look like a clock that was set back.
+        self.confirm().await?;
         let (head, confirmed_ms) = self.feed.head();
         let segment = Segment { previous: Link::of_snapshot(head), records: Vec::new() };
         self.upload(history, segment, confirmed_ms).await?;
-        self.health.borrow_mut().has_base = false;
+        self.health.borrow_mut().base = None;
         Ok(())
     }
 
@@ -90,8 +102,10 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let written = self.archive.write(history, label, content).await;
         mutate!(FailedSegmentSkipped => let written = Ok(()));
         written?;
-        self.inspection.borrow_mut().uploaded.push(label);
-        self.tip.send_replace(Some(Tip { history, label }));
+        if let State::Shipping { inspection, .. } = &mut *self.state.borrow_mut() {
+            inspection.note_upload(label);
+        }
+        self.set_tip(history, label);
         Ok(())
     }
 }

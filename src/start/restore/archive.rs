@@ -1,13 +1,15 @@
 //! `RAFT_RESTORE` with the URL of an archive. The archived state becomes a backup in the data
 //! directory, and the restore continues as with any file. All members compute the same bytes.
 
+use std::cell::Cell;
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use tracing::{info, warn};
 
-use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target};
-use crate::config::{ArchivedState, Config, FullConfig};
+use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target, Usage};
+use crate::config::{ArchiveUrl, ArchivedState, Config, FullConfig};
 use crate::start::error::StartError;
 use crate::storage::{self, RealDisk};
 
@@ -57,47 +59,66 @@ fn decide(Facts { is_formed, is_asked, is_begun }: Facts) -> Decision {
 pub(crate) async fn stage(config: &FullConfig, disk: &RealDisk) -> Result<(), StartError> {
     let (path, is_formed) = (config.data_dir.join(STAGED), storage::identity(disk)?.is_some());
     let facts = Facts { is_formed, is_asked: config.restore.is_some(), is_begun: path.exists() };
-    let staged = match (decide(facts), config.restore.as_deref().and_then(ArchivedState::parse)) {
+    match (decide(facts), config.restore.as_deref().and_then(ArchivedState::parse)) {
         (Decision::Stage, Some(Ok(state))) => {
             replay(config, state, &path).await.inspect_err(|_| remove_staged(config))
         }
-        (Decision::Stage, Some(Err(expected))) => Err(format!("expected {expected}")),
-        (Decision::Refuse, _) => Err(
+        (Decision::Stage, Some(Err(expected))) => Err(wrong(format!("expected {expected}"))),
+        (Decision::Refuse, _) => Err(wrong(
             "a restore from the archive was interrupted: set the variable again, or empty the data \
              directory"
                 .to_owned(),
-        ),
+        )),
         (Decision::Stage | Decision::Skip, _) => Ok(()),
-    };
-    staged.map_err(|why| StartError::File { variable: "RAFT_RESTORE", why })
+    }
 }
 
-async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Result<(), String> {
+fn wrong(why: String) -> StartError {
+    StartError::File { variable: "RAFT_RESTORE", why }
+}
+
+/// An outage is no fault of the configuration, so its exit code lets a supervisor start again.
+fn failed(url: &ArchiveUrl, failure: &Failure) -> StartError {
+    match &failure.error {
+        Error::Unavailable(why) => {
+            let why = format!(
+                "{why}. Check the endpoint and the credentials; the next start repeats the restore"
+            );
+            let (path, source) = (url.to_string().into(), io::Error::other(why));
+            storage::Error::Io { path, op: "read the archive of RAFT_RESTORE at", source }.into()
+        }
+        Error::Ambiguous(..) => wrong(failure.to_string()),
+        _ => wrong(format!(
+            "{failure}. If the cluster has been restored already, unset the variable: the other \
+             members rebuild this one"
+        )),
+    }
+}
+
+async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Result<(), StartError> {
     let ArchivedState { url, revision, history, index } = state;
-    let unwritten = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
-    let archive = Archive::open(&url, &config.archive_access)?;
+    let unwritten = |error: io::Error| wrong(format!("cannot write {}: {error}", path.display()));
+    let archive = Archive::open(&url, &config.archive_access, Usage::Restore).map_err(wrong)?;
     File::create(path).map_err(unwritten)?;
     info!(%url, revision, "replaying the archive");
     let target =
         index.map_or(Target::Revision(revision), |index| Target::Entry { revision, index });
     let limits = Limits::offline(config.memory_limit.bytes());
+    let read = Cell::new(0);
     let replay = async {
         let catalogs = archive.catalogs().await?;
         let catalog = archive::select(&catalogs, target, history.as_deref())?;
-        archive::restore(&archive, catalog, target, limits, &mut |_, _| {}).await
+        archive::restore(&archive, catalog, target, limits, &mut |bytes, _| read.set(bytes)).await
     };
-    let restored = replay.await.map_err(|failure: Failure| match failure.error {
-        Error::Ambiguous(..) => failure.to_string(),
-        _ => format!(
-            "{failure}. If the cluster has been restored already, unset the variable: the other \
-             members rebuild this one"
-        ),
-    })?;
+    let restored = tokio::select! {
+        restored = replay => restored.map_err(|failure| failed(&url, &failure))?,
+        never = archive.report_waits(|| read.get(), |line| info!(%url, "{line}")) => match never {},
+    };
     if restored.end.revision != revision {
         let found = restored.end.revision;
-        return Err(format!(
+        return Err(wrong(format!(
             "the revision at that index is {found}, not {revision}: correct either"
-        ));
+        )));
     }
     for warning in &restored.warnings {
         warn!("{warning}; the revision was restored without this object");
@@ -108,6 +129,13 @@ async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outage_ends_with_a_code_that_is_restarted() {
+        let url = ArchiveUrl::Directory("/a".into());
+        let errors = [Error::Unavailable("503".to_owned()), Error::Empty];
+        assert_eq!(errors.map(|error| failed(&url, &error.into()).exit_code()), [74, 78]);
+    }
 
     #[test]
     fn interrupted_replay_needs_the_variable_again() {

@@ -99,7 +99,7 @@ impl ArchiveMetrics {
             ("failures", "Failed uploads, listings and verifications", &self.failures),
             (
                 "verification_failures",
-                "Verifications that found damage",
+                "Findings of damage, of a second cluster, or of differing keys",
                 &self.verification_failures,
             ),
             ("deletion_failures", "Failures to delete expired objects", &self.deletion_failures),

@@ -1,7 +1,8 @@
-//! A bucket in memory that fails, delays and repeats requests.
+//! A bucket in memory that fails, delays and repeats requests, fills up, and has a lifecycle rule.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,6 +17,20 @@ pub struct Server {
     /// One request in this many fails: 1 is an outage, and 0 none.
     pub fails_one_in: Cell<u64>,
     pub forbids_deletion: Cell<bool>,
+    /// A put beyond this size of all objects is refused.
+    pub capacity_bytes: Cell<usize>,
+    /// A lifecycle rule deletes objects of this age.
+    pub lifetime: Cell<Duration>,
+    /// The time that the put of a part takes.
+    pub part_delay: Cell<Duration>,
+    /// Whether an unencrypted object may follow an encrypted one.
+    pub expects_plain_text: Cell<bool>,
+    pub puts: Cell<u64>,
+    /// One for each page, as S3 bills them.
+    pub listings: Cell<u64>,
+    pub page_names: Cell<u64>,
+    is_encrypted: Cell<bool>,
+    created: RefCell<BTreeMap<String, Instant>>,
     /// Puts that take effect at a later time, whatever their sender was told.
     delayed: RefCell<Vec<(Instant, String, Bytes)>>,
     rng: RefCell<Rng>,
@@ -33,6 +48,15 @@ impl Server {
             objects: RefCell::default(),
             fails_one_in: Cell::new(0),
             forbids_deletion: Cell::new(false),
+            capacity_bytes: Cell::new(usize::MAX),
+            lifetime: Cell::new(Duration::MAX),
+            part_delay: Cell::default(),
+            expects_plain_text: Cell::new(false),
+            puts: Cell::new(0),
+            listings: Cell::new(0),
+            page_names: Cell::new(1000),
+            is_encrypted: Cell::new(false),
+            created: RefCell::default(),
             delayed: RefCell::default(),
             rng: RefCell::new(Rng::new(seed, 1)),
         }
@@ -42,7 +66,20 @@ impl Server {
         self.objects.borrow().keys().filter(|path| path.ends_with(extension)).cloned().collect()
     }
 
+    pub fn size_bytes(&self) -> usize {
+        self.objects.borrow().values().map(Bytes::len).sum()
+    }
+
     fn store(&self, path: String, bytes: &Bytes) {
+        if !path.contains("/overlaps/") {
+            let is_plain = path.rsplit('-').nth(1) == Some("00000000");
+            let was_encrypted = self.is_encrypted.replace(!is_plain);
+            let is_leak = is_plain && was_encrypted && !self.expects_plain_text.get();
+            assert!(!is_leak, "plain text after encryption: {path}");
+        }
+        if self.lifetime.get() < Duration::MAX {
+            self.created.borrow_mut().insert(path.clone(), Instant::now());
+        }
         let earlier = self.objects.borrow_mut().insert(path, bytes.clone());
         assert!(earlier.is_none_or(|earlier| earlier == bytes), "an object was modified");
     }
@@ -53,6 +90,10 @@ impl Server {
 }
 
 impl Client {
+    fn count(&self, counter: &Cell<u64>, requests: u64) {
+        counter.set(counter.get() + if self.meets_faults { requests } else { 0 });
+    }
+
     /// One way of a request: to the server, or back.
     async fn travel(&self) -> Result<(), Error> {
         if !self.meets_faults {
@@ -64,6 +105,10 @@ impl Client {
         let now = Instant::now();
         for (_, path, bytes) in server.delayed.borrow_mut().extract_if(.., |put| put.0 <= now) {
             server.store(path, &bytes);
+        }
+        let is_old = |_: &String, at: &mut Instant| now - *at >= server.lifetime.get();
+        for (path, _) in server.created.borrow_mut().extract_if(.., is_old) {
+            server.objects.borrow_mut().remove(&path);
         }
         if one_in > 0 && server.below(one_in) == 0 {
             return Err(Error::Unavailable("simulated failure".to_owned()));
@@ -78,7 +123,15 @@ impl Bucket for Client {
             let at = Instant::now() + Duration::from_millis(self.server.below(20_000));
             self.server.delayed.borrow_mut().push((at, path.to_owned(), bytes.clone()));
         }
+        self.count(&self.server.puts, 1);
+        if path.contains(".part") {
+            sleep(self.server.part_delay.get()).await;
+        }
         self.travel().await?;
+        let capacity_bytes = self.server.capacity_bytes.get();
+        if capacity_bytes < usize::MAX && self.server.size_bytes() + bytes.len() > capacity_bytes {
+            return Err(Error::Unavailable("no space left".to_owned()));
+        }
         self.server.store(path.to_owned(), &bytes);
         self.travel().await
     }
@@ -99,6 +152,7 @@ impl Bucket for Client {
 
     async fn folders(&self) -> Result<Vec<String>, Error> {
         self.travel().await?;
+        self.count(&self.server.listings, 1);
         let objects = self.server.objects.borrow();
         let tops: BTreeSet<_> = objects.keys().filter_map(|path| path.split('/').next()).collect();
         Ok(tops.into_iter().rev().map(str::to_owned).collect())
@@ -111,11 +165,13 @@ impl Bucket for Client {
         mut visit: impl FnMut(&str, u64),
     ) -> Result<(), Error> {
         self.travel().await?;
-        for (path, bytes) in self.server.objects.borrow().iter().rev() {
-            if path.starts_with(folder) && path.as_str() > offset {
-                visit(path, bytes.len() as u64);
-            }
+        let (end, mut names) = (format!("{folder}0"), 0);
+        let after = (Bound::Excluded(offset), Bound::Excluded(end.as_str()));
+        for (path, bytes) in self.server.objects.borrow().range::<str, _>(after).rev() {
+            visit(path, bytes.len() as u64);
+            names += 1;
         }
+        self.count(&self.server.listings, 1 + names / self.server.page_names.get());
         self.travel().await
     }
 }

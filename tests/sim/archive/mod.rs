@@ -2,6 +2,8 @@
 //! fails. Whatever a listing offers must restore to the state that the cluster had.
 
 mod bucket;
+mod storage;
+mod trust;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,7 +13,7 @@ use std::time::Duration;
 
 use harness::sweep;
 use libtest_mimic::{Failed, Trial};
-use raft_node::archive::{Error, Target, Writer};
+use raft_node::archive::{Error, Target, Window, Writer};
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 use world::World;
@@ -20,7 +22,7 @@ type Outcome = Result<(), Failed>;
 
 pub fn trials() -> Vec<Trial> {
     macro_rules! trials {
-        ($($name:ident,)*) => {
+        ($($name:path,)*) => {
             vec![$(Trial::test(concat!("archive::", stringify!($name)), $name)),*]
         };
     }
@@ -38,6 +40,18 @@ pub fn trials() -> Vec<Trial> {
         retention_keeps_its_period_and_the_newest_chain,
         idle_cluster_uploads_only_heartbeats,
         rotated_key_restores_the_latest_state_alone,
+        log_lists_each_revision_of_its_window_once,
+        trust::new_history_without_the_key_uploads_nothing,
+        trust::followers_report_a_key_that_they_lack,
+        trust::two_clusters_at_one_url_need_a_named_history,
+        trust::successor_of_a_stopped_cluster_needs_no_name,
+        trust::wrong_clock_gives_the_right_state_or_a_refusal,
+        trust::clock_far_ahead_expires_nothing,
+        storage::full_bucket_expires_its_old_objects,
+        storage::quiet_cluster_outlives_a_lifecycle_rule,
+        storage::slow_bucket_pins_no_history,
+        storage::spool_gives_its_disk_space_to_the_log,
+        storage::listings_are_fewer_than_uploads_at_any_retention,
     ]
 }
 
@@ -283,7 +297,9 @@ fn retention_keeps_its_period_and_the_newest_chain() -> Outcome {
         assert!((30_000..75_000).contains(&kept_ms), "{kept_ms}");
         world.idle(600).await;
         world.check_complete().await;
-        assert!(world.server.paths("").len() <= 5, "{:?}", world.server.paths(""));
+        let kept_ms = world.now_ms() - world.check().await[0].from.time_ms;
+        assert!((30_000..75_000).contains(&kept_ms), "{kept_ms}");
+        assert!(world.server.paths("").len() <= 15, "{:?}", world.server.paths(""));
     })
 }
 
@@ -318,5 +334,39 @@ fn rotated_key_restores_the_latest_state_alone() -> Outcome {
         world.key_file = old;
         let failure = world.restore(&catalog, Target::Latest).await.expect_err("the old key");
         assert!(matches!(failure.error, Error::UnknownKey(..)) && failure.before.is_some());
+    })
+}
+
+fn log_lists_each_revision_of_its_window_once() -> Outcome {
+    simulate(3, async |mut world| {
+        world.feed_bytes = 4000;
+        world.server.forbids_deletion.set(true);
+        world.settings.retention = Duration::from_secs(10);
+        world.start_at(0).await;
+        write_under_faults(&mut world, 20, 1000).await;
+        world.idle(3).await;
+        let last = world.head().revision;
+        assert_eq!(world.changes(Window::default()).await, ((2..=last).collect(), 0));
+        for _ in 0..10 {
+            let since = world.rng.between(2, last.cast_unsigned()).cast_signed();
+            let until = last.min(since + world.rng.below(20).cast_signed());
+            let [from, to] = [since, until].map(|revision| Some(Target::Revision(revision)));
+            let listed = world.changes(Window { since: from, until: to }).await;
+            assert_eq!(listed, ((since..=until).collect(), 0));
+        }
+        let since = Some(Target::Time(world.now_ms()));
+        world.write(10).await;
+        world.idle(3).await;
+        let (after, before_gap) = (last + 1..=world.head().revision, world.head().revision);
+        assert_eq!(world.changes(Window { since, until: None }).await, (after.collect(), 0));
+
+        world.server.fails_one_in.set(1);
+        world.write(400).await;
+        world.server.fails_one_in.set(0);
+        world.idle(30).await;
+        for (until, gaps) in [(before_gap - 1, 0), (before_gap + 1, 1)] {
+            let until = Some(Target::Revision(until));
+            assert_eq!(world.changes(Window { since, until }).await.1, gaps);
+        }
     })
 }

@@ -2,14 +2,16 @@
 //! commits. The state after every entry is noted, to compare each restore with.
 
 use std::cell::Cell;
+use std::fs::File;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::archive::{
-    self, Archive, Catalog, Error, Failure, Feed, Keys, Limits, Point, Range, Settings, Target,
-    Uploader, Writer,
+    self, Archive, Catalog, DiskRoom, Error, Failure, Feed, Keys, Limits, Point, Range, Settings,
+    Target, Uploader, Window, Writer,
 };
 use raft_node::kv::{
     AuthRequest, Command, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseId,
@@ -40,6 +42,7 @@ struct Consensus {
     leadership: watch::Sender<Option<u64>>,
     is_cut_off: Rc<Cell<bool>>,
     peers: Vec<Writer>,
+    free_disk_bytes: Rc<Cell<u64>>,
 }
 
 impl archive::Member for Consensus {
@@ -53,6 +56,14 @@ impl archive::Member for Consensus {
 
     fn peers(&self) -> Vec<Writer> {
         self.peers.clone()
+    }
+
+    fn spool_file(&self) -> Option<File> {
+        tempfile::tempfile().ok()
+    }
+
+    fn disk_room(&self) -> DiskRoom {
+        DiskRoom { free_bytes: self.free_disk_bytes.get(), reserve_bytes: 1 << 20 }
     }
 }
 
@@ -78,6 +89,8 @@ pub struct World {
     pub settings: Settings,
     pub feed_bytes: usize,
     pub key_file: String,
+    pub free_disk_bytes: Rc<Cell<u64>>,
+    clock_errors_ms: [Arc<AtomicI64>; 3],
     /// By index, from 0.
     pub log: Vec<Committed>,
     pub leader: usize,
@@ -102,6 +115,8 @@ impl World {
             },
             feed_bytes: 1 << 20,
             key_file: "none".to_owned(),
+            free_disk_bytes: Rc::new(Cell::new(u64::MAX)),
+            clock_errors_ms: Default::default(),
             log: vec![Committed { at, time_ms: 0, command: None, state: state_of(&reference) }],
             leader: 0,
             reference,
@@ -112,6 +127,11 @@ impl World {
 
     pub fn now_ms(&self) -> u64 {
         EPOCH_MS + self.began.elapsed().as_millis() as u64
+    }
+
+    /// Makes the wall clock of a member wrong by this much.
+    pub fn set_clock(&self, id: usize, error_s: i64) {
+        self.clock_errors_ms[id].store(error_s * 1000, Ordering::Relaxed);
     }
 
     pub fn head(&self) -> Point {
@@ -138,14 +158,21 @@ impl World {
     }
 
     fn started(&self, id: usize, applied: usize) -> Member {
-        let began = self.began;
-        let clock = move || EPOCH_MS + began.elapsed().as_millis() as u64;
+        let (began, error_ms) = (self.began, Arc::clone(&self.clock_errors_ms[id]));
+        let clock = move || {
+            let now_ms = EPOCH_MS + began.elapsed().as_millis() as u64;
+            now_ms.saturating_add_signed(error_ms.load(Ordering::Relaxed))
+        };
         let feed = Arc::new(Feed::new(self.log[applied].at, self.feed_bytes, clock));
         let machine = Arc::new(RwLock::new(replayed(&self.log[..=applied])));
         let peers: Vec<Writer> = (0..3).map(|id| Writer(self.settings.writer.0 + id)).collect();
         let settings = Settings { writer: peers[id], ..self.settings };
-        let consensus =
-            Consensus { leadership: watch::Sender::new(None), is_cut_off: Rc::default(), peers };
+        let consensus = Consensus {
+            leadership: watch::Sender::new(None),
+            is_cut_off: Rc::default(),
+            peers,
+            free_disk_bytes: Rc::clone(&self.free_disk_bytes),
+        };
         let metrics = ArchiveMetrics::default();
         let uploader = Uploader::new(
             self.archive(true),
@@ -254,6 +281,13 @@ impl World {
         apply(&mut machine, self.head(), Some(&grant));
     }
 
+    /// The leader's store, with the compacted history that a snapshot pins.
+    pub fn leader_bytes(&self) -> u64 {
+        let mut machine = self.members[self.leader].machine.write().expect("a lock");
+        while !machine.compact_step(1000) {}
+        machine.store().size_bytes()
+    }
+
     pub fn report(&self, id: usize) -> ArchiveReport {
         self.members[id].metrics.report().expect("a report")
     }
@@ -293,6 +327,16 @@ impl World {
             }
         }
         Ok(index)
+    }
+
+    /// The revisions that `archive log` lists, and its number of gaps.
+    pub async fn changes(&self, window: Window) -> (Vec<i64>, usize) {
+        let (archive, catalog) = (self.archive(false), self.newest().await);
+        let (mut revisions, limits) = (Vec::new(), Limits::offline(None));
+        let visit = &mut |change: &archive::Change<'_>| revisions.push(change.at.revision);
+        let gaps =
+            archive::changes(&archive, &catalog, window, limits, &mut |_, _| {}, visit).await;
+        (revisions, gaps.expect("a replay").len())
     }
 
     /// Restores every revision that the newest history offers, and a time in each second.

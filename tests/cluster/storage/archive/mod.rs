@@ -1,7 +1,10 @@
 //! The archive with real members and the real commands, in a directory.
 
+mod undo;
+
 use std::fs;
 
+use harness::mount::Mount;
 use harness::steps::archive::{
     INTERVAL, archived, command, delete_a_prefix, keys, restore, restore_cluster,
 };
@@ -151,4 +154,50 @@ async fn encryption_ends_by_a_rotation_but_not_by_a_missing_key_file() {
     cluster.restart(1);
     let listing = archived(&mut cluster, 2).await;
     assert!(listing.contains("not encrypted"), "{listing}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn url_without_its_scheme_prevents_a_start() {
+    let mut cluster = Cluster::prepare(Options::single()).await;
+    let mut start = cluster.member(1).command();
+    start.current_dir(cluster.root()).env("RAFT_ARCHIVE_URL", "minio.example.com/bucket");
+    let output = start.output().expect("it runs");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(78) && text.contains("s3://BUCKET/PREFIX"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
+async fn start_without_the_archives_mount_writes_nothing_locally() {
+    let mut cluster = Cluster::prepare(Options::single().env(INTERVAL, "200")).await;
+    let path = cluster.root().join("mount");
+    let mount = Mount::tmpfs(path.clone(), "8m");
+    cluster.member(1).set("RAFT_ARCHIVE_URL", &path.join("archive").display().to_string());
+    cluster.member(1).start();
+    archived(&mut cluster, 1).await;
+    cluster.stop(1).await;
+    drop(mount);
+
+    cluster.restart(1);
+    cluster.member(1).logged("the archive's file system is not mounted").await;
+    cluster.client(1).surely_put("key", "v").await;
+    assert!(!path.join("archive").exists());
+    let _mount = Mount::tmpfs(path, "8m");
+    archived(&mut cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn verify_claims_no_absent_hash_and_fails_for_an_old_archive() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    cluster.stop(1).await;
+    let (code, text) = command(&mut cluster, &["verify"]);
+    assert!(code == 0 && text.contains("no hash") && !text.contains("hash equals"), "{text}");
+    eventually("an archive that is too old", async || {
+        let (code, text) = command(&mut cluster, &["verify", "--max-age", "1s"]);
+        if code == 1 && text.contains("nothing uploads") { Ok(()) } else { Err(text) }
+    })
+    .await;
 }

@@ -1,0 +1,213 @@
+//! An archive in a directory. Only the member's user can read what it writes there.
+//!
+//! The path of a file system that is not mounted leads to the local disk, where every write
+//! succeeds. So a member records the mount point, and refuses to work while that is not mounted.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Once};
+
+use bytes::Bytes;
+use tempfile::NamedTempFile;
+
+use crate::archive::error::Error;
+use crate::archive::format::name::History;
+use crate::platform::threads::off_loop;
+
+use super::Bucket;
+
+/// The file in the data directory that names the archive's mount point.
+const MOUNT_RECORD: &str = "archive-mount";
+
+pub(crate) struct Directory(Arc<Place>);
+
+struct Place {
+    root: PathBuf,
+    /// None for a command, which only reads.
+    data_dir: Option<PathBuf>,
+    closed_to_others: Once,
+}
+
+impl Directory {
+    /// The directory need not exist.
+    pub(super) fn new(root: &Path, data_dir: Option<&Path>) -> io::Result<Self> {
+        let (root, data_dir) = (std::path::absolute(root)?, data_dir.map(Path::to_owned));
+        Ok(Self(Arc::new(Place { root, data_dir, closed_to_others: Once::new() })))
+    }
+
+    /// Runs `work` on another thread, because a network file system may hang.
+    async fn with<T: Send + 'static>(
+        &self,
+        verb: &'static str,
+        path: &str,
+        work: impl FnOnce(&Place, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (place, path) = (Arc::clone(&self.0), self.0.root.join(path));
+        let done = off_loop(move || {
+            place.check_mount(|path| Some(path.metadata().ok()?.dev()))?;
+            work(&place, &path).map_err(|error| {
+                io::Error::other(format!("cannot {verb} {}: {error}", path.display()))
+            })
+        });
+        done.await.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+}
+
+impl Place {
+    /// Fails if the recorded file system is not mounted, and records the present one otherwise.
+    /// The numbers that `device` returns change with each mount, so the record holds a path.
+    fn check_mount(&self, device: impl Fn(&Path) -> Option<u64>) -> io::Result<()> {
+        let Some(data_dir) = &self.data_dir else { return Ok(()) };
+        let is_mount_point = |path: &Path| {
+            let devices = device(path).zip(path.parent().and_then(&device));
+            devices.is_some_and(|(own, parent)| own != parent)
+        };
+        let record = data_dir.join(MOUNT_RECORD);
+        let known = if_found(fs::read(&record))?.filter(|bytes| !bytes.is_empty());
+        let known = known.map(|bytes| PathBuf::from(OsString::from_vec(bytes)));
+        if let Some(known) = known.as_ref().filter(|known| self.root.starts_with(known))
+            && !is_mount_point(known)
+        {
+            return Err(io::Error::other(format!(
+                "the archive's file system is not mounted at {}. Mount it, or delete {} if the \
+                 archive has moved",
+                known.display(),
+                record.display()
+            )));
+        }
+        let mount = self.root.ancestors().find(|path| is_mount_point(path));
+        // The member cannot run without the file system of its own data.
+        let mount = mount.filter(|mount| device(mount) != device(data_dir));
+        if let Some(mount) = mount.filter(|mount| Some(*mount) != known.as_deref()) {
+            // A full data disk must not stop the archive. The next request tries again.
+            drop(fs::write(&record, mount.as_os_str().as_bytes()));
+        }
+        Ok(())
+    }
+
+    fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let folder = path.parent().unwrap_or(&self.root);
+        let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        self.closed_to_others.call_once(|| self.close_to_others());
+        // Its mode is 600.
+        let mut file = NamedTempFile::new_in(folder)?;
+        file.as_file_mut().write_all(bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        folder.ancestors().take(missing + 1).try_for_each(|folder| File::open(folder)?.sync_all())
+    }
+
+    /// Release 0.2.0 left the histories in an existing directory readable for every user.
+    fn close_to_others(&self) {
+        let names = names_in(&self.root).unwrap_or_default();
+        for name in names.iter().filter(|name| History::parse(name).is_some()) {
+            let path = self.root.join(name);
+            if let Ok(found) = path.metadata() {
+                // Only the owner may, and some file systems have no modes.
+                drop(fs::set_permissions(&path, Permissions::from_mode(found.mode() & !0o007)));
+            }
+        }
+    }
+}
+
+fn if_found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in if_found(folder.read_dir())?.into_iter().flatten() {
+        names.extend(entry?.file_name().into_string());
+    }
+    Ok(names)
+}
+
+impl Bucket for Directory {
+    async fn put(&self, path: &str, bytes: Bytes) -> Result<(), Error> {
+        self.with("write", path, move |place, path| place.write(path, &bytes)).await
+    }
+
+    async fn get(&self, path: &str) -> Result<Bytes, Error> {
+        let found = self.with("read", path, |_, path| if_found(fs::read(path))).await?;
+        found.map(Bytes::from).ok_or_else(|| Error::Missing(path.to_owned()))
+    }
+
+    async fn delete(&self, path: &str) -> Result<(), Error> {
+        self.with("delete", path, |_, path| if_found(fs::remove_file(path)).map(drop)).await
+    }
+
+    async fn folders(&self) -> Result<Vec<String>, Error> {
+        self.with("list", "", |_, root| names_in(root)).await
+    }
+
+    async fn list(
+        &self,
+        folder: &str,
+        offset: &str,
+        mut visit: impl FnMut(&str, u64),
+    ) -> Result<(), Error> {
+        let (prefix, offset) = (format!("{folder}/"), offset.to_owned());
+        let listed = self.with("list", folder, move |_, folder| {
+            let mut objects = Vec::new();
+            for entry in if_found(folder.read_dir())?.into_iter().flatten() {
+                let entry = entry?;
+                let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
+                if path > offset
+                    && let Some(file) = if_found(entry.path().metadata())?
+                {
+                    objects.push((path, file.len()));
+                }
+            }
+            Ok(objects)
+        });
+        for (path, size_bytes) in listed.await? {
+            visit(&path, size_bytes);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn objects_are_private_in_a_public_directory() {
+        const OLD: &str = "1-0000000000000001-00000001";
+        let root = tempfile::tempdir().expect("a folder");
+        for name in ["", OLD, "unrelated"] {
+            fs::create_dir_all(root.path().join(name)).expect("a folder");
+            fs::set_permissions(root.path().join(name), Permissions::from_mode(0o755)).unwrap();
+        }
+        let directory = Directory::new(root.path(), None).expect("a path");
+        directory.put("new/log/a", "secret".into()).await.expect("a write");
+        let mode = |name| root.path().join(name).metadata().expect(name).mode() & 0o777;
+        let modes = ["new/log/a", "new", OLD, "unrelated", ""].map(mode);
+        assert_eq!(modes, [0o600, 0o700, 0o750, 0o755, 0o755]);
+    }
+
+    #[test]
+    fn unmounted_file_system_is_refused_until_it_returns_or_is_given_up() {
+        let data = tempfile::tempdir().expect("a folder");
+        let check = |root: &str, device_of_mount: u64| {
+            let directory = Directory::new(root.as_ref(), Some(data.path())).expect("a path");
+            let device = |path: &Path| if path.starts_with("/nfs") { device_of_mount } else { 1 };
+            directory.0.check_mount(|path| Some(device(path))).map_err(|error| error.to_string())
+        };
+        assert_eq!(check("/nfs/archive", 1), Ok(()), "it was never mounted");
+        assert_eq!(check("/nfs/archive", 2), Ok(()));
+        assert!(check("/nfs/archive", 1).expect_err("unmounted").contains("not mounted at /nfs."));
+        assert_eq!(check("/nfs/archive", 3), Ok(()), "mounted again");
+        assert_eq!(check("/elsewhere", 1), Ok(()));
+        fs::remove_file(data.path().join(MOUNT_RECORD)).expect("the record");
+        assert_eq!(check("/nfs/archive", 1), Ok(()));
+    }
+}

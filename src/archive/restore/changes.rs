@@ -1,0 +1,153 @@
+//! The changes of keys that a history holds, whatever the cluster has compacted since.
+//!
+//! A command alone does not say what it changed: a transaction depends on its comparisons, and a
+//! deletion on the keys that existed. So the changes come from a replay.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::archive::bucket::Bucket;
+use crate::archive::catalog::{Base, Catalog};
+use crate::archive::error::Failure;
+use crate::archive::format::name::Label;
+use crate::archive::objects::Archive;
+use crate::archive::time::Moment;
+use crate::kv::{EventKind, Origin, Store};
+
+use super::replay::{Applied, Limits, Replay};
+use super::target::Target;
+
+/// The changes to list. Both ends are included.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Window {
+    /// None for the beginning of the history.
+    pub since: Option<Target>,
+    /// None for its end.
+    pub until: Option<Target>,
+}
+
+/// Why keys changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// A put, a deletion or a transaction.
+    Write,
+    /// A client revoked this lease.
+    Revocation(i64),
+    /// This lease expired.
+    Expiry(i64),
+}
+
+/// One revision.
+pub struct Change<'a> {
+    /// The revision, and when the uploading member applied it.
+    pub at: Moment,
+    /// How much earlier it may have been committed.
+    pub uncertainty_ms: u64,
+    /// None without authentication, and for the expiry of a lease.
+    pub user: Option<Arc<str>>,
+    /// The cause.
+    pub cause: Cause,
+    store: &'a Store,
+}
+
+/// One key of a [`Change`].
+pub(crate) struct KeyChange {
+    pub(crate) key: Bytes,
+    /// None for a deletion.
+    pub(crate) value: Option<Bytes>,
+    /// None if the key was created.
+    pub(crate) previous: Option<Bytes>,
+}
+
+impl Change<'_> {
+    /// The changed keys that begin with `prefix`.
+    pub(crate) fn keys(&self, prefix: &[u8]) -> impl Iterator<Item = KeyChange> {
+        let events = self.store.events(self.at.revision);
+        events.filter(move |event| event.kv.key.starts_with(prefix)).map(|event| KeyChange {
+            key: event.kv.key,
+            value: (event.kind == EventKind::Put).then_some(event.kv.value),
+            previous: event.prev_kv.map(|previous| previous.value),
+        })
+    }
+}
+
+impl Window {
+    fn is_before(self, moment: Moment) -> bool {
+        self.until.is_some_and(|until| until.compare(moment).is_lt())
+    }
+
+    fn is_after(self, moment: Moment) -> bool {
+        self.since.is_some_and(|since| since.compare(moment).is_gt())
+    }
+
+    /// The log indexes after which the window begins, and at which it ends. After a wrong clock,
+    /// these are the outermost that fit.
+    fn indexes(self, catalog: &Catalog) -> (u64, u64) {
+        let labels = || catalog.segments.iter().map(|name| name.label);
+        let first = labels().find(|label| !self.is_after(label.moment()));
+        let passed = labels().rfind(|label| !self.is_before(label.moment()));
+        let last = labels().find(|label| Some(label.end) > passed.map(|passed| passed.end));
+        (
+            first.map_or(u64::MAX, |first| first.previous_index()),
+            last.map_or(u64::MAX, |last| last.end.index),
+        )
+    }
+}
+
+/// Visits the changes within `window`, oldest first. Returns the gaps in the window, each by the
+/// points before and after it: their changes are not known.
+pub async fn changes<B: Bucket>(
+    archive: &Archive<B>,
+    catalog: &Catalog,
+    window: Window,
+    limits: Limits,
+    progress: &mut dyn FnMut(u64, u64),
+    visit: &mut dyn FnMut(&Change<'_>),
+) -> Result<Vec<(Moment, Moment)>, Failure> {
+    let (after, last) = window.indexes(catalog);
+    let observe = &mut |applied: Applied<'_>| {
+        let change = describe(applied);
+        if !window.is_after(change.at) && !window.is_before(change.at) {
+            visit(&change);
+        }
+    };
+    let (mut gaps, mut reached) = (Vec::new(), None::<Label>);
+    let mut note_gap = |from: Option<Label>, to: Label| {
+        let from =
+            from.filter(|from| from.end.revision < to.end.revision).map(|from| from.moment());
+        let is_within = |from: &Moment| !window.is_before(*from) && !window.is_after(to.moment());
+        gaps.extend(from.filter(is_within).map(|from| (from, to.moment())));
+    };
+    for bases in catalog.chains() {
+        let reach = catalog.reach(&bases[bases.len() - 1]);
+        note_gap(reached.replace(reach), bases[0].label);
+        let usable = bases.partition_point(|base| base.label.end.index <= after).max(1);
+        let next = bases[usable..].iter().find(|base| archive.has_key(base.parts[0].key_id));
+        let bases: Vec<&Base> = bases[..usable].iter().collect();
+        let index = reach.end.index.min(last);
+        if index > after.max(bases[usable - 1].label.end.index) {
+            let (target, bytes) = (Target::Entry { revision: reach.end.revision, index }, (0, 0));
+            let (progress, observe) = (&mut *progress, &mut *observe);
+            let mut replay = Replay { archive, catalog, target, limits, progress, observe, bytes };
+            replay.run(&bases, next.map(|base| base.label.moment())).await?;
+        }
+    }
+    if let Some(end) = catalog.end() {
+        note_gap(reached, end);
+    }
+    Ok(gaps)
+}
+
+fn describe(Applied { record, origin, revocation, store }: Applied<'_>) -> Change<'_> {
+    let cause = revocation.map_or(Cause::Write, |request| match request.expired_in {
+        Some(_) => Cause::Expiry(request.id.0),
+        None => Cause::Revocation(request.id.0),
+    });
+    let user = match origin {
+        Origin::Client(identity) => Some(identity.user).filter(|user| !user.is_empty()),
+        Origin::Member => None,
+    };
+    let at = Moment { revision: record.revision, time_ms: record.applied_ms };
+    Change { at, uncertainty_ms: record.uncertainty_ms, user, cause, store }
+}

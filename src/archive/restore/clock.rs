@@ -1,0 +1,167 @@
+//! Decides whether the stamps in the archive determine the state at a time.
+//!
+//! A replay stops at the first entry that is stamped after its target. That is the target's state
+//! only if time runs forward along the log. After a clock was set back, or a leader with a slower
+//! clock took over, one time fits several states, and nothing tells which clock was right.
+//!
+//! The names of all segments show a long error. A short one may hide within one segment, so the
+//! entries around the result are read too. Further away, the error cannot affect the result.
+
+use crate::archive::bucket::Bucket;
+use crate::archive::catalog::Catalog;
+use crate::archive::error::Error;
+use crate::archive::format::name::Name;
+use crate::archive::format::segment::{EXACT_MS, Point, Segment};
+use crate::archive::objects::Archive;
+
+/// Segments with entries that are read on each side of the result.
+const NEIGHBOURS: usize = 2;
+/// The longest time between two stamps of a running cluster: a heartbeat and an upload interval.
+const UNSTAMPED_MS_MAX: u64 = 65_000;
+
+/// A reading of a clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Stamp {
+    at: Point,
+    /// Whether the clock was read after the entry, for a segment's name, and not for the entry.
+    is_label: bool,
+    earliest_ms: u64,
+    latest_ms: u64,
+}
+
+/// Evidence that a clock ran backwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Conflict {
+    /// The lowest and the highest revision that the store may have had at the target.
+    revisions: (i64, i64),
+    /// The position of the stamp that is too early.
+    early: Point,
+}
+
+/// Fails unless `end`, where a replay has stopped, is the only state that `time_ms` can mean.
+pub(super) async fn check<B: Bucket>(
+    archive: &Archive<B>,
+    catalog: &Catalog,
+    end: Point,
+    time_ms: u64,
+) -> Result<(), Error> {
+    let mut stamps: Vec<Stamp> = catalog.segments.iter().map(Stamp::of_name).collect();
+    let mut unread: Vec<&Name> =
+        catalog.segments.iter().filter(|one| one.label.count > 0).collect();
+    let cut = unread.partition_point(|name| name.label.end.index <= end.index);
+    let neighbours = cut.saturating_sub(NEIGHBOURS)..unread.len().min(cut + NEIGHBOURS);
+    let mut due: Vec<&Name> = unread.drain(neighbours).collect();
+    loop {
+        for name in due {
+            match archive.segment(catalog.history, *name).await {
+                // The replay did not need it, and its name still counts.
+                Err(error) if error.is_unreadable_object() => {}
+                segment => add_entries(&mut stamps, name, &segment?),
+            }
+        }
+        stamps.sort_unstable();
+        let Err(Conflict { revisions: (from, to), early }) = decide(&stamps, end, time_ms) else {
+            return Ok(());
+        };
+        // The name of a segment from a member that caught up is too early by right clocks too.
+        due = unread.extract_if(.., |name| name.label.end == early).collect();
+        if due.is_empty() {
+            return Err(Error::ClockRanBackwards(from, to));
+        }
+    }
+}
+
+impl Stamp {
+    fn of_name(Name { label, .. }: &Name) -> Self {
+        Self { at: label.end, is_label: true, earliest_ms: label.time_ms, latest_ms: label.time_ms }
+    }
+}
+
+/// Also adds the upper bound that the segment's name lacks.
+fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
+    let last_ms = segment.records.last().map_or(0, |last| last.applied_ms);
+    if let Some(label) = stamps.iter_mut().find(|stamp| **stamp == Stamp::of_name(name)) {
+        label.latest_ms = label.latest_ms.max(last_ms);
+    }
+    let indexes = segment.previous.point.index + 1..;
+    stamps.extend(indexes.zip(&segment.records).map(|(index, record)| Stamp {
+        at: record.point(index),
+        is_label: false,
+        earliest_ms: record.earliest_ms(),
+        latest_ms: record.applied_ms,
+    }));
+}
+
+fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
+    // The heartbeats at `end` lie on both sides of the target.
+    let cut = stamps.partition_point(|stamp| {
+        stamp.at < end || (stamp.at == end && (!stamp.is_label || stamp.earliest_ms <= time_ms))
+    });
+    let (before, after) = stamps.split_at(cut);
+    // The stamps next to the cut say that it is at the target. No other stamp may contradict them.
+    let at_end = before.iter().rev().take_while(|stamp| stamp.at == end);
+    let left_ms = at_end.map(|stamp| stamp.latest_ms).max().unwrap_or(time_ms).min(time_ms);
+    let right_ms = after.first().map_or(time_ms, |stamp| stamp.earliest_ms.max(time_ms));
+    let is_ahead = |stamp: &Stamp| stamp.earliest_ms > left_ms.saturating_add(EXACT_MS);
+    let is_behind = |stamp: &Stamp| stamp.latest_ms.saturating_add(EXACT_MS) < right_ms;
+    let ahead = before.iter().position(is_ahead).map(|first| (first, end));
+    let ahead = ahead.or_else(|| step_back_near(before, time_ms));
+    let behind = after.iter().rposition(is_behind);
+    let Some(early) = behind.map(|last| after[last].at).or(ahead.map(|(_, early)| early)) else {
+        return Ok(());
+    };
+    let from = ahead.map_or(end, |(first, _)| before[first.saturating_sub(1)].at);
+    let to = behind.map_or(end, |last| after[(last + 1).min(after.len() - 1)].at);
+    Err(Conflict { revisions: (from.revision, to.revision), early })
+}
+
+/// Finds a step back that may have come after `time_ms`: the clock was set at an unknown time after
+/// its last stamp, and has perhaps run through the target again since. Returns the place of that
+/// stamp, and the position after the step.
+fn step_back_near(stamps: &[Stamp], time_ms: u64) -> Option<(usize, Point)> {
+    let mut peak = (0, 0);
+    stamps.iter().enumerate().find_map(|(place, stamp)| {
+        peak = peak.max((stamp.earliest_ms, place));
+        let step_ms = peak.0.saturating_sub(stamp.latest_ms);
+        let is_near = time_ms <= peak.0.saturating_add(step_ms.min(UNSTAMPED_MS_MAX));
+        (step_ms > EXACT_MS && is_near).then_some((peak.1, stamp.at))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_refused_only_where_stamps_run_backwards() {
+        let point = |index: u64| Point { index, term: 1, revision: index.cast_signed() };
+        // The seconds of the entries 1, 2, …; the target; the entry at which a replay stops.
+        for (seconds, target, end, expected) in [
+            (&[10, 20, 30, 40][..], 25, 2, Ok(())),
+            (&[10, 20, 30, 29, 40], 25, 2, Ok(())),
+            // The clock was ahead for one entry.
+            (&[10, 20, 3630, 40, 50, 60], 15, 1, Ok(())),
+            (&[10, 20, 3630, 40, 50, 60], 35, 2, Err((2, 6))),
+            (&[10, 20, 3630, 40, 50, 60], 55, 2, Err((2, 6))),
+            (&[10, 20, 3630, 40, 3700, 3710], 3705, 5, Ok(())),
+            // The clock was behind for one entry, or when a base was written.
+            (&[110, 120, 30, 140, 150], 125, 3, Err((1, 3))),
+            (&[110, 120, 30, 140, 200], 190, 4, Ok(())),
+            (&[110, 120, 130, 118, 128], 119, 4, Err((1, 4))),
+            // The clock stays behind, and runs through the target a second time.
+            (&[110, 120, 105, 122, 130, 140], 123, 4, Err((1, 4))),
+            (&[110, 120, 105, 122, 130, 140], 136, 5, Ok(())),
+            (&[110, 120, 130, 118, 128, 138], 125, 2, Err((2, 6))),
+        ] {
+            let stamp = |(index, second): (u64, &u64)| Stamp {
+                at: point(index),
+                is_label: false,
+                earliest_ms: second * 1000,
+                latest_ms: second * 1000,
+            };
+            let stamps: Vec<Stamp> = (1..).zip(seconds).map(stamp).collect();
+            let decided = decide(&stamps, point(end), target * 1000);
+            assert_eq!(decided.map_err(|found| found.revisions), expected, "{seconds:?} {target}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Notices another cluster that writes to the same archive, such as a copy for staging.
+//!
+//! A restore cannot tell which of two such clusters is meant. The times of their objects show an
+//! overlap only if the clocks are right, and only until those objects expire. So a leader also
+//! leaves a note in its own history, and retention never deletes a note.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::archive::bucket::Bucket;
+use crate::archive::error::Error;
+use crate::archive::format::name::{History, LOG, Name};
+
+use super::observe::Job;
+use super::{HEARTBEAT, Member, Uploader};
+
+/// Upload intervals between the first listings of another history. The pause doubles while that
+/// history is silent.
+const INTERVALS_PER_PROBE_MIN: u32 = 3;
+const INTERVALS_PER_PROBE_MAX: u32 = 2880;
+/// Upload intervals between two listings of the histories, while this cluster has writes.
+const INTERVALS_PER_SEARCH: u32 = 24;
+/// A lifecycle rule deletes old notes too.
+const NOTE_INTERVAL: Duration = Duration::from_hours(24);
+
+/// Another history.
+struct Neighbour {
+    newest: Option<Name>,
+    pause: Duration,
+    due: Instant,
+    /// When a listing last showed a new segment.
+    written: Option<Instant>,
+    noted: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Neighbours {
+    known: BTreeMap<History, Neighbour>,
+    /// The last listing of the histories, and this cluster's last entry at that time.
+    searched: Option<(Instant, u64)>,
+}
+
+impl<B: Bucket, M: Member> Uploader<B, M> {
+    pub(super) async fn watch_neighbours(&self, own: History) -> Infallible {
+        let mut neighbours = Neighbours::default();
+        let silence = 5 * HEARTBEAT.max(self.settings.interval);
+        loop {
+            // The other jobs report a bucket that is down.
+            let is_listed = self.probe(own, &mut neighbours).await.is_ok();
+            let is_written =
+                |other: &Neighbour| other.written.is_some_and(|at| at.elapsed() < silence);
+            let written = neighbours.known.iter().find(|(_, other)| is_written(other));
+            let shared = written.map(|(history, _)| Error::Shared(history.to_string()));
+            self.note(Job::Neighbours, shared.map_or(Ok(()), Err));
+            let intervals = if is_listed { INTERVALS_PER_PROBE_MIN } else { INTERVALS_PER_SEARCH };
+            sleep(self.settings.interval * intervals).await;
+        }
+    }
+
+    async fn probe(&self, own: History, neighbours: &mut Neighbours) -> Result<(), Error> {
+        let (interval, index) = (self.settings.interval, self.feed.head().0.index);
+        let is_search_due = neighbours.searched.is_none_or(|(at, then)| {
+            at.elapsed() >= self.settings.round()
+                || (index > then && at.elapsed() >= interval * INTERVALS_PER_SEARCH)
+        });
+        if is_search_due {
+            let histories = self.archive.histories().await?;
+            neighbours.known.retain(|history, _| histories.contains(history));
+            for history in histories.into_iter().filter(|history| *history != own) {
+                if let Entry::Vacant(entry) = neighbours.known.entry(history) {
+                    let newest = self.archive.newest(history).await?;
+                    let pause = interval * INTERVALS_PER_PROBE_MIN;
+                    let due = Instant::now() + pause;
+                    entry.insert(Neighbour { newest, pause, due, written: None, noted: None });
+                }
+            }
+            neighbours.searched = Some((Instant::now(), index));
+        }
+        for (&history, other) in &mut neighbours.known {
+            if other.due > Instant::now() {
+                continue;
+            }
+            let from = other.newest.map(|name| name.label);
+            let newest = self.archive.list_from(history, LOG, from).await?.pop();
+            if newest > other.newest {
+                other.written = Some(Instant::now());
+                if other.noted.is_none_or(|at| at.elapsed() >= NOTE_INTERVAL) {
+                    self.archive.note_overlap(own, history, self.feed.now_ms()).await?;
+                    other.noted = Some(Instant::now());
+                }
+                (other.newest, other.pause) = (newest, HEARTBEAT / 2);
+            }
+            other.pause = (other.pause * 2).min(interval * INTERVALS_PER_PROBE_MAX);
+            other.due = Instant::now() + other.pause;
+        }
+        Ok(())
+    }
+}

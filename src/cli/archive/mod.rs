@@ -1,0 +1,51 @@
+//! The commands `raft-node archive …`. They only read the archive, and all but `undo` need no
+//! running member.
+
+mod arguments;
+mod listed;
+mod log;
+mod restore;
+mod text;
+mod undo;
+
+use std::process::ExitCode;
+
+use crate::config::FullConfig;
+use crate::process::exit;
+
+use arguments::{Command, USAGE};
+use listed::Listed;
+use text::{Refusal, print, remark};
+
+/// Runs `raft-node archive` with these arguments.
+pub fn archive(config: &FullConfig, arguments: &[&str]) -> ExitCode {
+    if arguments.iter().any(|word| ["--help", "-h"].contains(word)) {
+        print(USAGE);
+        return ExitCode::from(exit::CLEAN);
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Refusal(exit::BUG, error.to_string()));
+    match runtime.and_then(|runtime| runtime.block_on(run(config, arguments))) {
+        Ok(()) => ExitCode::from(exit::CLEAN),
+        Err(Refusal(code, why)) => {
+            remark(&why);
+            ExitCode::from(code)
+        }
+    }
+}
+
+async fn run(config: &FullConfig, arguments: &[&str]) -> Result<(), Refusal> {
+    // "10m ago" counts from the call, however long the listing takes.
+    let command = arguments::parse(arguments, &chrono::Local::now(), &mut remark);
+    let command = command.map_err(Refusal::wrong)?;
+    let listed = Listed::open(config).await?;
+    match command {
+        Command::List => restore::list(&listed),
+        Command::Verify { history, age_max } => restore::verify(&listed, history, age_max).await,
+        Command::Restore { to, history, file } => {
+            restore::restore(&listed, to, history, file).await
+        }
+        Command::Log(options) => log::log(&listed, &options).await,
+        Command::Undo(options) => undo::undo(listed, config, &options).await,
+    }
+}

@@ -1,0 +1,256 @@
+//! The reads and the guarded writes of an undo.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use crate::cli::archive::text::escaped;
+use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::kv_client::KvClient;
+use crate::proto::etcdserverpb::lease_client::LeaseClient;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+use crate::proto::etcdserverpb::response_op::Response as Outcome;
+use crate::proto::etcdserverpb::watch_client::WatchClient;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+
+use super::client::{CALL_TIMEOUT, Client};
+use super::plan::{Change, Planner, Skip, Verb};
+
+const PAGE_KEYS_MAX: usize = 1024;
+const PAGE_BYTES: usize = 2 << 20;
+const BATCH_KEYS_MAX: usize = 64;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// A member ignores a request for progress while the watch is catching up.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The keys with a prefix, as a request names them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) key: Bytes,
+    pub(super) range_end: Bytes,
+}
+
+impl Span {
+    pub(super) fn of(prefix: &[u8]) -> Self {
+        let mut end = prefix.to_vec();
+        while end.pop_if(|last| *last == u8::MAX).is_some() {}
+        match end.last_mut() {
+            Some(last) => *last += 1,
+            None => end.push(0),
+        }
+        let key = if prefix.is_empty() { &[0] } else { prefix };
+        Self { key: Bytes::copy_from_slice(key), range_end: end.into() }
+    }
+}
+
+async fn range(
+    client: &mut Client<'_>,
+    Span { key, range_end }: Span,
+    limit: usize,
+) -> Result<pb::RangeResponse, Status> {
+    let limit = limit.try_into().unwrap_or(1);
+    let request = pb::RangeRequest { key, range_end, limit, ..<_>::default() };
+    let call = async |channel, request| {
+        KvClient::new(channel).max_decoding_message_size(usize::MAX).range(request).await
+    };
+    client.call(request, call).await
+}
+
+/// The cluster's id and revision. Fails unless the client may read all of `span`.
+pub(super) async fn header(
+    client: &mut Client<'_>,
+    span: &Span,
+) -> Result<pb::ResponseHeader, Status> {
+    Ok(range(client, span.clone(), 1).await?.header.unwrap_or_default())
+}
+
+/// Gives `planner` the present keys. Each page is as new as possible, so no compaction can end the
+/// scan, and the guard of each write makes up for the difference.
+pub(super) async fn scan(
+    client: &mut Client<'_>,
+    mut span: Span,
+    planner: &mut Planner,
+) -> Result<(), Status> {
+    // The size of the values is unknown, so pages begin small.
+    let mut limit = 16;
+    loop {
+        let page = match range(client, span.clone(), limit).await {
+            Err(status) if status.code() == Code::ResourceExhausted && limit > 1 => {
+                limit = 1;
+                continue;
+            }
+            page => page?,
+        };
+        for kv in &page.kvs {
+            planner.add(kv);
+        }
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+        span.key = [&last.key[..], &[0]].concat().into();
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        limit = (limit * PAGE_BYTES).div_ceil(bytes).min(4 * limit).min(PAGE_KEYS_MAX);
+    }
+}
+
+pub(super) async fn skip_ended_leases(
+    client: &mut Client<'_>,
+    changes: &mut [Change],
+) -> Result<(), Status> {
+    let mut is_alive = BTreeMap::from([(0, true)]);
+    for change in changes.iter_mut().filter(|change| change.skip.is_none()) {
+        let id = change.earlier_lease();
+        if let Entry::Vacant(entry) = is_alive.entry(id) {
+            let call = async |channel, request| {
+                LeaseClient::new(channel).lease_time_to_live(request).await
+            };
+            let lease = client.call(pb::LeaseTimeToLiveRequest { id, keys: false }, call).await?;
+            entry.insert(lease.ttl != -1);
+        }
+        change.skip = (!is_alive[&id]).then_some(Skip::LeaseEnded);
+    }
+    Ok(())
+}
+
+/// Skips the absent keys that were written after the revision `read_at`. If they were deleted
+/// again, no comparison of a transaction can see that.
+pub(super) async fn skip_rewritten(
+    client: &mut Client<'_>,
+    span: &Span,
+    read_at: i64,
+    changes: &mut [Change],
+) -> Result<(), Status> {
+    let is_absent = |change: &Change| change.skip.is_none() && change.verb() == Verb::Recreate;
+    let now = header(client, span).await?.revision;
+    if now == read_at || !changes.iter().any(is_absent) {
+        return Ok(());
+    }
+    let Span { key, range_end } = span.clone();
+    let create =
+        pb::WatchCreateRequest { key, range_end, start_revision: read_at + 1, ..<_>::default() };
+    let progress = stream::repeat(()).then(|()| async {
+        sleep(PROGRESS_INTERVAL).await;
+        RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
+    });
+    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
+    let (channel, request) =
+        client.request(requests.map(|union| pb::WatchRequest { request_union: Some(union) }));
+    let mut watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+    let mut responses = watch.watch(request).await?.into_inner();
+    loop {
+        let response = timeout(CALL_TIMEOUT, responses.message()).await.unwrap_or(Ok(None))?;
+        let response = response.filter(|response| !response.canceled).ok_or_else(|| {
+            Status::aborted("the changes since the preview are compacted, or cannot be watched")
+        })?;
+        for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
+            let found = changes.binary_search_by(|change| change.key.cmp(&kv.key));
+            if let Some(change) = found.ok().map(|at| &mut changes[at]).filter(|one| is_absent(one))
+            {
+                change.skip = Some(Skip::Changed);
+            }
+        }
+        let reached = match response.events.last() {
+            Some(event) => event.kv.as_ref().map(|kv| kv.mod_revision),
+            None => response.header.filter(|_| !response.created).map(|header| header.revision),
+        };
+        if reached >= Some(now) {
+            return Ok(());
+        }
+    }
+}
+
+/// Writes the changes that are not skipped, and skips those that fail. Counts the others.
+pub(super) async fn write(
+    client: &mut Client<'_>,
+    changes: &mut [Change],
+    written: &mut usize,
+) -> Result<(), Status> {
+    let mut due: Vec<&mut Change> = changes.iter_mut().filter(|one| one.skip.is_none()).collect();
+    let (mut rest, mut keys_max) = (&mut due[..], BATCH_KEYS_MAX);
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let fitting = rest.iter().take(keys_max).take_while(|change| {
+            bytes += change.size_bytes();
+            bytes <= BATCH_BYTES_MAX
+        });
+        let count = fitting.count().max(1);
+        match write_batch(client, &mut rest[..count]).await {
+            Ok(done) => {
+                *written += done;
+                keys_max = (keys_max * 2).min(BATCH_KEYS_MAX);
+            }
+            Err(status) if !is_refusal(&status) => return Err(status),
+            Err(_) if count > 1 => {
+                keys_max = count / 2;
+                continue;
+            }
+            Err(status) if status.code() == Code::NotFound => rest[0].skip = Some(Skip::LeaseEnded),
+            Err(status) => rest[0].skip = Some(Skip::Refused(escaped(status.message().as_bytes()))),
+        }
+        rest = &mut rest[count..];
+    }
+    Ok(())
+}
+
+/// Whether a transaction had no effect, because of one of its keys or because of its size.
+fn is_refusal(status: &Status) -> bool {
+    match status.code() {
+        Code::NotFound | Code::PermissionDenied | Code::InvalidArgument => true,
+        // A full store has the same code.
+        Code::ResourceExhausted | Code::OutOfRange => status.message().contains("large"),
+        _ => false,
+    }
+}
+
+/// One transaction of transactions, so that a conflict affects one key only.
+async fn write_batch(client: &mut Client<'_>, batch: &mut [&mut Change]) -> Result<usize, Status> {
+    let success = batch.iter().map(|change| guarded(change)).collect();
+    let call = async |channel, request| KvClient::new(channel).txn(request).await;
+    let response = client.call(pb::TxnRequest { success, ..<_>::default() }, call).await?;
+    let mut outcomes = response.responses.into_iter().map(|one| one.response);
+    for change in batch.iter_mut() {
+        let is_written =
+            matches!(outcomes.next(), Some(Some(Outcome::ResponseTxn(txn))) if txn.succeeded);
+        change.skip = (!is_written).then_some(Skip::Changed);
+    }
+    Ok(batch.iter().filter(|change| change.skip.is_none()).count())
+}
+
+fn guarded(change: &Change) -> pb::RequestOp {
+    let (key, op) = (change.key.clone(), |request| pb::RequestOp { request: Some(request) });
+    let compare = pb::Compare {
+        key: key.clone(),
+        target: pb::compare::CompareTarget::Mod.into(),
+        result: pb::compare::CompareResult::Equal.into(),
+        target_union: Some(pb::compare::TargetUnion::ModRevision(change.mod_revision)),
+        ..<_>::default()
+    };
+    let write = match change.earlier.clone() {
+        Some((value, lease)) => {
+            Op::RequestPut(pb::PutRequest { key, value, lease, ..<_>::default() })
+        }
+        None => Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..<_>::default() }),
+    };
+    let (compare, success) = (vec![compare], vec![op(write)]);
+    op(Op::RequestTxn(pb::TxnRequest { compare, success, failure: Vec::new() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn span_covers_exactly_its_prefix() {
+        for (prefix, key, range_end) in [
+            (&b"/app/"[..], &b"/app/"[..], &b"/app0"[..]),
+            (b"a\xff", b"a\xff", b"b"),
+            (b"\xff", b"\xff", b"\0"),
+            (b"", b"\0", b"\0"),
+        ] {
+            assert_eq!(Span::of(prefix), Span { key: key.into(), range_end: range_end.into() });
+        }
+    }
+}

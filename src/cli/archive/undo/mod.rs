@@ -1,0 +1,204 @@
+//! The command `undo`: returns one prefix of the running cluster to its archived state.
+//!
+//! The undo writes new revisions, so history stays and watches see ordinary events. Each write
+//! applies only if its key is still as the preview found it.
+
+mod client;
+mod cluster;
+mod plan;
+
+use std::io;
+
+use crate::archive::{Error, Moment};
+use crate::config::FullConfig;
+use crate::proto::mvccpb::KeyValue;
+
+use super::arguments::{Consent, UndoOptions};
+use super::listed::Listed;
+use super::text::{Refusal, keys, print, remark, word};
+
+use client::Access;
+use cluster::Span;
+use plan::{Change, Planner, Skip, Verb};
+
+/// Keys of each kind that a preview lists without `--keys`. Skipped keys are always named.
+const LISTED_MAX: usize = 20;
+const VERBS: [(Verb, &str); 3] =
+    [(Verb::Delete, "delete"), (Verb::Revert, "revert"), (Verb::Recreate, "recreate")];
+
+pub(super) async fn undo(
+    listed: Listed<'_>,
+    config: &FullConfig,
+    options: &UndoOptions<'_>,
+) -> Result<(), Refusal> {
+    let access = Access::new(&options.connection, config).map_err(Refusal::wrong)?;
+    let span = Span::of(&options.prefix);
+    // A wrong address or password shows before the replay. Each later step connects again, because
+    // the replay and the question leave a connection unattended.
+    let mut client = access.connect().await?;
+    let header = cluster::header(&mut client, &span).await;
+    let cluster_id =
+        header.map_err(|status| client.refusal("read the prefix", &status))?.cluster_id;
+    drop(client);
+    let (target, earlier) = archived(listed, cluster_id, &span, options).await?;
+    let (mut changes, read_at) = plan(&access, &span, target, earlier, options).await?;
+    let due = changes.iter().filter(|change| change.skip.is_none()).count();
+    preview(&changes, options);
+    if due == 0 {
+        print("Nothing is to be written.");
+        return Ok(());
+    }
+    match options.consent {
+        Consent::DryRun => return Ok(()),
+        Consent::Ask => confirm(due)?,
+        Consent::Given => {}
+    }
+    let skipped = changes.len() - due;
+    changes.retain(|change| change.skip.is_none());
+    let (mut client, mut written) = (access.connect().await?, 0);
+    let mut outcome = cluster::skip_rewritten(&mut client, &span, read_at, &mut changes).await;
+    if outcome.is_ok() {
+        outcome = cluster::write(&mut client, &mut changes, &mut written).await;
+    }
+    print_skipped(&changes);
+    if let Err(status) = outcome {
+        let Refusal(code, why) = client.refusal("finish the undo", &status);
+        let rest = format!("At least {} were written. Repeat the command", keys(written));
+        return Err(Refusal(
+            code,
+            format!("{why}. {rest} with --to {} for the rest", target.revision),
+        ));
+    }
+    let skipped = keys(skipped + due - written);
+    print(&format!(
+        "Returned {} to revision {}. Skipped {skipped}.",
+        keys(written),
+        target.revision
+    ));
+    match changes.iter().filter(|one| one.skip.as_ref().is_some_and(Skip::is_failure)).count() {
+        0 => Ok(()),
+        failed => Err(Refusal::needs_attention(format!("{} could not be written", keys(failed)))),
+    }
+}
+
+/// The target, and its keys in `span`. The rest of the replayed store is freed.
+async fn archived(
+    mut listed: Listed<'_>,
+    cluster_id: u64,
+    span: &Span,
+    options: &UndoOptions<'_>,
+) -> Result<(Moment, Vec<KeyValue>), Refusal> {
+    const OTHERS: &str = "`raft-node archive list` shows the histories of other cluster ids, as \
+                          from before a restore. To use one, name it with --history";
+    let all = listed.catalogs.len();
+    listed.catalogs.retain(|one| options.history.is_some() || one.cluster_id() == cluster_id);
+    if listed.catalogs.is_empty() {
+        let why = format!("the archive has no history of the cluster {cluster_id:016x}. {OTHERS}");
+        return Err(Refusal::needs_attention(why));
+    }
+    let (_, restored) = listed.replay(options.to, options.history).await.map_err(|failure| {
+        let may_be_elsewhere =
+            matches!(failure.error, Error::Outside(_)) && listed.catalogs.len() < all;
+        let Refusal(code, why) = failure.into();
+        Refusal(code, if may_be_elsewhere { format!("{why}. {OTHERS}") } else { why })
+    })?;
+    let target = Moment { revision: restored.end.revision, time_ms: restored.time_ms };
+    let earlier = restored.into_keys(span.key.clone(), span.range_end.clone()).into_iter();
+    let earlier = earlier.map(|kv| KeyValue {
+        key: kv.key,
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        value: kv.value,
+        lease: kv.lease,
+    });
+    Ok((target, earlier.collect()))
+}
+
+/// The changes, and a revision from before the first read.
+async fn plan(
+    access: &Access,
+    span: &Span,
+    target: Moment,
+    earlier: Vec<KeyValue>,
+    options: &UndoOptions<'_>,
+) -> Result<(Vec<Change>, i64), Refusal> {
+    let mut client = access.connect().await?;
+    let mut planner = Planner::new(earlier, target.revision, options.scope);
+    let read = async {
+        let read_at = cluster::header(&mut client, span).await?.revision;
+        cluster::scan(&mut client, span.clone(), &mut planner).await?;
+        let (mut changes, contradiction) = planner.finish();
+        cluster::skip_ended_leases(&mut client, &mut changes).await?;
+        Ok((changes, contradiction, read_at))
+    };
+    let (changes, contradiction, read_at) =
+        read.await.map_err(|status| client.refusal("read the prefix", &status))?;
+    // Many clusters share a cluster id.
+    let evidence = match contradiction {
+        Some(key) => Some(format!("its key {} differs, although it is older", word(&key))),
+        None => (read_at < target.revision).then(|| format!("it is only at revision {read_at}")),
+    };
+    if let Some(evidence) = evidence {
+        let why = format!("the cluster at {} never had {target}: {evidence}", client.address);
+        if options.history.is_none() {
+            let remedy = "Check --endpoints and RAFT_ARCHIVE_URL, or insist with --history";
+            return Err(Refusal::needs_attention(format!("{why}. {remedy}")));
+        }
+        remark(&format!("warning: {why}"));
+    }
+    let place = match &options.prefix[..] {
+        [] => "all keys".to_owned(),
+        prefix => format!("the keys under {}", word(prefix)),
+    };
+    print(&format!("To return {place} at {} to {target}:", client.address));
+    Ok((changes, read_at))
+}
+
+fn preview(changes: &[Change], options: &UndoOptions<'_>) {
+    let due = || changes.iter().filter(|change| change.skip.is_none());
+    let mut tally = Vec::new();
+    for (verb, name) in VERBS {
+        let listed_max = if options.lists_all_keys { usize::MAX } else { LISTED_MAX };
+        let of_verb = || due().filter(|change| change.verb() == verb);
+        for change in of_verb().take(listed_max) {
+            print(&format!("  {name:8} {}", word(&change.key)));
+        }
+        let count = of_verb().count();
+        if count > listed_max {
+            print(&format!("  {name:8} … and {}, which --keys lists", keys(count - listed_max)));
+        }
+        tally.extend((count > 0).then(|| format!("{name} {}", keys(count))));
+    }
+    print_skipped(changes);
+    let skipped = changes.len() - due().count();
+    tally.extend((skipped > 0).then(|| format!("skip {}", keys(skipped))));
+    if !tally.is_empty() {
+        print(&format!("This will {}.", tally.join(", ")));
+    }
+    if changes.iter().any(|change| change.skip == Some(Skip::Leased)) {
+        print("--include-leased also returns the keys of live leases, which may break locks.");
+    }
+    if let leased @ 1.. = due().filter(|change| change.is_leased).count() {
+        let risk = "A client may lose a lock without noticing.";
+        print(&format!("That includes {} with a live lease. {risk}", keys(leased)));
+    }
+}
+
+fn print_skipped(changes: &[Change]) {
+    for change in changes {
+        if let Some(skip) = &change.skip {
+            print(&format!("  skip     {}: {}", word(&change.key), skip.reason()));
+        }
+    }
+}
+
+fn confirm(due: usize) -> Result<(), Refusal> {
+    remark(&format!("Write {}? Type yes:", keys(due)));
+    let mut answer = String::new();
+    let is_read = io::stdin().read_line(&mut answer).is_ok();
+    if is_read && ["yes", "y"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(Refusal::needs_attention("Nothing was written. To write without the question, add --yes"))
+}

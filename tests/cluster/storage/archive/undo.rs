@@ -1,0 +1,182 @@
+//! The commands `archive log` and `archive undo`.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Stdio;
+
+use harness::steps::archive::{INTERVAL, archived, command};
+use harness::steps::leases::{grant, leases, put_under};
+use harness::steps::users::{done, login, with_users};
+use harness::tls::Files;
+use harness::{Cluster, Options};
+use raft_node::proto::etcdserverpb as pb;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+fn archiving() -> (TempDir, Options) {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    (folder, options.env(INTERVAL, "200"))
+}
+
+/// Runs a command whose arguments have no spaces, and returns its output.
+fn run(cluster: &mut Cluster, line: &str, expected_code: i32) -> String {
+    let (code, text) = command(cluster, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(code, expected_code, "{line}: {text}");
+    text
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_names_the_end_of_a_lease_and_shows_values_only_on_request() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    for value in ["secret", "new\n"] {
+        client.surely_put("/a/\x1b[2J", value).await;
+    }
+    let revoked = grant(&client, 600).await;
+    put_under(&client, "/a/revoked", revoked).await;
+    leases(&client).lease_revoke(pb::LeaseRevokeRequest { id: revoked }).await.expect("an end");
+    client.surely_put("/b", "other").await;
+    let expired = grant(&client, 2).await;
+    put_under(&client, "/a/expired", expired).await;
+    archived(&mut cluster, 8).await;
+
+    let text = run(&mut cluster, "log --prefix /a/", 0);
+    assert_has(
+        &text,
+        &[
+            "Z revision 2 - put /a/\\x1b[2J\n",
+            &format!("revision 5 - deleted /a/revoked (lease {revoked:016x} was revoked)\n"),
+            &format!("revision 8 - deleted /a/expired (lease {expired:016x} expired)\n"),
+        ],
+    );
+    assert!(!text.contains("/b") && !text.contains("secret"), "{text}");
+    assert!(!run(&mut cluster, "log --json", 0).contains("secret"));
+    let text = run(&mut cluster, "log --since 3 --until 3 --values --json", 0);
+    let line: Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+    let key = json!({
+        "kind": "put", "key": r"/a/\x1b[2J", "value": r"new\x0a", "previous_value": "secret"
+    });
+    assert_eq!((&line["revision"], &line["keys"]), (&json!(3), &json!([key])));
+    assert_eq!(text.matches("\"revision\"").count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options.env("RAFT_MAX_TXN_OPS", "3")).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    let (ended, holder) = (grant(&client, 600).await, grant(&client, 600).await);
+    put_under(&client, "/a/leased", ended).await;
+    let mut to = 0;
+    for key in ["/a/1", "/a/2", "/a/3", "/a/4", "/a/5", "/a/6"] {
+        to = client.put(key, "good").await.expect("a write");
+    }
+    for key in ["/a/1", "/a/2", "/a/3", "/a/4"] {
+        client.delete(key).await.expect("a deletion");
+    }
+    for key in ["/a/5", "/a/6", "/a/new"] {
+        client.surely_put(key, "bad").await;
+    }
+    leases(&client).lease_revoke(pb::LeaseRevokeRequest { id: ended }).await.expect("an end");
+    put_under(&client, "/a/lock", holder).await;
+    archived(&mut cluster, to + 1).await;
+
+    let undo = format!("undo --prefix /a/ --to {to}");
+    let tally = "This will delete 1 key, revert 2 keys, recreate 4 keys, skip 2 keys.";
+    assert_has(&run(&mut cluster, &undo, 1), &[tally, "Nothing was written"]);
+    let skipped = ["/a/leased: its lease has ended", "/a/lock: it belongs to a live lease"];
+    assert_has(&run(&mut cluster, &format!("{undo} --dry-run"), 0), &skipped);
+
+    let mut asking = cluster.member(1).command();
+    asking.arg("archive").args(undo.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut asking = asking.spawn().expect("it runs");
+    let (mut output, mut text) = (BufReader::new(asking.stdout.take().unwrap()), String::new());
+    while !text.contains(tally) {
+        assert!(output.read_line(&mut text).expect("a line") > 0, "{text}");
+    }
+    for key in ["/a/1", "/a/2", "/a/5"] {
+        client.surely_put(key, "theirs").await;
+    }
+    client.delete("/a/2").await.expect("a deletion");
+    client.surely_put("/b", "outside").await;
+    asking.stdin.take().unwrap().write_all(b"yes\n").expect("an answer");
+    output.read_to_string(&mut text).expect("the rest");
+    assert_eq!(asking.wait().expect("an end").code(), Some(1), "{text}");
+    assert_has(&text, &["/a/2: it was changed meanwhile", "Returned 4 keys", "Skipped 5 keys"]);
+    for (key, value) in [("/a/1", "theirs"), ("/a/3", "good"), ("/a/5", "theirs"), ("/a/6", "good")]
+    {
+        assert_eq!(client.sure_value(key).await.expect(key), value.as_bytes());
+    }
+    assert_eq!((client.sure_value("/a/2").await, client.sure_value("/a/new").await), (None, None));
+
+    assert_has(&run(&mut cluster, &format!("{undo} --yes"), 0), &["Returned 3 keys"]);
+    assert_has(&run(&mut cluster, &format!("{undo} --yes"), 0), &["Nothing is to be written"]);
+    assert!(client.sure_value("/a/lock").await.is_some());
+    assert_has(&run(&mut cluster, &format!("{undo} --yes --include-leased"), 0), &["lose a lock"]);
+    assert_eq!(client.sure_value("/a/lock").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_has_only_the_rights_of_its_user() {
+    let (_folder, options) = archiving();
+    let (mut cluster, _) = with_users(options).await;
+    archived(&mut cluster, 1).await;
+    let (root, ann) = (login(&mut cluster, 1, "root").await, login(&mut cluster, 1, "ann").await);
+    // The keys `a` and `ab`.
+    for (path, token, key) in [
+        ("put", &root, "YQ=="),
+        ("put", &root, "YWI="),
+        ("deleterange", &ann, "YQ=="),
+        ("deleterange", &root, "YWI="),
+    ] {
+        done(&mut cluster, 1, &format!("kv/{path}"), token, &json!({"key": key}).to_string()).await;
+    }
+    archived(&mut cluster, 5).await;
+    assert_has(&run(&mut cluster, "log", 0), &["4 ann deleted a\n", "5 root deleted ab\n"]);
+
+    let undo = "undo --prefix a --to 3 --yes";
+    assert_has(&run(&mut cluster, undo, 1), &["user name is empty", "--user"]);
+    assert_has(&run(&mut cluster, &format!("{undo} --user ann:wrong"), 1), &["cannot log in"]);
+    assert_has(&run(&mut cluster, &format!("{undo} --user ann:ann"), 1), &["permission denied"]);
+    let read = r#"{"name":"a","perm":{"permType":"READ","key":"YQ==","range_end":"Yg=="}}"#;
+    done(&mut cluster, 1, "auth/role/grant", &root, read).await;
+    cluster.member(1).set("ETCDCTL_USER", "ann:ann");
+    let denied = ["ab: etcdserver: permission denied", "Returned 1 key"];
+    assert_has(&run(&mut cluster, undo, 1), &denied);
+    assert_has(&run(&mut cluster, &format!("{undo} --user root:root"), 0), &["Returned 1 key"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
+    let (files, (_folder, options)) = (Files::new(), archiving());
+    let mut cluster = files.cluster(options).await;
+    cluster.member(1).start();
+    archived(&mut cluster, 1).await;
+    let other = Cluster::start(Options::single()).await;
+    for (client, value) in [(cluster.client(1), "own"), (other.client(1), "other")] {
+        client.surely_put("/a/kept", value).await;
+        client.surely_put("/a/gone", value).await;
+        client.delete("/a/gone").await.expect("a deletion");
+    }
+    archived(&mut cluster, 4).await;
+
+    let (undo, mut other) = ("undo --prefix /a/ --to 3 --yes", other);
+    let elsewhere = format!("{undo} --endpoints http://{}", other.member(1).client_addr);
+    let text = run(&mut cluster, &elsewhere, 1);
+    assert!(text.contains("never had revision 3") || text.contains("no history of"), "{text}");
+    assert_eq!(other.client(1).sure_value("/a/gone").await, None);
+
+    let [cert, key] = ["alice.pem", "alice-key.pem"].map(|name| files.path(name));
+    let own = format!("{undo} --cert {} --key {}", cert.display(), key.display());
+    assert_has(&run(&mut cluster, &own, 0), &["Returned 1 key"]);
+    assert_eq!(cluster.client(1).sure_value("/a/gone").await.expect("a value"), b"own");
+}
