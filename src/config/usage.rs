@@ -18,6 +18,9 @@ usage: raft-node                     runs a node
        raft-node archive restore [--to TIME|REVISION] FILE
                                      replays the archive into a backup
        raft-node archive verify      replays the archive, and compares its hash
+       raft-node archive log         lists who changed which keys, and when
+       raft-node archive undo --prefix PREFIX --to TIME|REVISION
+                                     puts one prefix back in the running cluster
        raft-node --version, -V       prints the version
        raft-node --help, -h          prints the variables and the exit codes
 A node is configured by RAFT_* environment variables and by no flag of its own.";
