@@ -1,7 +1,7 @@
 //! The context of a handler: the store's operations, the caller, and the request's messages.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,7 +13,6 @@ use tonic::codec::BufferSettings;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::api::pipeline::audit::Login;
 use crate::api::pipeline::response_body::Recipient;
 use crate::kv::Access;
 use crate::net::listener::{ClientConnection, Traffic};
@@ -33,6 +32,21 @@ const ENVELOPE_BYTES_MAX: usize = 512 << 10;
 
 /// Takes a request body and returns the response body.
 pub(crate) type Handler = fn(Call, Body) -> BoxFuture<'static, Result<Body, Status>>;
+
+/// The name with which a client logs in, for the audit log. Only the handler knows it, since it is
+/// in the message.
+#[derive(Clone, Default)]
+pub(crate) struct Login(Arc<OnceLock<String>>);
+
+impl Login {
+    pub(super) fn note(&self, name: &str) {
+        self.0.get_or_init(|| name.to_owned());
+    }
+
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.0.get().map(String::as_str)
+    }
+}
 
 /// One call of a [`Handler`].
 pub(crate) struct Call {

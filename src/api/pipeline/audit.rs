@@ -5,7 +5,7 @@
 //!
 //! A call never waits for the log: if the log cannot keep up, lines are lost.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use http::{Request, Response};
@@ -13,7 +13,7 @@ use serde::Serialize;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::api::etcd::context::caller_of;
+use crate::api::etcd::context::{Login, caller_of};
 use crate::net::listener::ClientConnection;
 use crate::server::{Caller, Server};
 
@@ -49,17 +49,6 @@ impl AuditLog {
         let address = address.map(|address| address.to_string());
         let (log, server) = (self.clone(), server.clone());
         Box::new(Audited { log, server, method, caller, user, address, login })
-    }
-}
-
-/// The name with which a client logs in. Only the handler knows it, since it is in the message.
-#[derive(Clone, Default)]
-pub(crate) struct Login(Arc<OnceLock<String>>);
-
-impl Login {
-    pub(crate) fn note(&self, name: &str) {
-        // It is set once, by the handler for logins.
-        let _ = self.0.set(name.to_owned());
     }
 }
 
@@ -106,7 +95,7 @@ impl Audited {
         let user = self.user.clone().or_else(|| self.server.verified_user(&self.caller));
         let line = Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
-            caller: self.login.0.get().map(String::as_str).or(user.as_deref()),
+            caller: self.login.name().or(user.as_deref()),
             address: self.address.as_deref(),
             call: format!("{}/{}", self.method.service, self.method.name),
             result: format!("{code:?}"),
