@@ -10,6 +10,8 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::net::address::HostPort;
 use crate::net::dial::{DialError, Dialer};
 
+use super::peer::vacancy;
+
 /// Longer than a healthy node takes, and shorter than the usual time limits of probes.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,7 +58,8 @@ pub async fn health(
 pub async fn answers(dialer: &Dialer, addr: &HostPort) -> bool {
     dialer.look_up(addr).await;
     match health(dialer, addr, "").await {
-        Ok(_) | Err(HealthCheckError::Refused { .. }) => true,
+        Ok(_) => true,
+        Err(HealthCheckError::Refused { status, .. }) => vacancy::address_in(&status).is_none(),
         Err(HealthCheckError::Unreachable { .. }) => false,
     }
 }

@@ -43,6 +43,7 @@ impl Advice {
             | StartError::Restore(_)
             | StartError::NewCluster(_)
             | StartError::File { .. }
+            | StartError::RemovedFromEtcd
             | StartError::System(_) => error.to_string(),
         }
     }

@@ -17,7 +17,7 @@
 //! | `clients` | runtime of the client port: gRPC and HTTP | sockets | clients |
 //! | `handshakes`, for each port with TLS | TLS handshakes | sockets | new connections |
 //! | `stand-in`, while a start waits | the client port: probes, advice, the console | sockets | clients |
-//! | `offer`, only before an import of etcd's data | the peer port | sockets | peers |
+//! | `early-port`, while an import or an empty pod waits | the peer port | sockets | peers |
 //! | `archive`, if that is on | the archive's uploader | applied entries, in a ring buffer | applier |
 //! | `loading`, `memory`, under a memory limit | watch the memory during and after the start | – | – |
 //! | `scrub` | searches the data directory for damage | – | – |

@@ -210,6 +210,18 @@ impl Node {
         }
     }
 
+    /// Like [`verdict`](Self::verdict), and calls `on_leader` when the node first knows a leader.
+    pub(super) async fn verdict_after(&self, on_leader: impl FnOnce()) -> Verdict {
+        let mut status = self.handle.watch_status();
+        let has_leader = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
+        tokio::select! {
+            biased;
+            true = has_leader => on_leader(),
+            verdict = self.verdict() => return verdict,
+        }
+        self.verdict().await
+    }
+
     /// The handle to send requests to the node.
     pub fn handle(&self) -> &Handle {
         &self.handle

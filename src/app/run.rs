@@ -11,7 +11,7 @@ use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
 use crate::process::exit;
 use crate::start::wipe::{self, Lost};
-use crate::start::{Identity, StartError, fence, security};
+use crate::start::{Identity, StartError, fence, pod, security};
 use crate::tasks::memory;
 
 use super::advice::Advice;
@@ -96,9 +96,12 @@ fn run_node(
     let Starter { config, identity, .. } = starter;
     // The wait must not be an argument of the macro, which does not evaluate arguments if the log
     // level is off.
-    match signals.wait(node.verdict()) {
+    match signals.wait(node.verdict_after(|| pod::record_service(config))) {
         Err(signal) => info!(signal, "stopping"),
-        Ok(Verdict::Removed) => info!("removed from the cluster: stopping"),
+        Ok(Verdict::Removed) => {
+            info!("removed from the cluster: stopping");
+            pod::record_removal(config, identity.node_id())?;
+        }
         Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
             return starter.abandon(node, fence).map(Some);
         }

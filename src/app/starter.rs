@@ -71,13 +71,16 @@ impl<'a> Starter<'a> {
         host: Host,
         waiter: &mut W,
     ) -> Result<Self, Abort<W::Signal>> {
+        start::pod::prepare(config)?;
         let security = Security::load(config, authentication::faults(config))?;
         // A failure is reported later. The cause may be an etcd that still runs, which the import
         // explains better.
         let listeners = ClientListeners::bind(config).ok();
         let stand_in =
             StandIn::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
-        let identity = waiter.wait(identify(config, &security)).map_err(Abort::Signalled)??;
+        let identity = waiter
+            .wait(identify(config, &security, stand_in.awaited()))
+            .map_err(Abort::Signalled)??;
         drop(stand_in);
         Ok(Self { config, identity, security, host, listeners: Cell::new(listeners) })
     }

@@ -11,7 +11,7 @@ use super::addresses::{self, Endpoint, Listen};
 use super::full::{self, FullConfig};
 use super::{
     AutoCompaction, Config, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id,
-    memory, reachable, recovery, security, traces, value,
+    memory, pod, reachable, recovery, security, traces, value,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -62,6 +62,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id), has_https);
     let client_port = full::client_port(reader, listen.as_ref().map(|all| all.sockets.clone()));
     let log_outputs = full::log_outputs(reader);
+    let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
 
     let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);
@@ -130,6 +131,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         log_outputs: log_outputs?,
         archiving,
         archive_access,
+        pod,
     })
 }
 

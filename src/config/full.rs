@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use super::addresses::{self, Endpoint, Sockets};
 use super::archive::{ArchiveAccess, Archiving};
-use super::{Config, Faults, Reader, auth, value};
+use super::pod::Pod;
+use super::{Config, Faults, Reader, VARIABLES, auth, value};
 
 /// Everything that the variables set.
 #[doc(hidden)]
@@ -21,12 +22,27 @@ pub struct FullConfig {
     pub(crate) log_outputs: Vec<LogOutput>,
     pub(crate) archiving: Option<Archiving>,
     pub(crate) archive_access: ArchiveAccess,
+    pub(crate) pod: Option<Pod>,
 }
 
 impl FullConfig {
     /// As [`Config::from_env`].
     pub fn from_env() -> Result<Self, Faults> {
         Self::for_this_process(std::env::vars_os())
+    }
+
+    /// The configuration for a command that uses only the variables that begin with one of `used`.
+    /// A fault in another variable does not stop the command, but an unknown name does.
+    pub(crate) fn for_command(
+        pairs: &[(OsString, OsString)],
+        used: &[&str],
+    ) -> Result<Self, Faults> {
+        let is_unused = |name: &OsString| {
+            let known = VARIABLES.iter().find(|variable| name == variable.name);
+            known.is_some_and(|known| !used.iter().any(|start| known.name.starts_with(start)))
+        };
+        let needed = pairs.iter().filter(|(name, _)| !is_unused(name)).cloned();
+        Self::for_this_process(pairs.iter().cloned()).or_else(|_| Self::for_this_process(needed))
     }
 
     pub(crate) fn from_pairs(
@@ -75,6 +91,7 @@ impl From<Config> for FullConfig {
             log_outputs: vec![LogOutput::StandardError],
             archiving: None,
             archive_access: ArchiveAccess::default(),
+            pod: None,
         }
     }
 }
@@ -147,6 +164,17 @@ mod tests {
     #[test]
     fn config_alone_gets_the_documented_defaults() {
         assert_eq!(FullConfig::from(full(&[]).config), full(&[]));
+    }
+
+    #[test]
+    fn command_needs_only_the_variables_that_it_uses() {
+        let read = |pairs: &[(&str, &str)]| {
+            let pairs: Vec<_> = pairs.iter().map(|(name, raw)| (name.into(), raw.into())).collect();
+            FullConfig::for_command(&pairs, &[LISTEN]).map(|config| config.client_listen.port())
+        };
+        assert_eq!(read(&[(LISTEN, ":7"), ("RAFT_JOIN", "a:1"), ("RAFT_QUOTA_BYTES", "x")]), Ok(7));
+        read(&[(LISTEN, "x")]).unwrap_err();
+        read(&[("RAFT_CLIENTLISTEN", ":7")]).unwrap_err();
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod fault;
 mod full;
 mod memory;
 mod names;
+mod pod;
 mod recovery;
 mod security;
 mod traces;
@@ -66,6 +67,7 @@ pub(crate) use auth::{ROOT_PASSWORD, ROOT_PASSWORD_FILE, go_duration};
 pub(crate) use cgroup::SocketMemory;
 pub(crate) use full::{ClientPort, LogOutput};
 pub(crate) use names::{injected_for_a_service, nearest};
+pub(crate) use pod::{Pod, PodAddress};
 pub(crate) use value::switch;
 
 /// Every variable begins with this.

@@ -8,7 +8,7 @@ use crate::net::tls::{
     CIPHER_SUITES, CallerNames, ClientAuth, MinVersion, Options, PeerIdentity, Settings,
 };
 
-use super::{Reader, value};
+use super::{Reader, pod, value};
 
 pub(super) struct Security {
     pub(super) clients: Option<Settings>,
@@ -144,7 +144,10 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
         reader.fault(PEERS.ca, "the authority of all members' certificates");
     }
     let is_auto = reader.raw("RAFT_NODE_ID").is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
-    if is_auto && identity == Some(PeerIdentity::Id) {
+    // The certificate of a pod names every id, by a wildcard.
+    let is_pod = reader.is_set(pod::VOLUME);
+    let id = id.filter(|_| !is_pod);
+    if is_auto && !is_pod && identity == Some(PeerIdentity::Id) {
         reader.fault(IDENTITY, "host: with RAFT_NODE_ID=auto a certificate cannot name the id");
     }
     Some(Settings { member: id.map(NonZeroU64::get), identity: identity?, ..settings })

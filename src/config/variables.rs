@@ -48,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 97] = [
+pub static VARIABLES: [Variable; 100] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -132,6 +132,17 @@ pub static VARIABLES: [Variable; 97] = [
         "majority",
         "how many initial members must report an empty directory before a new cluster forms: \
          `majority` or `all`; with `never`, no new cluster forms",
+    ),
+    path(
+        "RAFT_POD_VOLUME",
+        "unset",
+        "in a StatefulSet: the volume that holds the data directory; the pod then finds its own id",
+    ),
+    derived("RAFT_POD_UID", "unset", "with RAFT_POD_VOLUME: the pod's `metadata.uid`"),
+    derived(
+        "RAFT_POD_INITIAL_REPLICAS",
+        "unset",
+        "with RAFT_POD_VOLUME: how many pods form a new cluster; part of the cluster id",
     ),
     path(
         "RAFT_RESTORE",

@@ -61,6 +61,12 @@ pub enum StartError {
         /// The cause.
         why: String,
     },
+    /// The data to import are those of a member that etcd's cluster has removed.
+    #[error(
+        "RAFT_ETCD_DATA_DIR: this member was removed from etcd's cluster. Add it again, with an \
+         empty volume"
+    )]
+    RemovedFromEtcd,
     /// The system is out of threads or sockets.
     #[error(transparent)]
     System(#[from] SystemError),
@@ -94,6 +100,7 @@ impl StartError {
             | Self::Security(_)
             | Self::Restore(_)
             | Self::NewCluster(_)
+            | Self::RemovedFromEtcd
             | Self::File { .. } => exit::CONFIGURATION,
             Self::Storage(error) | Self::Recovery(replay::Error::Storage(error)) => {
                 exit::of_storage(error)

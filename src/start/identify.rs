@@ -16,10 +16,11 @@ use crate::proto::node::node_registration_client::NodeRegistrationClient;
 use crate::storage::{self, RealDisk};
 use crate::transport::{Callee, PeerClient};
 
+use super::ask::Awaited;
 use super::error::StartError;
 use super::identity::Identity;
 use super::security::Security;
-use super::{ask, import, known_members};
+use super::{ask, import, known_members, pod};
 
 #[derive(Clone, Copy, Debug)]
 struct Facts<'a> {
@@ -57,7 +58,14 @@ fn decide(facts: Facts) -> Decision {
 pub(crate) async fn identify(
     config: &FullConfig,
     security: &Security,
+    awaited: &Awaited,
 ) -> Result<Identity, StartError> {
+    if let Some(pod) = &config.pod {
+        return Ok(known_members::recall(
+            config,
+            pod::identify(config, pod, security, awaited).await?,
+        ));
+    }
     let identity = match import::prepare(config, security).await? {
         Some(imported) => imported,
         None => without_import(config, security).await,

@@ -6,6 +6,7 @@ use std::num::NonZeroU64;
 use crate::backup::data_dir::Outcome;
 use crate::config::{BootstrapPolicy, Config, Peer};
 use crate::net::address::HostPort;
+use crate::node::survey::Formation;
 use crate::raft::NodeId;
 
 /// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in [`Config`],
@@ -105,6 +106,15 @@ impl Identity {
     /// The addresses of the initial members.
     pub(super) fn peer_addresses(&self) -> Vec<(NodeId, String)> {
         self.peers.iter().map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
+    }
+}
+
+/// `RAFT_BOOTSTRAP` in the survey's terms.
+pub(crate) fn formation(policy: BootstrapPolicy) -> Formation {
+    match policy {
+        BootstrapPolicy::Majority => Formation::Majority,
+        BootstrapPolicy::All => Formation::All,
+        BootstrapPolicy::Never => Formation::Never,
     }
 }
 

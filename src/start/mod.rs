@@ -1,6 +1,7 @@
 //! From settings and a data directory to a member that can run (etcd: `etcdserver/bootstrap.go`).
 //!
 //! 1. [`identify`] returns the member's [`Identity`]. An [`import`] of etcd's data comes first.
+//!    In a [`pod`], the other pods have a say.
 //! 2. [`find_cluster`] takes the [`route`](mod@route) for the directory, and may [`join`] one of
 //!    its [`sponsors`].
 //! 3. [`open`] replays the directory, after [`restore`] or [`force`] have had their turn.
@@ -13,6 +14,7 @@
 mod ask;
 mod bootstrap;
 pub(crate) mod capacity;
+mod early_port;
 mod error;
 pub(crate) mod fence;
 pub mod force;
@@ -24,6 +26,7 @@ mod json_file;
 mod known_members;
 pub(crate) mod listeners;
 pub mod open;
+pub mod pod;
 pub mod restore;
 pub mod route;
 pub(crate) mod security;
@@ -41,7 +44,7 @@ pub(crate) use ask::Awaited;
 pub(crate) use bootstrap::Bootstrap;
 pub(crate) use error::list;
 pub use error::{NewClusterError, RestoreError, StartError};
-pub(crate) use identity::Identity;
+pub(crate) use identity::{Identity, formation};
 
 /// The cluster of this member. Joins it first, if necessary.
 pub(crate) async fn find_cluster(

@@ -14,7 +14,6 @@ use tonic::transport::Channel;
 use tracing::{error, info, warn};
 
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
-use crate::config::BootstrapPolicy;
 use crate::net::address::HostPort;
 use crate::node::survey::{
     Finding, Formation, Lineage, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS,
@@ -25,7 +24,7 @@ use crate::platform::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{DirectoryId, EntryId, Index, NodeId};
-use crate::start::{Bootstrap, Identity, list};
+use crate::start::{Bootstrap, Identity, formation, list};
 use crate::storage::{self, PeerDirectories, RealDisk};
 use crate::sync::MutexExt;
 use crate::telemetry::log_detail::detail;
@@ -84,11 +83,7 @@ impl SurveyParts {
             lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
             initial: bootstrap.first.voters.clone(),
             configured: identity.others.iter().map(HostPort::to_string).collect(),
-            formation: match identity.policy {
-                BootstrapPolicy::Majority => Formation::Majority,
-                BootstrapPolicy::All => Formation::All,
-                BootstrapPolicy::Never => Formation::Never,
-            },
+            formation: formation(identity.policy),
             forms_at_once,
         };
         Ok((Self { settings, disk, verdict }, decided))

@@ -8,3 +8,4 @@ pub(crate) mod limits;
 pub(crate) mod membership;
 pub(crate) mod registration;
 pub(crate) mod survey;
+pub(crate) mod vacancy;

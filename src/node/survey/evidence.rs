@@ -19,7 +19,8 @@ impl Survey {
         if let Some(address) = asked {
             self.on_silence(address);
         }
-        if self.verdict.is_some() || theirs.process == self.settings.process {
+        if self.verdict.is_some() || theirs.process == self.settings.process || theirs.is_inquiry()
+        {
             return None;
         }
         let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));

@@ -8,6 +8,9 @@ use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
 /// directories can reach this index by themselves.
 pub(crate) const FIRST_INDEX: Index = Index(1);
 
+/// No cluster has this id.
+const NO_CLUSTER: u64 = 0;
+
 /// The log and the membership of a replica at one moment.
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -129,6 +132,43 @@ pub struct Report {
 }
 
 impl Report {
+    /// The request of a process that is in no cluster yet, and only wants the callee's report.
+    pub fn inquiry(id: NodeId, address: String) -> Self {
+        Self {
+            id,
+            address,
+            cluster_id: NO_CLUSTER,
+            targets: BTreeSet::new(),
+            family: None,
+            is_founder: false,
+            left: Vec::new(),
+            forced_at: None,
+            directory: DirectoryId::default(),
+            process: 0,
+            origin_ms: 0,
+            superseded_by: None,
+            is_rolled_back: false,
+            is_unused: true,
+            leads: false,
+            has_leader: Some(false),
+            is_starting: true,
+            last: EntryId::default(),
+            committed: EntryId::default(),
+            probe: None,
+            addresses: BTreeSet::new(),
+            members: BTreeMap::new(),
+            directories: BTreeMap::new(),
+            started: BTreeSet::new(),
+            removed: BTreeSet::new(),
+            acknowledged: BTreeMap::new(),
+            answers: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_inquiry(&self) -> bool {
+        self.cluster_id == NO_CLUSTER
+    }
+
     /// See [`LogView::has_history`].
     pub fn has_history(&self) -> bool {
         self.last.index > FIRST_INDEX

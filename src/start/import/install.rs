@@ -58,9 +58,7 @@ pub(super) fn record(
 
 /// This member's record of `outcome`.
 pub(super) fn record_of(etcd: &DataDir, outcome: Outcome) -> Result<Record, StartError> {
-    Record::new(etcd.offer().member_id, outcome).ok_or_else(|| {
-        refusal("this member was removed from etcd's cluster. Add it again, with an empty volume")
-    })
+    Record::new(etcd.offer().member_id, outcome).ok_or(StartError::RemovedFromEtcd)
 }
 
 fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, StartError> {

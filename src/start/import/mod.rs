@@ -46,7 +46,7 @@ use crate::start::security::Security;
 use crate::storage::{self, RealDisk};
 
 use decision::{Decision, Facts, Found, Refusal, decide};
-use offers::{Notice, OfferServer};
+use offers::Notice;
 use record::{Record, marker_path, own_path};
 
 pub(crate) use preview::{Content, Preview, preview};
@@ -223,7 +223,7 @@ async fn import(
         "comparing this copy of etcd's data with those of the other members"
     );
     // An offer of a member that continues alone could complete the import of another.
-    let _server = (!is_alone).then(|| OfferServer::start(config, security, &etcd)).transpose()?;
+    let _server = (!is_alone).then(|| offers::serve(config, security, &etcd)).transpose()?;
     let record = if let Some(outcome) = offers::agree(config, security, &etcd, is_alone).await? {
         if offer.is_candidate && offer.last > outcome.last {
             return Err(refusal(

@@ -2,26 +2,21 @@
 //! closed, so clients use other members, and probes fail.
 
 use std::collections::BTreeSet;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use tokio::runtime::Builder;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tonic::{Code, Status};
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::api::peer::import::{self as service, ImportService, ImportState};
 use crate::api::peer::survey::{Call, SurveyService, exchange};
 use crate::backup::data_dir::{DataDir, Member, Outcome, Turn, is_outvoted};
 use crate::config::{Config, FullConfig};
 use crate::net::address::HostPort;
-use crate::platform::threads::{end_runtime, runtime, start_thread};
-use crate::raft::NodeId;
+use crate::start::early_port::EarlyPort;
 use crate::start::error::StartError;
-use crate::start::listeners::{listen_for_peers, peer_port};
 use crate::start::security::Security;
-use crate::telemetry::metrics::PortMetrics;
 use crate::transport::{self, CallTimeouts, Callee};
 
 use super::refusal;
@@ -38,53 +33,19 @@ const OUTVOTED: &str = "this member has the longest log, but most voters lack en
     Nothing was changed. To keep their data, put the same backup or volume snapshot here, and \
     start again. To keep this copy, use --force-new-cluster here (docs/from-etcd.md)";
 
-/// Serves this member's offer, and its [`Witness`], until it is dropped.
-pub(super) struct OfferServer {
-    end: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl OfferServer {
-    pub(super) fn start(
-        config: &FullConfig,
-        security: &Security,
-        etcd: &DataDir,
-    ) -> Result<Self, StartError> {
-        let (offer, witness) = (etcd.offer(), Witness::of(etcd));
-        let listeners = listen_for_peers(config, &config.more_peer_listen)?;
-        let runtime = runtime(Builder::new_current_thread())?;
-        let incoming = peer_port(&runtime, listeners, PortMetrics::default(), security)?;
-        let settings = transport::Config::new(offer.cluster_id, NodeId::from(config.node_id));
-        let (surveys, surveyed) = mpsc::channel(SURVEYS_MAX);
-        let routes = ImportService::waiting(offer, SurveyService::server(surveys));
-        let routes = match security.client.secret.clone() {
-            Some(secret) => transport::guard(routes, secret),
-            None => routes,
-        };
-        let (end, ended) = oneshot::channel();
-        let thread = start_thread("offer", move || {
-            runtime.spawn(answer_surveys(witness, surveyed));
-            runtime.block_on(async {
-                let server = transport::server_builder(&settings).add_routes(routes);
-                tokio::select! {
-                    Err(error) = server.serve_with_incoming(incoming) => {
-                        error!(%error, "the peer port has failed");
-                    }
-                    _ = ended => {}
-                }
-            });
-            end_runtime(runtime);
-        })?;
-        Ok(Self { end: Some(end), thread: Some(thread) })
-    }
-}
-
-impl Drop for OfferServer {
-    /// Waits until the port is free for the member.
-    fn drop(&mut self) {
-        drop(self.end.take());
-        drop(self.thread.take().map(JoinHandle::join));
-    }
+/// Serves this member's offer, and its [`Witness`].
+pub(super) fn serve(
+    config: &FullConfig,
+    security: &Security,
+    etcd: &DataDir,
+) -> Result<EarlyPort, StartError> {
+    let (surveys, surveyed) = mpsc::channel(SURVEYS_MAX);
+    let routes = ImportService::waiting(etcd.offer(), SurveyService::server(surveys));
+    let routes = match security.client.secret.clone() {
+        Some(secret) => transport::guard(routes, secret),
+        None => routes,
+    };
+    EarlyPort::open(config, security, routes, answer_surveys(Witness::of(etcd), surveyed))
 }
 
 async fn answer_surveys(witness: Witness, mut calls: mpsc::Receiver<Call>) {

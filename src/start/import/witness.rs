@@ -5,7 +5,7 @@
 //! caller waits to be rebuilt, or stops if clients have written to it. A member whose flags name no
 //! other calls nobody, so the witness calls that one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::backup::data_dir::{DataDir, Member, Offer};
 use crate::config::member_id;
@@ -55,33 +55,15 @@ impl Witness {
         let index = Index(self.offer.last.index).max(FIRST_INDEX.next());
         let last = EntryId { term: Term(self.offer.last.term), index };
         Report {
-            id,
             members: BTreeMap::from([(id, address.clone())]),
-            address,
             cluster_id: self.offer.cluster_id,
-            targets: BTreeSet::new(),
-            family: None,
             is_founder: true,
-            left: Vec::new(),
-            forced_at: None,
             directory: DirectoryId::new(0, self.process).digest(),
             process: self.process,
-            origin_ms: 0,
-            superseded_by: None,
-            is_rolled_back: false,
             is_unused: false,
-            leads: false,
-            has_leader: Some(false),
-            is_starting: true,
             last,
             committed: last,
-            probe: None,
-            addresses: BTreeSet::new(),
-            directories: BTreeMap::new(),
-            started: BTreeSet::new(),
-            removed: BTreeSet::new(),
-            acknowledged: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            ..Report::inquiry(id, address)
         }
     }
 }
@@ -107,7 +89,7 @@ mod tests {
         assert!(witness.answer(&emptied).is_some_and(|own| own.has_history()));
         for caller in [
             Report { address: "stranger:1".to_owned(), ..emptied.clone() },
-            Report { targets: BTreeSet::new(), ..emptied.clone() },
+            Report { targets: [].into(), ..emptied.clone() },
             Report { cluster_id: 7, ..emptied.clone() },
             Report { started: [own].into(), ..emptied.clone() },
             Report { directories: [(own, DirectoryId(3))].into(), ..emptied.clone() },

@@ -28,6 +28,12 @@ pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_d
 /// How often a preferred leader has lost leadership by a fault, if its process ends by one now.
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 
+/// In a pod: the id of the member, once it has learned that it was removed.
+pub const REMOVED: NumberFile = NumberFile { name: "removed", if_damaged: 0 };
+
+/// In a pod: a hash of the UID of the last pod in which the member had a leader.
+pub const SERVED_IN: NumberFile = NumberFile { name: "served-in", if_damaged: 0 };
+
 impl NumberFile {
     /// The number.
     pub fn read<D: Disk>(self, disk: &D) -> Result<u64, Error> {

@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
-use crate::starts::{outsiders, scenarios, snapshots};
+use crate::starts::{outsiders, pods, scenarios, snapshots};
 use crate::{archive, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
@@ -24,6 +24,9 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::FirstRoundSkipped, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
     (Mutant::CallersUnheard, scenarios::an_emptied_founder_is_rebuilt),
     (Mutant::FormationIgnored, scenarios::bootstrap_policy_decides_when_a_cluster_forms),
+    (Mutant::LaterPodsUnheard, pods::emptied_first_pod_waits_for_the_later_ones),
+    (Mutant::UnlistedPodLeaves, pods::pod_keeps_data_that_another_history_does_not_list),
+    (Mutant::RemovedPodReturns, pods::removed_member_returns_only_in_a_new_pod),
     (Mutant::FollowingCampaigns, scenarios::a_late_initial_member_follows),
     (Mutant::ContestIgnored, scenarios::members_that_joined_the_newer_history_yield_too),
     (Mutant::StartedForgotten, scenarios::an_emptied_member_is_rebuilt_by_peers_that_never_met_it),

@@ -6,10 +6,12 @@
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for
 //! each rule. [`random`] combines the faults of one cluster, and [`neighbours`] those of two.
+//! [`pods`] has the life of a `StatefulSet`.
 
 mod neighbours;
 mod network;
 pub mod outsiders;
+pub mod pods;
 mod process;
 mod random;
 pub mod scenarios;
@@ -66,6 +68,11 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         snapshots::learner_that_is_not_ahead_never_campaigns,
         snapshots::member_that_joined_between_snapshots_is_elected,
         snapshots::dead_learner_does_not_block_a_restart,
+        pods::emptied_first_pod_waits_for_the_later_ones,
+        pods::set_without_any_data_forms_a_new_cluster,
+        pods::pod_keeps_data_that_another_history_does_not_list,
+        pods::removed_member_returns_only_in_a_new_pod,
+        pods::empty_volumes_never_outvote_data,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
     ];

@@ -1,0 +1,347 @@
+//! What a pod does with its volume, given the answers of the other pods. No I/O.
+//!
+//! Two rules keep empty volumes from outvoting data. A cluster forms only if every pod answers that
+//! it is empty. And data is set aside only after its own history has removed its member: the member
+//! learns that while it runs, from its log or from a peer that shares the history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::node::survey::{Formation, Report};
+use crate::raft::{EntryId, NodeId};
+use crate::storage::{self, Disk, Fence, FenceReason};
+use crate::testpoints::mutate;
+
+/// The member that a volume belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seat {
+    /// Its id.
+    pub id: NodeId,
+    /// The number of initial members, if it is one of them; else 0.
+    pub founders: u64,
+}
+
+/// The state of a pod's data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Volume {
+    /// No member has opened it.
+    Empty,
+    /// Its member has voted at most.
+    Unused(Seat),
+    /// Its member has lost its data, and has not got them back yet.
+    Rebuilding(Seat),
+    /// It has a history, or may have one.
+    Data(Seat),
+    /// Its history has removed its member.
+    Removed {
+        /// The member.
+        id: NodeId,
+        /// Whether the member has served in this very pod.
+        is_same_pod: bool,
+    },
+}
+
+impl Volume {
+    /// Reads the directory of the `recorded` member, in the pod with this `uid`.
+    pub fn read<D: Disk>(
+        disk: &D,
+        recorded: Option<Seat>,
+        uid: u64,
+    ) -> Result<Self, storage::Error> {
+        if let Some(id) = NodeId::new(storage::REMOVED.read(disk)?) {
+            return Ok(Self::Removed { id, is_same_pod: storage::SERVED_IN.read(disk)? == uid });
+        }
+        let (owner, has_data) = (storage::identity(disk), storage::has_data(disk));
+        let Some(seat) = recorded else {
+            return match owner? {
+                Some(owner) => Self::read(disk, Some(Seat { id: owner.node_id, founders: 0 }), uid),
+                None if has_data => Err(storage::Error::Corrupt {
+                    path: disk.path(""),
+                    offset_bytes: 0,
+                    what: "there are data, but no file names their member".to_owned(),
+                }),
+                None => Ok(Self::Empty),
+            };
+        };
+        let fence = Fence::read(disk).map(|fence| fence.map(|fence| fence.reason));
+        Ok(match (owner, fence, storage::rejoined(disk)) {
+            _ if has_data => Self::Data(seat),
+            (Ok(None), Ok(None), Ok(None)) => Self::Empty,
+            (Ok(_), Ok(None), Ok(None)) => Self::Unused(seat),
+            (Ok(_), Ok(None | Some(FenceReason::Emptied)), Ok(_)) => Self::Rebuilding(seat),
+            // The ordinary start reports what is wrong with it.
+            _ => Self::Data(seat),
+        })
+    }
+
+    /// Whether the pod tells other pods that it is empty.
+    pub fn is_empty(self) -> bool {
+        matches!(self, Self::Empty | Self::Unused(_) | Self::Rebuilding(_))
+    }
+}
+
+/// The answer of another pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// It is down, or it has data and does not run as a member.
+    Silence,
+    /// It has no history.
+    Empty,
+    /// It has a history, and no leader.
+    Leaderless,
+    /// It takes part in a cluster that has a leader.
+    Serving(Roster),
+}
+
+/// The members of a cluster, as one of them knows them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Roster {
+    committed: EntryId,
+    /// The members that run in pods of this set, by ordinal.
+    pods: BTreeMap<u64, NodeId>,
+    members: BTreeSet<NodeId>,
+    /// The highest id that was removed, or 0.
+    last_removed: u64,
+}
+
+impl Answer {
+    /// The answer in a member's `report`. `ordinal_of` recognises the addresses of the set's pods.
+    pub fn of(report: &Report, ordinal_of: impl Fn(&str) -> Option<u64>) -> Self {
+        if !report.has_history() {
+            return Self::Empty;
+        }
+        if report.has_leader != Some(true) || report.members.is_empty() {
+            return Self::Leaderless;
+        }
+        let members = report.members.iter();
+        Self::Serving(Roster {
+            committed: report.committed,
+            pods: members.filter_map(|(id, address)| Some((ordinal_of(address)?, *id))).collect(),
+            members: report.members.keys().copied().collect(),
+            last_removed: report.removed.last().map_or(0, |id| id.get()),
+        })
+    }
+}
+
+/// A pod that starts.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts<'a> {
+    /// Its number in the set.
+    pub ordinal: u64,
+    /// Its data directory.
+    pub volume: Volume,
+    /// The pods from 1 to this ordinal form a new cluster.
+    pub initial_replicas: u64,
+    /// How many pods must be empty for that.
+    pub formation: Formation,
+    /// Every other pod that is present or initial, by ordinal.
+    pub answers: &'a BTreeMap<u64, Answer>,
+}
+
+/// What a pod does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// It starts as the member that it was.
+    Resume(Seat),
+    /// It sets any directory aside, and starts as this member: an initial one, or one that joins.
+    Begin(Seat),
+    /// It asks again later.
+    Wait(Wait),
+}
+
+/// What a pod waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// Its deletion. A scale-down removes a member before it deletes the pod.
+    Deletion,
+    /// A leader among these pods, which have data.
+    Leader(Vec<u64>),
+    /// An answer of these pods, which may have data.
+    Answers(Vec<u64>),
+    /// A cluster that other pods form.
+    Cluster,
+}
+
+/// What the pod does.
+pub fn decide(facts: Facts) -> Decision {
+    let Facts { ordinal, volume, answers, .. } = facts;
+    let rosters = answers.values().filter_map(|answer| match answer {
+        Answer::Serving(roster) => Some(roster),
+        _ => None,
+    });
+    let roster = rosters.max_by_key(|roster| roster.committed);
+    let listed = roster.and_then(|roster| roster.pods.get(&ordinal).copied());
+    mutate!(UnlistedPodLeaves if roster.is_some() && listed.is_none() => {
+        return Decision::Begin(Seat { id: new_id(facts, roster.expect("checked")), founders: 0 });
+    });
+    let is_listed = |seat: Seat| listed == Some(seat.id);
+    let has_cluster = roster.is_some() || answers.values().any(|one| *one == Answer::Leaderless);
+    match (volume, roster) {
+        (Volume::Data(seat), _) => Decision::Resume(seat),
+        (Volume::Removed { is_same_pod: true, .. }, _) => {
+            mutate!(RemovedPodReturns if roster.is_some() && listed.is_none() => {
+                let id = new_id(facts, roster.expect("checked"));
+                return Decision::Begin(Seat { id, founders: 0 });
+            });
+            Decision::Wait(Wait::Deletion)
+        }
+        // The list is older than the removal.
+        (Volume::Removed { id, .. }, _) if listed == Some(id) => Decision::Wait(Wait::Cluster),
+        (Volume::Rebuilding(seat), _) if is_listed(seat) => Decision::Resume(seat),
+        // The directory of a sole founder would elect itself.
+        (Volume::Unused(seat), _) if is_listed(seat) && seat.founders != 1 => {
+            Decision::Resume(seat)
+        }
+        // The other founders may need its vote.
+        (Volume::Unused(seat), None) if has_cluster && seat.founders > 1 => Decision::Resume(seat),
+        (_, Some(roster)) => {
+            let id = listed.unwrap_or_else(|| new_id(facts, roster));
+            Decision::Begin(Seat { id, founders: 0 })
+        }
+        (_, None) => without_leader(facts),
+    }
+}
+
+fn without_leader(facts: Facts) -> Decision {
+    let Facts { ordinal, volume, initial_replicas, formation, answers } = facts;
+    let pods_with = |answer: Answer| -> Vec<u64> {
+        answers.iter().filter(|(_, one)| **one == answer).map(|(pod, _)| *pod).collect()
+    };
+    let (with_data, silent) = (pods_with(Answer::Leaderless), pods_with(Answer::Silence));
+    if !with_data.is_empty() {
+        return Decision::Wait(Wait::Leader(with_data));
+    }
+    let are_enough = match formation {
+        Formation::Majority => 2 * silent.len() <= answers.len(),
+        Formation::All | Formation::Never => silent.is_empty(),
+    };
+    mutate!(LaterPodsUnheard => let are_enough = silent.iter().all(|pod| *pod > initial_replicas));
+    let may_found = volume.is_empty() && formation != Formation::Never;
+    let founder = NodeId::new(ordinal).filter(|_| may_found && ordinal <= initial_replicas);
+    match founder.map(|id| Seat { id, founders: initial_replicas }) {
+        _ if !are_enough => Decision::Wait(Wait::Answers(silent)),
+        Some(seat) if volume == Volume::Unused(seat) => Decision::Resume(seat),
+        Some(seat) => Decision::Begin(seat),
+        None => Decision::Wait(Wait::Cluster),
+    }
+}
+
+/// An id that the cluster has never had: the ordinal, if possible. Pods that start together choose
+/// different ids. If two choose the same after all, the cluster refuses one, which starts again.
+fn new_id(Facts { ordinal, answers, .. }: Facts, roster: &Roster) -> NodeId {
+    let is_unused = |id: &NodeId| id.get() > roster.last_removed && !roster.members.contains(id);
+    let last_member = roster.members.last().map_or(0, |id| id.get());
+    let last_pod = answers.keys().copied().max().unwrap_or_default().max(ordinal);
+    let is_before = |pod: &&u64| {
+        let takes_ordinal = NodeId::new(**pod).as_ref().is_some_and(is_unused);
+        **pod < ordinal && !roster.pods.contains_key(*pod) && !takes_ordinal
+    };
+    let rank = answers.keys().filter(is_before).count() as u64;
+    let next = last_member.max(roster.last_removed).max(last_pod).saturating_add(1 + rank);
+    NodeId::new(ordinal).filter(is_unused).or(NodeId::new(next)).expect("at least 1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Answer::{Empty, Leaderless, Silence};
+    use super::Decision::{Begin, Resume};
+    use super::*;
+
+    fn id(raw: u64) -> NodeId {
+        NodeId::new(raw).unwrap()
+    }
+
+    fn seat(raw: u64, founders: u64) -> Seat {
+        Seat { id: id(raw), founders }
+    }
+
+    /// A cluster with these ordinals and ids.
+    fn serving(pods: &[(u64, u64)], last_removed: u64) -> Answer {
+        let pods: BTreeMap<_, _> = pods.iter().map(|(pod, raw)| (*pod, id(*raw))).collect();
+        let members = pods.values().copied().collect();
+        Answer::Serving(Roster { committed: EntryId::default(), pods, members, last_removed })
+    }
+
+    /// `others` are the answers in the order of the ordinals from 1, without the pod's own.
+    fn decided(
+        ordinal: u64,
+        volume: Volume,
+        start: (u64, Formation),
+        others: &[Answer],
+    ) -> Decision {
+        let answers = &(1..).filter(|pod| *pod != ordinal).zip(others.iter().cloned()).collect();
+        decide(Facts { ordinal, volume, initial_replicas: start.0, formation: start.1, answers })
+    }
+
+    #[test]
+    fn cluster_forms_only_if_all_pods_are_empty() {
+        use Formation::{All, Majority, Never};
+        let wait = Decision::Wait;
+        let removed = Volume::Removed { id: id(1), is_same_pod: false };
+        for (ordinal, volume, start, others, expected) in [
+            (1, Volume::Empty, (1, All), &[][..], Begin(seat(1, 1))),
+            (1, Volume::Empty, (1, All), &[Empty, Empty], Begin(seat(1, 1))),
+            (1, Volume::Empty, (1, All), &[Empty, Silence], wait(Wait::Answers(vec![3]))),
+            (1, Volume::Empty, (1, All), &[Leaderless, Empty], wait(Wait::Leader(vec![2]))),
+            (2, Volume::Empty, (1, All), &[Empty, Empty], wait(Wait::Cluster)),
+            (3, Volume::Empty, (3, All), &[Empty, Empty], Begin(seat(3, 3))),
+            (0, Volume::Empty, (3, All), &[Empty, Empty], wait(Wait::Cluster)),
+            (1, Volume::Empty, (3, Never), &[Empty, Empty], wait(Wait::Cluster)),
+            (1, Volume::Empty, (3, Majority), &[Empty, Silence], Begin(seat(1, 3))),
+            (1, Volume::Empty, (2, Majority), &[Silence], wait(Wait::Answers(vec![2]))),
+            (1, Volume::Unused(seat(1, 1)), (1, All), &[Silence], wait(Wait::Answers(vec![2]))),
+            (1, Volume::Unused(seat(1, 2)), (2, All), &[Empty], Resume(seat(1, 2))),
+            (1, Volume::Rebuilding(seat(1, 2)), (2, All), &[Empty], Begin(seat(1, 2))),
+            (1, removed, (2, All), &[Empty], wait(Wait::Cluster)),
+        ] {
+            assert_eq!(decided(ordinal, volume, start, others), expected, "{volume:?} {others:?}");
+        }
+    }
+
+    #[test]
+    fn data_is_set_aside_only_after_its_own_removal() {
+        let (without, with) = (serving(&[(1, 1)], 2), serving(&[(1, 1), (2, 2)], 0));
+        let (successor, data) = (serving(&[(1, 1), (2, 7)], 2), Volume::Data(seat(2, 0)));
+        let removed = |is_same_pod| Volume::Removed { id: id(2), is_same_pod };
+        for (volume, answer, expected) in [
+            (data, &without, Resume(seat(2, 0))),
+            (data, &successor, Resume(seat(2, 0))),
+            (data, &Empty, Resume(seat(2, 0))),
+            (removed(false), &without, Begin(seat(3, 0))),
+            (removed(false), &successor, Begin(seat(7, 0))),
+            (removed(false), &with, Decision::Wait(Wait::Cluster)),
+            (removed(false), &Leaderless, Decision::Wait(Wait::Leader(vec![1]))),
+            (removed(true), &without, Decision::Wait(Wait::Deletion)),
+        ] {
+            let found = decided(2, volume, (1, Formation::All), std::slice::from_ref(answer));
+            assert_eq!(found, expected, "{volume:?} {answer:?}");
+        }
+    }
+
+    #[test]
+    fn pod_without_data_takes_the_id_that_the_cluster_has_for_it() {
+        let listed = serving(&[(1, 1), (2, 2)], 0);
+        for (volume, answer, expected) in [
+            (Volume::Empty, &listed, Begin(seat(1, 0))),
+            (Volume::Unused(seat(1, 1)), &listed, Begin(seat(1, 0))),
+            (Volume::Unused(seat(1, 2)), &listed, Resume(seat(1, 2))),
+            (Volume::Unused(seat(1, 2)), &Leaderless, Resume(seat(1, 2))),
+            (Volume::Unused(seat(1, 1)), &Leaderless, Decision::Wait(Wait::Leader(vec![2]))),
+            (Volume::Unused(seat(9, 0)), &listed, Begin(seat(1, 0))),
+            (Volume::Rebuilding(seat(1, 1)), &listed, Resume(seat(1, 1))),
+            (Volume::Rebuilding(seat(1, 1)), &serving(&[(2, 2)], 1), Begin(seat(3, 0))),
+        ] {
+            let found = decided(1, volume, (1, Formation::All), std::slice::from_ref(answer));
+            assert_eq!(found, expected, "{volume:?} {answer:?}");
+        }
+    }
+
+    #[test]
+    fn pods_that_start_together_choose_different_ids() {
+        for (last_removed, expected) in [(0, [3, 4, 5]), (4, [6, 7, 5]), (8, [9, 10, 11])] {
+            let others = [serving(&[(1, 1), (2, 2)], last_removed), Silence, Silence, Silence];
+            let found =
+                [3, 4, 5].map(|pod| decided(pod, Volume::Empty, (1, Formation::All), &others));
+            assert_eq!(found, expected.map(|raw| Begin(seat(raw, 0))));
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The files on a pod's volume, beside the data directory. The chart of release 0.2.0 has the same
+//! ones, so that an upgrade and a rollback keep the member's id and the peers' secret.
+
+use std::fmt::Write as _;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::num::NonZeroU64;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use sha2::{Digest, Sha256};
+use tracing::warn;
+
+use crate::config::{Config, Peer, Pod, RootPassword};
+use crate::start::error::StartError;
+use crate::storage;
+
+/// Where Bitnami's chart has etcd's data directory on a volume.
+const BITNAMI: &str = "data";
+const SECRET: &str = "peer-secret";
+/// The current secret, and those that other pods use until they restart.
+const SECRETS_MAX: usize = 4;
+
+/// The member that a pod has chosen. Its file is one line:
+/// `export RAFT_NODE_ID=2 RAFT_PEERS=1=a:5001,2=b:5001`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    /// `None` if an import has given the member its id.
+    pub(super) id: Option<NonZeroU64>,
+    /// The initial members, if this is one.
+    pub(super) founders: Vec<Peer>,
+}
+
+impl Record {
+    fn path(config: &Config, pod: &Pod) -> PathBuf {
+        pod.volume.join(if config.etcd_data_dir.is_some() { "bitnami.env" } else { "member.env" })
+    }
+
+    pub(super) fn read(config: &Config, pod: &Pod) -> Result<Option<Self>, StartError> {
+        let path = Self::path(config, pod);
+        let Some(text) = read(&path)? else { return Ok(None) };
+        let why = "is damaged. Delete it: the data directory has the member's id too";
+        Self::parse(&text).map(Some).ok_or_else(|| refusal(format!("{} {why}", path.display())))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let line = text.strip_prefix("export RAFT_NODE_ID=")?.strip_suffix('\n')?;
+        let (id, founders) = line.split_once(" RAFT_PEERS=")?;
+        let peer = |entry: &str| {
+            let (id, addr) = entry.split_once('=')?;
+            Some(Peer { id: id.parse().ok()?, addr: addr.parse().ok()? })
+        };
+        Some(Self {
+            id: if id == "auto" { None } else { Some(id.parse().ok()?) },
+            founders: founders.split_terminator(',').map(peer).collect::<Option<_>>()?,
+        })
+    }
+
+    fn render(&self) -> String {
+        let id = self.id.map_or_else(|| "auto".to_owned(), |id| id.to_string());
+        let founders = self.founders.iter().map(|peer| format!("{}={}", peer.id, peer.addr));
+        format!("export RAFT_NODE_ID={id} RAFT_PEERS={}\n", founders.collect::<Vec<_>>().join(","))
+    }
+
+    pub(super) fn write(&self, config: &Config, pod: &Pod) -> Result<(), StartError> {
+        replace(&Self::path(config, pod), &self.render(), 0o644)
+    }
+}
+
+/// Refuses settings that would leave the data of Bitnami's chart unused.
+pub(super) fn check_layout(config: &Config, pod: &Pod) -> Result<(), StartError> {
+    let directory = config.etcd_data_dir.clone().unwrap_or_else(|| pod.volume.join(BITNAMI));
+    let Ok(found) = fs::metadata(&directory) else { return Ok(()) };
+    let shown = directory.display();
+    if config.etcd_data_dir.is_some() {
+        return rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).map_err(|_| {
+            let (user, owner) = (rustix::process::getuid().as_raw(), found.uid());
+            refusal(format!(
+                "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}"
+            ))
+        });
+    }
+    if config.data_dir.starts_with(&directory) {
+        return Ok(());
+    }
+    let why = format!("this volume has the data of Bitnami's chart in {shown}");
+    if Record::path(config, pod).exists() {
+        warn!("{why}, which is not read");
+        return Ok(());
+    }
+    Err(refusal(format!(
+        "{why}. To continue with it, uninstall this release, and install it with bitnami.enabled \
+         (deploy/helm/README.md). To begin empty, delete the claims"
+    )))
+}
+
+/// Moves the member's directory to `name` on the volume, in place of an earlier one. Returns the
+/// new path, if there was a directory.
+pub(super) fn set_aside(
+    config: &Config,
+    pod: &Pod,
+    name: &str,
+) -> Result<Option<PathBuf>, StartError> {
+    let holds_own = |etcd: &&PathBuf| config.data_dir.starts_with(etcd);
+    let own = config.etcd_data_dir.as_ref().filter(holds_own).unwrap_or(&config.data_dir);
+    if !own.is_dir() {
+        return Ok(None);
+    }
+    let aside = pod.volume.join(name);
+    if aside.exists() {
+        fs::remove_dir_all(&aside).map_err(failed("remove", &aside))?;
+    }
+    fs::rename(own, &aside).map_err(failed("move", own))?;
+    sync_parent(&aside).map_err(failed("sync", &pod.volume))?;
+    Ok(Some(aside))
+}
+
+/// If `RAFT_PEER_SECRET_FILE` is on the volume, derives the secret from root's password. All pods
+/// then get the same secret, however the chart is rendered.
+pub(super) fn derive_secret(config: &Config, pod: &Pod) -> Result<(), StartError> {
+    let path = pod.volume.join(SECRET);
+    let password = match &config.root_password {
+        _ if config.peer_secret_file.as_ref() != Some(&path) => return Ok(()),
+        None => return Ok(()),
+        Some(RootPassword::Text(text)) => text.clone(),
+        Some(RootPassword::File(file)) => fs::read_to_string(file).map_err(|error| {
+            let why = format!("{} cannot be read: {error}", file.display());
+            StartError::File { variable: crate::config::ROOT_PASSWORD_FILE, why }
+        })?,
+    };
+    let earlier = read(&path)?.unwrap_or_default();
+    let secrets = with_secret(&earlier, &pod.address.domain, &password);
+    // A member must start on a full disk too.
+    if secrets.lines().next() == earlier.lines().next() {
+        Ok(())
+    } else {
+        replace(&path, &secrets, 0o600)
+    }
+}
+
+fn with_secret(earlier: &str, domain: &str, password: &str) -> String {
+    let hash = Sha256::digest(format!("{domain}\n{}\n", password.trim_end_matches('\n')));
+    let secret = hash.iter().fold(String::new(), |mut hex, byte| {
+        write!(hex, "{byte:02x}").expect("a string takes all");
+        hex
+    });
+    let earlier = earlier.lines().filter(|line| !line.is_empty() && *line != secret);
+    [secret.as_str()]
+        .into_iter()
+        .chain(earlier)
+        .take(SECRETS_MAX)
+        .flat_map(|line| [line, "\n"])
+        .collect()
+}
+
+fn read(path: &Path) -> Result<Option<String>, StartError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        bytes => Ok(Some(String::from_utf8_lossy(&bytes.map_err(failed("read", path))?).into())),
+    }
+}
+
+/// Replaces the file atomically and durably.
+fn replace(path: &Path, text: &str, mode: u32) -> Result<(), StartError> {
+    let temporary = path.with_added_extension("new");
+    let write = || {
+        let mut options = OpenOptions::new();
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_data()?;
+        fs::rename(&temporary, path)?;
+        sync_parent(path)
+    };
+    write().map_err(failed("write", path))
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
+    move |source| storage::Error::Io { path: path.to_owned(), op, source }.into()
+}
+
+pub(super) fn refusal(why: String) -> StartError {
+    StartError::File { variable: "RAFT_POD_VOLUME", why }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_of_release_0_2_are_read_and_written_unchanged() {
+        for (text, id, founders) in [
+            ("export RAFT_NODE_ID=2 RAFT_PEERS=1=s-1.m.n.svc:5001,2=s-2.m.n.svc:5001\n", 2, 2),
+            ("export RAFT_NODE_ID=6 RAFT_PEERS=\n", 6, 0),
+            ("export RAFT_NODE_ID=auto RAFT_PEERS=\n", 0, 0),
+        ] {
+            let record = Record::parse(text).unwrap();
+            assert_eq!((record.id, record.founders.len()), (NonZeroU64::new(id), founders));
+            assert_eq!(record.render(), text);
+            assert_eq!(Record::parse(text.trim_end()), None, "a line that is cut short");
+        }
+    }
+
+    #[test]
+    fn secret_is_that_of_release_0_2_and_three_earlier_ones_stay() {
+        // printf '%s\n' m.n.svc first | sha256sum
+        let secret = "9b3380acacfe66964ab77de30be6f9025b03a46aa618cb3f60f249094b4f1ca5\n";
+        assert_eq!(with_secret("", "m.n.svc", "first\n"), secret);
+        let earlier = format!("a\n\n{secret}b\nc\nd\n");
+        assert_eq!(with_secret(&earlier, "m.n.svc", "first"), format!("{secret}a\nb\nc\n"));
+    }
+}
