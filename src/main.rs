@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use raft_node::cli::{Uses, beside};
 use raft_node::compat::{self, Launch};
 use raft_node::config::{self, FullConfig};
 use raft_node::process::{exit, log};
@@ -30,12 +31,21 @@ fn main() -> ExitCode {
         arguments.iter().map(|word| word.to_string_lossy().into()).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments.as_slice() {
-        [] => configured(run),
-        ["health"] => configured(|config| cli::health(config, "ready")),
-        ["health", service] => configured(|config| cli::health(config, service)),
+        [] => match FullConfig::from_env() {
+            Ok(config) => run(&config),
+            Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
+        },
+        ["health"] => beside(Uses::ClientPort, |config| cli::health(config, "ready")),
+        ["health", service] => beside(Uses::ClientPort, |config| cli::health(config, service)),
         ["doctor", arguments @ ..] => cli::doctor(arguments),
         ["inspect", arguments @ ..] => cli::inspect(arguments),
-        ["archive", arguments @ ..] => configured(|config| cli::archive(config, arguments)),
+        ["archive", arguments @ ..] => {
+            beside(Uses::Archive, |config| cli::archive(config, arguments))
+        }
+        ["stop"] => cli::stop(),
+        ["hold", arguments @ ..] => cli::hold(arguments),
+        ["shrink", arguments @ ..] => cli::shrink(arguments),
+        ["smoke-test", arguments @ ..] => cli::smoke_test(arguments),
         ["--version" | "-V" | "version"] => print(&cli::version()),
         ["--help" | "-h" | "help"] => print(&config::help()),
         _ => refuse(exit::CONFIGURATION, config::USAGE),
@@ -65,13 +75,6 @@ fn launch(arguments: &[OsString]) -> ExitCode {
 fn print(answer: &str) -> ExitCode {
     log::print(&mut std::io::stdout(), answer);
     ExitCode::from(exit::CLEAN)
-}
-
-fn configured(then: impl FnOnce(&FullConfig) -> ExitCode) -> ExitCode {
-    match FullConfig::from_env() {
-        Ok(config) => then(&config),
-        Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
-    }
 }
 
 fn refuse(code: u8, why: &str) -> ExitCode {

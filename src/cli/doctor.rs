@@ -8,26 +8,33 @@ use crate::admin::advice::{Advice, Diagnosis, Severity};
 use crate::config::{self, Config};
 use crate::net::address::HostPort;
 use crate::net::dial::{self, Dialer};
-use crate::net::tls::Dialling;
 use crate::process::{exit, log};
 use crate::start::fence;
 use crate::storage::{self, Fence, RealDisk};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+use super::neighbour::{Uses, beside, own_dialer};
+use super::outcome::complain;
 
-/// Runs the command. Without an address it asks the member that the environment configures.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs the command. Without an address it asks the member [`beside`] it.
 pub fn doctor(arguments: &[&str]) -> ExitCode {
-    let answer = match arguments {
-        [] => match Config::from_env() {
-            Ok(config) => ask_own(&config),
-            Err(faults) => return complain(exit::CONFIGURATION, &faults.to_string()),
-        },
+    match arguments {
+        [] => beside(Uses::ClientPort, |config| report(ask_own(config))),
         [address] => match address.trim_start_matches("http://").trim_end_matches('/').parse() {
-            Ok(address) => ask(&Dialer::plain(), &address),
-            Err(_) => return complain(exit::CONFIGURATION, ADDRESS_HINT),
+            Ok(address) => examine(&Dialer::plain(), &address),
+            Err(_) => complain(exit::CONFIGURATION, ADDRESS_HINT),
         },
-        _ => return complain(exit::CONFIGURATION, config::USAGE),
-    };
+        _ => complain(exit::CONFIGURATION, config::USAGE),
+    }
+}
+
+/// Prints the advice of the member at `address`.
+pub(super) fn examine(dialer: &Dialer, address: &HostPort) -> ExitCode {
+    report(ask(dialer, address))
+}
+
+fn report(answer: Result<Diagnosis, String>) -> ExitCode {
     match answer {
         Ok(diagnosis) => {
             log::print(&mut io::stdout(), &render(&diagnosis));
@@ -45,15 +52,9 @@ const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and only a quo
                             members can rebuild it. If a majority has lost its data, see \"Loss of \
                             a majority\" in docs/recovery.md.";
 
-fn complain(code: u8, why: &str) -> ExitCode {
-    log::print(&mut io::stderr(), why);
-    ExitCode::from(code)
-}
-
 fn ask_own(config: &Config) -> Result<Diagnosis, String> {
-    let tls = config.client_tls.as_ref().map(Dialling::itself);
-    let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
-    ask(&dialer, &config.client_loopback()).map_err(|why| explain_fence(config).unwrap_or(why))
+    ask(&own_dialer(config), &config.client_loopback())
+        .map_err(|why| explain_fence(config).unwrap_or(why))
 }
 
 /// A fenced member has exited, so only its directory has the reason.

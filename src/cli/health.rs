@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use crate::api::health_client;
 use crate::config::Config;
-use crate::net::dial::Dialer;
-use crate::net::tls::Dialling;
 use crate::process::{exit, log};
+
+use super::neighbour::own_dialer;
 
 /// Asks the node with this configuration whether `service` is healthy.
 pub fn health(config: &Config, service: &str) -> ExitCode {
@@ -16,9 +16,7 @@ pub fn health(config: &Config, service: &str) -> ExitCode {
         if config.client_listen.port() == 0 {
             return Err("RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this".to_owned());
         }
-        let tls = config.client_tls.as_ref().map(Dialling::itself);
-        let dialer = tls.map_or_else(Dialer::plain, Dialer::secured);
-        let itself = config.client_loopback();
+        let (dialer, itself) = (own_dialer(config), config.client_loopback());
         let asked = health_client::health(&dialer, &itself, service);
         runtime.block_on(asked).map_err(|error| error.to_string())
     });

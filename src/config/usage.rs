@@ -21,6 +21,11 @@ usage: raft-node                     runs a node
        raft-node archive log         lists who changed which keys, and when
        raft-node archive undo --prefix PREFIX --to TIME|REVISION
                                      puts one prefix back in the running cluster
+       raft-node stop                stops the node that runs beside this command
+       raft-node hold SERVICE SECONDS
+                                     a preStop hook: waits while the quorum needs this pod
+       raft-node shrink URL LAST_POD removes the members of the pods after LAST_POD
+       raft-node smoke-test URL      writes, reads and deletes a key, and runs `doctor`
        raft-node --version, -V       prints the version
        raft-node --help, -h          prints the variables and the exit codes
 A node is configured by RAFT_* environment variables and by no flag of its own.";
@@ -44,7 +49,8 @@ Exit codes:
   74  the disk failed, is damaged, or belongs to another member; `inspect`: there is damage
   75  the disk is full: with room, a start may go well
   70  a bug
-  1   `health`: not serving; `doctor`, `etcd --check`: something needs attention";
+  1   `health`: not serving; `doctor`, `etcd --check`: something needs attention;
+      `stop`, `shrink`, `smoke-test`: it failed";
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@
 mod addresses;
 mod api;
 mod balancer;
+mod beside;
 mod compaction;
 mod environment;
 mod faults;

@@ -78,8 +78,8 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     (kind(is_stream), kind(is_long))
 }
 
-/// What `raft-node health` and `raft-node doctor` may call from this machine without a certificate.
-const PROBE_PATHS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/advice"];
+/// What `health`, `doctor` and `hold` may call from this machine without a certificate.
+const PROBE_PATHS: [&str; 3] = ["/grpc.health.v1.Health/Check", "/advice", "/status"];
 
 /// The calls in JSON whose response has a line for each message.
 const JSON_STREAMS: [&str; 4] =

@@ -5,16 +5,19 @@
 mod text;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fs, io};
 
 use serde::Serialize;
 
 use crate::backup::{self, Content, OnDisk};
-use crate::config::{self, Config};
+use crate::config;
 use crate::process::{exit, log};
 use crate::storage::{self, RealDisk, inspect};
+
+use super::neighbour::{Uses, beside};
+use super::outcome::complain;
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
 
@@ -57,21 +60,21 @@ impl Found {
     }
 }
 
-/// Runs the command with its arguments. Without a path it reads the data directory that the
-/// environment configures.
+/// Runs the command with its arguments. Without a path it reads the data directory of the
+/// member [`beside`] it.
 pub fn inspect(arguments: &[&str]) -> ExitCode {
     let (options, paths): (Vec<&str>, Vec<&str>) =
         arguments.iter().copied().partition(|argument| argument.starts_with('-'));
     let as_json = options == [JSON];
-    let path = match (&paths[..], as_json || options.is_empty()) {
-        ([], true) => match Config::from_env() {
-            Ok(config) => config.data_dir,
-            Err(faults) => return complain(exit::CONFIGURATION, &faults.to_string()),
-        },
-        ([path], true) => PathBuf::from(path),
-        _ => return complain(exit::CONFIGURATION, config::USAGE),
-    };
-    let found = match read_twice(&path) {
+    match (&paths[..], as_json || options.is_empty()) {
+        ([], true) => beside(Uses::DataDirectory, |config| show(&config.data_dir, as_json)),
+        ([path], true) => show(Path::new(path), as_json),
+        _ => complain(exit::CONFIGURATION, config::USAGE),
+    }
+}
+
+fn show(path: &Path, as_json: bool) -> ExitCode {
+    let found = match read_twice(path) {
         Ok(found) => found,
         Err(why) => return complain(exit::DISK, &why),
     };
@@ -82,11 +85,6 @@ pub fn inspect(arguments: &[&str]) -> ExitCode {
     };
     log::print(&mut io::stdout(), output.trim_end());
     ExitCode::from(if found.damages().is_empty() { exit::CLEAN } else { exit::DISK })
-}
-
-fn complain(code: u8, why: &str) -> ExitCode {
-    log::print(&mut io::stderr(), why);
-    ExitCode::from(code)
 }
 
 /// If there is damage, reads everything again, and keeps only the damage that was found both times.

@@ -1,0 +1,260 @@
+//! The command `raft-node hold`, a preStop hook: it keeps the member of a deleted pod running while
+//! the quorum needs that member. An update replaces a pod even while another is down (ADR 39).
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures_util::future::join_all;
+use serde::Deserialize;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use crate::cli::neighbour::{Uses, beside, log_of_member, own_dialer};
+use crate::cli::outcome::{block_on, complain};
+use crate::config::{Config, LogFormat, PodAddress};
+use crate::net::address::HostPort;
+use crate::process::exit;
+
+const USAGE: &str = "\
+usage: raft-node hold SERVICE SECONDS
+SERVICE is a headless Service of the pods that are ready. A pod counts toward the quorum once its
+member has run for SECONDS. All pods need the same plain port in RAFT_METRICS_LISTEN.";
+
+/// Long enough for a member on a busy node.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than an election.
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
+/// Every cluster's DNS has this name.
+const KNOWN_NAME: &str = "kubernetes.default.svc";
+
+/// Another voter.
+#[derive(Clone, Copy, Debug)]
+struct Voter {
+    /// Whether it is ready, and its former address has left the caches of the DNS.
+    is_settled: bool,
+    fate: Fate,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    /// The Service lists its pod, which therefore is not deleted.
+    Stays,
+    /// Its pod has a lower ordinal. Of several deleted pods the highest stops first, so that no two
+    /// count on each other.
+    StopsLater,
+    Unknown,
+}
+
+#[derive(Clone, Debug)]
+struct Facts {
+    /// Whether this member is a voter, and ready.
+    is_ready: bool,
+    /// If the DNS is down, a Service without addresses proves nothing.
+    has_dns: bool,
+    others: Vec<Voter>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    Stop,
+    /// The quorum needs the member. This many other voters would remain.
+    Stay(usize),
+    /// The quorum is lost, or all pods are deleted. The member stops if that lasts.
+    Linger,
+}
+
+fn decide(Facts { is_ready, has_dns, others }: &Facts) -> Decision {
+    let voters = others.len() + 1;
+    let remain = others.iter().filter(|one| one.is_settled && one.fate != Fate::Unknown).count();
+    let is_wanted = !has_dns || others.iter().any(|one| one.fate == Fate::Stays);
+    // With fewer than three voters, every stop takes the quorum.
+    if voters < 3 || remain > voters / 2 {
+        Decision::Stop
+    } else if *is_ready && is_wanted {
+        Decision::Stay(remain)
+    } else {
+        Decision::Linger
+    }
+}
+
+/// Runs the command with its arguments.
+pub fn hold(arguments: &[&str]) -> ExitCode {
+    let [service, seconds] = arguments else { return complain(exit::CONFIGURATION, USAGE) };
+    beside(Uses::ClientPort, |config| {
+        let probes = config.metrics_listen.iter().find(|one| !one.tls).map(|one| one.address);
+        let (Some(probes), Ok(seconds)) = (probes, seconds.parse()) else {
+            return complain(exit::CONFIGURATION, USAGE);
+        };
+        let hook = Hook { config, service, probes, settling: Duration::from_secs(seconds) };
+        block_on(hook.run()).map_or_else(|code| code, |()| ExitCode::from(exit::CLEAN))
+    })
+}
+
+struct Hook<'a> {
+    config: &'a Config,
+    service: &'a str,
+    /// Where this member answers probes. Every pod has the same port.
+    probes: SocketAddr,
+    settling: Duration,
+}
+
+/// The parts of `/status` that the hook reads.
+#[derive(Deserialize)]
+struct Status {
+    members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    peer_addr: String,
+    learner: bool,
+    this: bool,
+}
+
+impl Hook<'_> {
+    async fn run(&self) {
+        // The DNS also caches for this long that no pod is ready.
+        let patience = self.settling.max(PATIENCE_MIN);
+        let (mut needed_at, mut logged) = (Instant::now(), None);
+        loop {
+            let facts = self.facts().await;
+            match decide(&facts) {
+                Decision::Stay(remain) => {
+                    needed_at = Instant::now();
+                    let voters = facts.others.len() + 1;
+                    if logged.replace((remain, voters)) != Some((remain, voters)) {
+                        self.log(remain, voters);
+                    }
+                }
+                Decision::Linger if needed_at.elapsed() <= patience => {}
+                Decision::Linger | Decision::Stop => return,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn facts(&self) -> Facts {
+        let own = PodAddress::parse(self.config.peer_advertise.as_str());
+        let (addresses, staying) = (self.other_voters().await, resolve(self.service).await);
+        let others = addresses.iter().map(|other| self.voter(other, own.as_ref(), &staying));
+        let others = join_all(others).await;
+        let has_dns = !staying.is_empty() || !resolve(KNOWN_NAME).await.is_empty();
+        Facts { is_ready: self.get(self.probes.ip(), "/readyz").await.is_some(), has_dns, others }
+    }
+
+    /// Their peer addresses. If this member does not say, each configured member counts as a voter.
+    async fn other_voters(&self) -> Vec<HostPort> {
+        let Self { config, .. } = self;
+        let (dialer, own) = (own_dialer(config), config.client_loopback());
+        let body = timeout(TIMEOUT, dialer.get(&own, "/status", TIMEOUT)).await;
+        match body.ok().and_then(|body| serde_json::from_slice(&body.ok()?).ok()) {
+            // The quorum needs no learner.
+            Some(Status { members }) if members.iter().any(|one| one.this && one.learner) => {
+                Vec::new()
+            }
+            Some(Status { members }) => {
+                let voters = members.iter().filter(|one| !one.this && !one.learner);
+                voters.filter_map(|one| one.peer_addr.parse().ok()).collect()
+            }
+            None if config.peers.is_empty() => config.other_members(),
+            None => config.others_of(config.node_id, &config.peers, &[]),
+        }
+    }
+
+    async fn voter(&self, other: &HostPort, own: Option<&PodAddress>, staying: &[IpAddr]) -> Voter {
+        let found = resolve(other.host()).await;
+        let is_lower = |own: &PodAddress| {
+            own.ordinal_of(other.as_str()).is_some_and(|ordinal| ordinal < own.ordinal)
+        };
+        let fate = match own {
+            _ if found.iter().any(|ip| staying.contains(ip)) => Fate::Stays,
+            Some(own) if is_lower(own) => Fate::StopsLater,
+            _ => Fate::Unknown,
+        };
+        // In a pod with two addresses, the port may be open at one only.
+        let answers = join_all(found.iter().map(|ip| self.is_settled(*ip))).await;
+        Voter { is_settled: answers.contains(&Some(true)), fate }
+    }
+
+    async fn is_settled(&self, ip: IpAddr) -> Option<bool> {
+        self.get(ip, "/readyz").await?;
+        let metrics = self.get(ip, "/metrics").await?;
+        let started =
+            metrics.lines().find_map(|line| line.strip_prefix("process_start_time_seconds "));
+        let started = Duration::try_from_secs_f64(started?.parse().ok()?).ok()?;
+        Some(SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(started) >= self.settling)
+    }
+
+    /// The whole response, if its status is 200.
+    async fn get(&self, ip: IpAddr, path: &str) -> Option<String> {
+        let fetch = async {
+            // The address of a pod that is gone drops packets, and must not delay the others long.
+            let connected =
+                timeout(PATIENCE_MIN, TcpStream::connect((ip, self.probes.port()))).await;
+            let mut stream = connected.ok()?.ok()?;
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
+            let mut response = String::new();
+            stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.ok()?;
+            (response.split(' ').nth(1) == Some("200")).then_some(response)
+        };
+        timeout(TIMEOUT, fetch).await.ok()?
+    }
+
+    /// Kubernetes discards the output of a hook, so this goes to the member's log.
+    fn log(&self, remain: usize, voters: usize) {
+        let message = format!(
+            "this pod stays for the quorum: {remain} of {voters} voters would remain, ready and \
+             older than {} s. `raft-node stop` stops it all the same",
+            self.settling.as_secs()
+        );
+        let line = match self.config.log_format {
+            LogFormat::Json => serde_json::json!({"level": "WARN", "message": message}).to_string(),
+            LogFormat::Text => message,
+        };
+        let log = log_of_member().and_then(|path| OpenOptions::new().append(true).open(path).ok());
+        // The pod has to stay even if the log is closed.
+        drop(log.map(|mut log| log.write_all(format!("{line}\n").as_bytes())));
+    }
+}
+
+async fn resolve(host: &str) -> Vec<IpAddr> {
+    let found = timeout(TIMEOUT, lookup_host((host, 0))).await.ok().and_then(Result::ok);
+    found.into_iter().flatten().map(|address| address.ip()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Decision::{Linger, Stay, Stop};
+    use super::Fate::{Stays, StopsLater, Unknown};
+    use super::*;
+
+    #[test]
+    fn pod_stays_only_while_it_can_keep_a_quorum() {
+        for (is_ready, has_dns, others, expected) in [
+            (true, true, &[(true, Stays), (true, Stays)][..], Stop),
+            (true, true, &[(false, StopsLater), (true, Stays)], Stay(1)),
+            (true, true, &[(false, Stays), (true, Stays)], Stay(1)),
+            // Two pods are deleted: the higher one stops, and the lower one stays.
+            (true, true, &[(true, StopsLater), (true, Stays)], Stop),
+            (true, true, &[(true, Stays), (true, Unknown)], Stay(1)),
+            // All pods are deleted, unless the DNS is down.
+            (true, true, &[(true, Unknown), (true, Unknown)], Linger),
+            (true, false, &[(false, Unknown), (false, Unknown)], Stay(0)),
+            (false, true, &[(false, Stays), (false, Unknown)], Linger),
+            (true, true, &[(true, Stays), (true, Stays), (false, Unknown)], Stay(2)),
+            (true, true, &[(true, Stays), (true, Stays), (true, Stays), (false, Unknown)], Stop),
+            (true, true, &[(false, Stays)], Stop),
+            (true, true, &[], Stop),
+        ] {
+            let others = others.iter().map(|&(is_settled, fate)| Voter { is_settled, fate });
+            let facts = Facts { is_ready, has_dns, others: others.collect() };
+            assert_eq!(decide(&facts), expected, "{facts:?}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The command `raft-node shrink`: removes the members of surplus pods while those pods still run,
+//! so that a quorum remains at every step. The chart runs it before every upgrade and rollback.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use tokio::net::lookup_host;
+
+use crate::cli::outcome::{block_on, complain, say};
+use crate::config::PodAddress;
+use crate::process::exit;
+use crate::proto::etcdserverpb::cluster_client::ClusterClient;
+use crate::proto::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest};
+
+use super::remote::{Failure, OPTIONS, Remote};
+
+const USAGE: &str = "\
+usage: raft-node shrink URL LAST_POD [OPTIONS]
+LAST_POD is the peer address of the highest pod that stays. RAFT_JOIN lists the present pods.
+  --check                removes no member, and fails if one is surplus";
+
+/// How long attempts are repeated without a removal.
+const PATIENCE: Duration = Duration::from_mins(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs the command with its arguments.
+pub fn shrink(arguments: &[&str]) -> ExitCode {
+    let parsed = Remote::parse(arguments).and_then(|(remote, others)| match others[..] {
+        [last] => Some((remote, PodAddress::parse(last)?, false)),
+        [last, "--check"] => Some((remote, PodAddress::parse(last)?, true)),
+        _ => None,
+    });
+    let Some((remote, last, only_checks)) = parsed else {
+        return complain(exit::CONFIGURATION, &format!("{USAGE}\n{OPTIONS}"));
+    };
+    block_on(run(&remote, &last, only_checks)).unwrap_or_else(|code| code)
+}
+
+async fn run(remote: &Remote<'_>, last: &PodAddress, only_checks: bool) -> ExitCode {
+    let (name, mut is_shrinking) = (last.name_of(last.ordinal), has_later_pod(last).await);
+    let mut progress = Instant::now();
+    loop {
+        let failure = match step(remote, last, only_checks, &mut is_shrinking).await {
+            Ok(true) => {
+                progress = Instant::now();
+                continue;
+            }
+            Ok(false) => {
+                say(&format!("no pod after {name} is a member"));
+                return ExitCode::from(exit::CLEAN);
+            }
+            Err(failure) => failure,
+        };
+        let why = failure.why;
+        // An upgrade that deletes no pod may be the repair of a cluster that is down.
+        if !is_shrinking {
+            say(&format!("there is no pod after {name}. The members were not checked: {why}"));
+            return ExitCode::from(exit::CLEAN);
+        }
+        if failure.is_lasting || progress.elapsed() > PATIENCE {
+            let code = if failure.is_lasting { exit::CONFIGURATION } else { exit::UNHEALTHY };
+            return complain(code, &format!("the pods after {name} have to stay: {why}"));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// `kubectl scale` can add a pod that `RAFT_JOIN` lacks, and stop one that it has.
+async fn has_later_pod(last: &PodAddress) -> bool {
+    let present = std::env::var("RAFT_JOIN").unwrap_or_default();
+    let is_listed = present.split(',').any(|pod| last.ordinal_of(pod) > Some(last.ordinal));
+    match last.sibling(last.ordinal + 1) {
+        Some(next) if !is_listed => lookup_host(next.as_str()).await.is_ok(),
+        _ => is_listed,
+    }
+}
+
+/// Removes one member, and returns whether there was one. Each step has its own connection, since
+/// the Service may have chosen the member that is removed.
+async fn step(
+    remote: &Remote<'_>,
+    last: &PodAddress,
+    only_checks: bool,
+    is_shrinking: &mut bool,
+) -> Result<bool, Failure> {
+    let session = remote.connect().await?;
+    let mut cluster = ClusterClient::new(session.channel.clone());
+    let listed = cluster.member_list(session.request(MemberListRequest { linearizable: true }));
+    let members = listed.await.map_err(Failure::of("list the members"))?.into_inner().members;
+    let Some((ordinal, id)) = surplus(&members, last) else { return Ok(false) };
+    *is_shrinking = true;
+    let name = last.name_of(ordinal);
+    if only_checks {
+        return Err(Failure::lasting(format!(
+            "{name} is a member, and the chart's values have no `replicas`: set replicas to the \
+             number of pods that you want"
+        )));
+    }
+    let removed = cluster.member_remove(session.request(MemberRemoveRequest { id }));
+    removed.await.map_err(Failure::of(&format!("remove {name}")))?;
+    say(&format!("removed {name}"));
+    Ok(true)
+}
+
+/// The ordinal and the id of the member with the highest pod after `last`.
+fn surplus(members: &[Member], last: &PodAddress) -> Option<(u64, u64)> {
+    let pod = |member: &Member| {
+        let (_, address) = member.peer_ur_ls.first()?.split_once("://")?;
+        Some((last.ordinal_of(address)?, member.id))
+    };
+    members.iter().filter_map(pod).filter(|(ordinal, _)| *ordinal > last.ordinal).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn highest_pod_of_the_set_is_removed_first() {
+        let members = [(1, "s-3.m.n"), (9, "s-4.m.n"), (7, "s-5.m.n"), (8, "s-6.m.other")].map(
+            |(id, host)| Member {
+                id,
+                peer_ur_ls: vec![format!("https://{host}.svc:5001")],
+                ..Member::default()
+            },
+        );
+        let after = |last| surplus(&members, &PodAddress::parse(last).unwrap());
+        assert_eq!(after("s-3.m.n.svc:5001"), Some((5, 7)));
+        assert_eq!(after("s-5.m.n.svc:5001"), None);
+    }
+}
