@@ -1,5 +1,5 @@
 # raft-node in the layout of etcd's image, for deployments that change nothing but the image. The
-# shell and `etcdctl` are there for their health checks, and for the Helm chart.
+# shell and `etcdctl` are there for their health checks.
 #
 #   docker build --tag raft-node .
 #   docker build --tag raft-node:etcd deploy/etcd

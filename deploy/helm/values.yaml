@@ -1,12 +1,12 @@
 # Three members survive the loss of one, and five the loss of two. Change it with `helm upgrade`.
-# Unset: three at installation, and as many as there are in an upgrade. Members are removed only
-# for a number that you set.
+# Unset: as many as there are in an upgrade; at installation three, or more if an earlier release
+# left more claims. Members are removed only for a number that you set.
 replicas: null
 # The replicas with which the cluster was formed. Helm remembers them; where the chart is only
 # rendered, as by Argo CD, set this before you first change `replicas`.
 initialReplicas: null
 
-# An image of deploy/etcd/Dockerfile.
+# The image in etcd's layout (deploy/etcd/Dockerfile), which has `etcdctl`, or the plain image.
 image:
   repository: raft-node
   # Empty: the chart's appVersion, followed by `-etcd`.

@@ -199,7 +199,7 @@ groups:
 
       - alert: RaftDataNearQuota
         expr: >-
-          etcd_mvcc_db_total_size_in_bytes{job="raft-node"}
+          etcd_mvcc_db_total_size_in_use_in_bytes{job="raft-node"}
           > 0.8 * etcd_server_quota_backend_bytes{job="raft-node"}
         labels: {severity: warning}
         annotations:

@@ -13,7 +13,21 @@
 {{- $listed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "addresses" "" }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
 {{- $present := splitList "," $listed | compact | len | max $running }}
-{{- .Values.replicas | default $present | default 3 | int }}
+{{- .Values.replicas | default $present | default (include "raft-node.keptClaims" . | max 3) | int }}
+{{- end }}
+
+{{/* At installation: the number of pods that it takes to mount all claims of an earlier release. */}}
+{{- define "raft-node.keptClaims" -}}
+{{- $count := 0 }}
+{{- if and .Release.IsInstall .Values.persistence.enabled }}
+{{- $first := include "raft-node.firstOrdinal" . | int }}
+{{- range until 9 }}
+{{- $claim := printf "data-%s-%d" (include "raft-node.name" $) (add $first .) }}
+{{- $found := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+{{- if and $found (not $found.metadata.deletionTimestamp) }}{{ $count = add1 . }}{{ end }}
+{{- end }}
+{{- end }}
+{{- $count }}
 {{- end }}
 
 {{/* Empty: the namespace's default. */}}
@@ -60,7 +74,7 @@ http{{ if include "raft-node.clientSecret" . }}s{{ end }}://
 {{- include "raft-node.name" . }}.{{ .Release.Namespace }}.svc:2379
 {{- end }}
 
-{{/* What the members' pods and the job's have in common. */}}
+{{/* What all pods have in common. */}}
 {{- define "raft-node.pod" -}}
 enableServiceLinks: false
 automountServiceAccountToken: false
@@ -83,15 +97,38 @@ securityContext: {{ toJson .Values.securityContext }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{/* The head of every script that calls the cluster. */}}
-{{- define "raft-node.scriptHead" -}}
-NAME={{ include "raft-node.name" . }}
-NAMESPACE={{ .Release.Namespace }}
-HEADLESS={{ include "raft-node.headless" . }}
-DOMAIN={{ include "raft-node.domain" . }}
-FIRST={{ include "raft-node.firstOrdinal" . }}
-export ETCDCTL_ENDPOINTS={{ include "raft-node.endpoint" . }}
-{{ .Files.Get "files/etcdctl.sh" }}
+{{/*
+The pod of a hook, which is a client of the Service. Takes a list: the chart's context, the hook's
+name, whether the Secrets may be missing, the command's words, and its variables.
+*/}}
+{{- define "raft-node.hookPod" -}}
+{{- $chart := index . 0 }}
+{{- $command := index . 3 }}
+{{- if include "raft-node.authSecret" $chart }}
+{{- $command = concat $command (list "--password-file" "/auth/password") }}
+{{- end }}
+{{- if include "raft-node.clientSecret" $chart }}
+{{- $command = concat $command (list "--tls-dir" "/tls") }}
+{{- end }}
+{{- include "raft-node.pod" $chart }}
+{{- /* An account that the chart makes may not exist yet. */}}
+{{- if and (include "raft-node.serviceAccount" $chart) (not $chart.Values.serviceAccount.create) }}
+serviceAccountName: {{ include "raft-node.serviceAccount" $chart | quote }}
+{{- end }}
+restartPolicy: Never
+containers:
+  - name: {{ index . 1 }}
+    {{- include "raft-node.container" $chart | nindent 4 }}
+    resources:
+      requests: {cpu: 10m, memory: 32Mi}
+      limits: {memory: 128Mi}
+    command: {{ toJson $command }}
+    env: {{ index . 4 | toJson }}
+{{- $isOptional := index . 2 }}
+{{- with include "raft-node.credentialMounts" $chart }}
+    volumeMounts: {{- indent 6 . }}
+volumes: {{- include "raft-node.credentialVolumes" (list $chart $isOptional) | indent 2 }}
+{{- end }}
 {{- end }}
 
 {{- define "raft-node.credentialMounts" -}}

@@ -29,9 +29,11 @@ numbered from 0, and etcd's data has the members' addresses.
 {{- end }}
 {{- end }}
 
-{{/* The file in which a pod records its member's id. */}}
-{{- define "raft-node.record" -}}
-/data/{{ if include "raft-node.bitnami" . }}bitnami{{ else }}member{{ end }}.env
+{{/* Takes a list: the chart's context, and the ordinal of a pod. */}}
+{{- define "raft-node.peerAddress" -}}
+{{- $chart := first . -}}
+{{ include "raft-node.name" $chart }}-{{ last . }}.{{ include "raft-node.domain" $chart }}:
+{{- include "raft-node.peerPort" $chart }}
 {{- end }}
 
 {{/* Fails on values that would leave the data of Bitnami's chart unused. */}}

@@ -1,6 +1,8 @@
 {{/* The members' variables, as a map. `env` in the values overrides them. */}}
 {{- define "raft-node.variables" -}}
+RAFT_NODE_ID: auto
 RAFT_NODE_NAME: $(POD)
+RAFT_POD_VOLUME: /data
 {{- if include "raft-node.bitnami" . }}
 RAFT_ETCD_DATA_DIR: /data/data
 RAFT_DATA_DIR: /data/data/raft-node

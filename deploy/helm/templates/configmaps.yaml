@@ -1,7 +1,6 @@
 {{- $name := include "raft-node.name" . }}
 {{- $replicas := include "raft-node.replicas" . | int }}
 {{- $first := include "raft-node.firstOrdinal" . | int }}
-{{- $port := include "raft-node.peerPort" . }}
 {{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-initial" $name) }}
 {{- $remembered := dig "data" "replicas" $replicas $formed }}
 # The initial members are part of the cluster's id, so they must never change.
@@ -23,18 +22,16 @@ metadata:
 data:
   {{- $addresses := list }}
   {{- range untilStep $first (add $first $replicas | int) 1 }}
-  {{- $address := printf "%s-%d.%s:%s" $name . (include "raft-node.domain" $) $port }}
-  {{- $addresses = append $addresses $address }}
+  {{- $addresses = append $addresses (include "raft-node.peerAddress" (list $ .)) }}
   {{- end }}
   addresses: {{ join "," $addresses | quote }}
-  identify.sh: |
-    BITNAMI={{ include "raft-node.bitnami" . }}
-    PEER_PORT={{ $port }}
-    RECORD={{ include "raft-node.record" . }}
-    {{- include "raft-node.scriptHead" . | nindent 4 }}
-    {{- .Files.Get "files/identify.sh" | nindent 4 }}
-  hold.sh: |
-    MIN_READY_SECONDS={{ int .Values.minReadySeconds }}
-    READY_PODS={{ $name }}-ready.{{ .Release.Namespace }}.svc
-    {{- include "raft-node.scriptHead" . | nindent 4 }}
-    {{- .Files.Get "files/hold.sh" | nindent 4 }}
+  {{- /* Pods of chart 0.2.0 mount their preStop hook from here, until they are replaced. */}}
+  {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- $status := dig "status" dict $set }}
+  {{- $isUpdating := ne (get $status "currentRevision") (get $status "updateRevision") }}
+  {{- if or $isUpdating (dig "spec" "template" "spec" "initContainers" list $set) }}
+  {{- $present := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" dict }}
+  {{- range $key, $script := pick $present "hold.sh" "identify.sh" }}
+  {{ $key }}: {{ toJson $script }}
+  {{- end }}
+  {{- end }}

@@ -30,7 +30,7 @@ spec:
     - {name: metrics, port: 2381, targetPort: metrics}
     - {name: peer, port: {{ include "raft-node.peerPort" . }}, targetPort: peer}
 ---
-# The addresses of the pods that are ready and not deleted, for files/hold.sh.
+# The addresses of the pods that are ready and not deleted, for the preStop hook.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,9 +1,19 @@
 # Runs before every upgrade, since a rollback takes its hooks from the release that it returns to.
-# So it brings its own script, and does without Secrets that the upgrade has yet to make.
+# So it reads the present pods when it runs, and does without Secrets that do not exist yet.
+{{- $name := include "raft-node.name" . }}
+{{- $last := add (include "raft-node.firstOrdinal" .) (include "raft-node.replicas" .) -1 }}
+{{- $command := list "raft-node" "shrink" (include "raft-node.endpoint" .) }}
+{{- $command = append $command (include "raft-node.peerAddress" (list . $last)) }}
+{{- /* Where the chart is only rendered, a lookup finds not even a list: the size is a guess. */}}
+{{- if not (or .Values.replicas (lookup "v1" "ConfigMap" .Release.Namespace "")) }}
+{{- $command = append $command "--check" }}
+{{- end }}
+{{- $pods := dict "configMapKeyRef" (dict "name" $name "key" "addresses" "optional" true) }}
+{{- $variables := list (dict "name" "RAFT_JOIN" "valueFrom" $pods) }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "raft-node.name" . }}-shrink
+  name: {{ $name }}-shrink
   labels: {{- include "raft-node.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
@@ -19,30 +29,4 @@ spec:
         {{- include "raft-node.release" . | nindent 8 }}
         app.kubernetes.io/component: shrink
     spec:
-      {{- include "raft-node.pod" . | nindent 6 }}
-      {{- /* An account that the chart makes may not exist yet. */}}
-      {{- if and (include "raft-node.serviceAccount" .) (not .Values.serviceAccount.create) }}
-      serviceAccountName: {{ include "raft-node.serviceAccount" . | quote }}
-      {{- end }}
-      restartPolicy: Never
-      containers:
-        - name: shrink
-          {{- include "raft-node.container" . | nindent 10 }}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 128Mi}
-          command:
-            - sh
-            - -c
-            - |
-              {{- include "raft-node.scriptHead" . | nindent 14 }}
-              {{- .Files.Get "files/shrink.sh" | nindent 14 }}
-          env:
-            - {name: REPLICAS, value: {{ include "raft-node.replicas" . | quote }}}
-            {{- /* A lookup finds not even a list where the chart is only rendered. */}}
-            {{- $isKnown := or .Values.replicas (lookup "v1" "ConfigMap" .Release.Namespace "") }}
-            - {name: IS_GUESS, value: "{{ if not $isKnown }}true{{ end }}"}
-      {{- with include "raft-node.credentialMounts" . }}
-          volumeMounts: {{- indent 12 . }}
-      volumes: {{- include "raft-node.credentialVolumes" (list $ true) | indent 8 }}
-      {{- end }}
+      {{- include "raft-node.hookPod" (list . "shrink" true $command $variables) | nindent 6 }}

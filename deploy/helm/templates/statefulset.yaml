@@ -46,34 +46,19 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
             - {weight: 100, podAffinityTerm: {{ toJson $apart }}}
         {{- end }}
-      initContainers:
-        - name: identify
-          {{- include "raft-node.container" . | nindent 10 }}
-          resources: {{ toJson .Values.resources }}
-          command: [sh, /scripts/identify.sh]
-          env:
-            - {name: PEER_SCHEME, value: http{{ if $peerSecret }}s{{ end }}}
-            - name: POD
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - name: INITIAL_REPLICAS
-              valueFrom: {configMapKeyRef: {name: {{ $name }}-initial, key: replicas}}
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: scripts, mountPath: /scripts}
-            {{- include "raft-node.credentialMounts" . | indent 12 }}
       containers:
         - name: raft-node
           {{- include "raft-node.container" . | nindent 10 }}
           resources: {{ toJson .Values.resources }}
-          command:
-            - sh
-            - -ec
-            - |
-              DOMAIN={{ include "raft-node.domain" . }}
-              RECORD={{ include "raft-node.record" . }}
-              {{- .Files.Get "files/run.sh" | trim | nindent 14 }}
+          command: [raft-node]
           lifecycle:
-            preStop: {exec: {command: [bash, /scripts/hold.sh]}}
+            preStop:
+              exec:
+                command:
+                  - raft-node
+                  - hold
+                  - {{ $name }}-ready.{{ .Release.Namespace }}.svc
+                  - {{ int .Values.minReadySeconds | quote }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: metrics, containerPort: 2381}
@@ -81,8 +66,13 @@ spec:
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # For the values in `env`, as `$(POD_IP)`.
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: RAFT_POD_UID
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
+            - name: RAFT_POD_INITIAL_REPLICAS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-initial, key: replicas}}
             - name: RAFT_JOIN
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: addresses}}
             {{- $variables := include "raft-node.variables" . | fromYaml }}
@@ -102,16 +92,17 @@ spec:
           {{- with $sources }}
           envFrom: {{ toJson . }}
           {{- end }}
-          # A member has ten minutes to read its data. One that fails a probe is not held.
+          # A member that fails a probe is not held by the hook.
           startupProbe:
             httpGet: {port: metrics, path: /livez}
             periodSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 300
             terminationGracePeriodSeconds: 15
           readinessProbe:
             httpGet: {port: metrics, path: /readyz}
             periodSeconds: 2
-            timeoutSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 2
           livenessProbe:
             httpGet: {port: metrics, path: /livez}
@@ -121,7 +112,6 @@ spec:
             terminationGracePeriodSeconds: 15
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: scripts, mountPath: /scripts}
             {{- include "raft-node.credentialMounts" . | indent 12 }}
             {{- if $peerSecret }}
             - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
@@ -139,8 +129,6 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
-        - name: scripts
-          configMap: {name: {{ $name }}}
         {{- include "raft-node.credentialVolumes" (list . false) | indent 8 }}
         {{- with $peerSecret }}
         - name: peer-tls

@@ -22,3 +22,15 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
     - {name: peer, port: 5001, targetPort: peer}
+---
+# For the preStop hook: the addresses of the pods that are ready and not deleted.
+apiVersion: v1
+kind: Service
+metadata:
+  name: raft-node-ready
+  labels: {app.kubernetes.io/name: raft-node}
+spec:
+  clusterIP: None
+  selector: {app.kubernetes.io/name: raft-node}
+  ports:
+    - {name: client, port: 2379, targetPort: client}

@@ -10,9 +10,8 @@ spec:
   ordinals: {start: 1}
   # They wait for each other: started one by one, the first would never be ready.
   podManagementPolicy: Parallel
-  # Kubernetes' own update would replace a pod while another is down: run ../update instead. The
-  # null removes the default from a StatefulSet that had such updates.
-  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  # Named, so that it replaces the strategy of an existing StatefulSet.
+  updateStrategy: {type: RollingUpdate}
   # A new pod has a new address, and the cluster's DNS gives the old one for up to 30 s. Two pods
   # that are replaced within that time do not find each other, so an update waits after each.
   minReadySeconds: 40
@@ -24,7 +23,8 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 15
+      # The longest time for which a deleted pod stays because the quorum needs it: a week.
+      terminationGracePeriodSeconds: 604800
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -41,8 +41,12 @@ spec:
         - name: raft-node
           image: raft-node:latest
           imagePullPolicy: IfNotPresent
+          # Kubernetes replaces a pod even while another is down. The number is minReadySeconds.
+          lifecycle:
+            preStop: {exec: {command: [raft-node, hold, raft-node-ready, "40"]}}
           ports:
             - {name: client, containerPort: 2379}
+            - {name: metrics, containerPort: 2381}
             - {name: peer, containerPort: 5001}
           env:
             - name: RAFT_NODE_ID
@@ -71,24 +75,33 @@ spec:
               value: $(RAFT_NODE_NAME).raft-node-members:2379
             - name: RAFT_CLUSTER_TOKEN
               value: kubernetes
+            # Two pods that lost their volumes must not form a new cluster without the third.
+            - name: RAFT_BOOTSTRAP
+              value: all
+            # For the probes and the hook. It stays plain when the other ports get TLS.
+            - name: RAFT_METRICS_LISTEN
+              value: 0.0.0.0:2381
             - name: RAFT_LOG_FORMAT
               value: json
-          # Started: the data has been read from the disk, for which it has ten minutes. Ready: it
-          # knows a leader and has caught up. Alive: the event loop turns, the disk answers.
+          # Ready: it knows a leader and has caught up. Alive: the event loop turns, and the disk
+          # answers. A member that fails a probe is not held by the hook.
           startupProbe:
-            grpc: {port: 2379}
+            httpGet: {port: metrics, path: /livez}
             periodSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 300
+            terminationGracePeriodSeconds: 15
           readinessProbe:
-            grpc: {port: 2379, service: ready}
+            httpGet: {port: metrics, path: /readyz}
             periodSeconds: 2
+            timeoutSeconds: 5
             failureThreshold: 2
-          # By HTTP, which is served also while clients fill the port.
           livenessProbe:
-            httpGet: {port: 2379, path: /livez}
+            httpGet: {port: metrics, path: /livez}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 15
           # The quota follows the memory limit, up to 2 GiB (docs/install.md). No CPU
           # limit: a member that is throttled misses heartbeats.
           resources:
