@@ -34,10 +34,11 @@ test *ARGS:
 test-compose *ARGS:
     cargo test-optimised --test image --test compose -- --include-ignored {{ARGS}}
 
-# The Helm chart and the manifests, under Kubernetes' controllers (needs root)
+# The Helm chart and the manifests and kubeadm's swap, on a real kubelet (needs root)
 test-chart *TESTS:
     cargo build --release --bin raft-node
-    .ci/chart target/release/raft-node target/etcd {{TESTS}}
+    .ci/earlier-release target/earlier 9b9d9b0
+    PREVIOUS_NODE=target/earlier/9b9d9b0/raft-node .ci/chart target/release/raft-node {{TESTS}}
 
 # Members on slow, lossy and one-way networks (needs network namespaces)
 test-network *ARGS:

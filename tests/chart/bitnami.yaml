@@ -7,6 +7,13 @@ spec:
   publishNotReadyAddresses: true
   selector: {app: etcd}
 ---
+apiVersion: v1
+kind: Service
+metadata: {name: store-etcd}
+spec:
+  selector: {app: etcd}
+  ports: [{name: client, port: 2379}]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: store-etcd}
@@ -20,10 +27,12 @@ spec:
     metadata:
       labels: {app: etcd}
     spec:
-      securityContext: {runAsUser: 1001}
+      securityContext:
+        {runAsNonRoot: true, runAsUser: 1001, fsGroup: 1001, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: etcd
-          image: etcd
+          image: docker.io/local/etcd:3.5.30-0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           command: [etcd]
           ports: [{name: client, containerPort: 2379}]
           env:
@@ -37,6 +46,8 @@ spec:
             - {name: ETCD_INITIAL_CLUSTER, value: "$members"}
           readinessProbe:
             httpGet: {port: client, path: /health}
+            periodSeconds: 2
+            timeoutSeconds: 5
           volumeMounts: [{name: data, mountPath: /bitnami/etcd}]
   volumeClaimTemplates:
     - metadata: {name: data}

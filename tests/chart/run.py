@@ -1,218 +1,342 @@
-"""Installs, updates and scales deploy/helm and deploy/kubernetes, with real members.
+"""Installs, updates and scales deploy/helm and deploy/kubernetes, and swaps kubeadm's etcd.
 
-`.ci/chart` calls this in namespaces of its own: run.py SCRATCH [TEST...]
+Runs on the node of .ci/kubelet, in the project's folder: run.py [TEST...]
 """
 
-import string
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
 import subprocess
 import sys
+import tempfile
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from kubernetes import GATEWAY, Node, Pod, api, until
+import images
+from namespace import (
+    CHART,
+    HOLD_S,
+    MIN_READY_S,
+    PATIENT,
+    PROXY_PORT,
+    Namespace,
+    Writer,
+    attempt,
+    is_ready,
+    run,
+    until,
+)
 
-CHART = "deploy/helm"
-MIN_READY_S = 2
-# Longer than files/hold.sh keeps a pod that the quorum does not need.
-HOLD_S = 9
-QUICK = f"--set=minReadySeconds={MIN_READY_S}"
+PLAIN_IMAGE = "--set=image.tag=latest"
 TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
+PREVIOUS_RELEASE = "9b9d9b0"
+SCRATCH = Path(tempfile.mkdtemp(dir=os.environ["KUBELET_DIR"]))
 
 
-class Namespace:
-    """That of one test. `name` is its StatefulSet's."""
-
-    def __init__(self, node: Node, namespace: str) -> None:
-        self.node, self.namespace, self.name = node, namespace, "store-raft-node"
-        self.login: list[str] = []
-        self.kubectl(f"create namespace {namespace}")
-
-    def run(self, command: str, text: str = "", succeeds: bool = True) -> str:
-        words = [*command.split(), f"--namespace={self.namespace}"]
-        done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
-        assert (done.returncode == 0) == succeeds, f"{command}: {done.stdout}{done.stderr}"
-        return done.stdout if succeeds else done.stderr
-
-    def kubectl(self, command: str, text: str = "") -> str:
-        return self.run(f"kubectl {command}", text)
-
-    def helm(self, command: str, *flags: str, succeeds: bool = True) -> str:
-        return self.run(" ".join(["helm", command, "store", CHART, QUICK, *flags]), "", succeeds)
-
-    def pods(self) -> list[Pod]:
-        return self.node.neighbours(self.namespace)
-
-    def key(self, ordinal: int) -> tuple[str, str]:
-        return (self.namespace, f"{self.name}-{ordinal}")
-
-    def history(self) -> list[Pod]:
-        return [pod for pod in self.node.history if pod.key[0] == self.namespace]
-
-    def logs(self, name: str, text: str) -> None:
-        """Waits until a pod whose name begins so has logged `text`."""
-
-        def has_logged() -> bool:
-            pods = [pod for pod in self.history() if pod.key[1].startswith(name)]
-            return any(text in pod.log.read_text() for pod in pods)
-
-        until(f"{name} logs {text}", has_logged)
-
-    def settle(self, replicas: int) -> None:
-        """Waits until there are so many pods, all ready and up to date."""
-        path = f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}"
-
-        def is_settled() -> bool:
-            found = api("GET", path)
-            status, pods = found["status"], self.pods()
-            revisions = {pod.meta["labels"]["controller-revision-hash"] for pod in pods}
-            return (
-                status.get("observedGeneration") == found["metadata"]["generation"]
-                and revisions <= {status["updateRevision"]}
-                and [pod.is_ready and not pod.is_deleted for pod in pods] == [True] * replicas
-            )
-
-        until(f"{replicas} ready pods", is_settled)
-
-    def etcdctl(self, command: str, text: str = "", repeated: str = "") -> str:
-        """Retries until the command succeeds.
-
-        An attempt can take effect and still fail, as when its member stops. `repeated` is the
-        error that the next attempt then gets.
-        """
-
-        def attempt() -> list[str]:
-            ready = until("a ready pod", lambda: [pod for pod in self.pods() if pod.is_ready])
-            endpoints = ",".join(f"{pod.ip}:2379" for pod in ready)
-            flags = [f"--endpoints={endpoints}", "--dial-timeout=30s", "--command-timeout=30s"]
-            words = ["etcdctl", *flags, *self.login, *command.split()]
-            done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
-            is_done = done.returncode == 0 or (repeated and repeated in done.stderr)
-            return [done.stdout.strip()] if is_done else []
-
-        return until(command, attempt)[0]
-
-    def has(self, members: int) -> None:
-        """Waits for so many voters, and checks that they have the key."""
-        self.settle(members)
-        roles = [line.split(", ")[-1] for line in self.etcdctl("member list").splitlines()]
-        assert roles == ["false"] * members, roles
-        assert self.etcdctl("get key --print-value-only") == "value"
-
-    def outsider(self) -> str:
-        """The log of a node without a secret that has tried to join."""
-        log = self.node.scratch / f"{self.namespace}-outsider.log"
-        settings = {
-            "RAFT_NODE_ID": "99",
-            "RAFT_JOIN": f"{self.pods()[0].ip}:5001",
-            "RAFT_PEER_ADVERTISE": f"{GATEWAY}:5001",
-            "RAFT_PEER_LISTEN": f"{GATEWAY}:5001",
-            "RAFT_CLIENT_LISTEN": f"{GATEWAY}:2379",
-            "RAFT_DATA_DIR": str(log.with_suffix("")),
-        }
-        program = self.node.programs / "raft-node"
-        with subprocess.Popen(program, env=settings, stderr=log.open("w")) as process:
-            until("an answer", lambda: any(end in log.read_text() for end in ["secret", "joined"]))
-            process.kill()
-        return log.read_text()
-
-    def check_stops(self, pods: list[Pod]) -> None:
-        for pod in pods:
-            ages = pod.ages_at_stop
-            # A process's start time is rounded to seconds.
-            assert len(ages) == 2 and min(ages) > MIN_READY_S - 1, f"{pod.key} left {ages}"
-
-    def run_bitnami(self, replicas: int, removed: int | None = None) -> None:
-        """Leaves the claims of Bitnami's chart, with a key and authentication."""
-        self.name = "store-etcd"
-        domain = f"store-etcd-headless.{self.namespace}.svc.cluster.local"
-        names = [self.key(ordinal)[1] for ordinal in range(replicas)]
-        members = ",".join(f"{name}=http://{name}.{domain}:2380" for name in names)
-        template = string.Template(Path(__file__).with_name("bitnami.yaml").read_text())
-        manifest = template.substitute(replicas=replicas, domain=domain, members=members)
-        self.kubectl("create -f -", manifest)
-        self.settle(replicas)
-        if removed is not None:
-            listed = self.etcdctl("member list").splitlines()
-            [line] = [line for line in listed if f" {names[removed]}," in line]
-            self.etcdctl(f"member remove {line.split(',')[0]}", repeated="member not found")
-        self.etcdctl("put key value")
-        self.etcdctl("user add root:old", repeated="user name already exists")
-        self.etcdctl("user grant-role root root")
-        self.etcdctl("auth enable", repeated="user name is empty")
-        self.login = ["--user=root:old"]
-        self.kubectl("create secret generic store-root --from-literal=etcd-root-password=old")
-        self.remove(manifest)
-
-    def remove(self, manifest: str) -> None:
-        self.kubectl("delete -f -", manifest)
-        until("no pods", lambda: not self.pods())
+def previous_release(space: Namespace) -> Path:
+    """Its folder deploy."""
+    archive = SCRATCH / f"{space.namespace}-previous.tar"
+    run(f"git -c safe.directory=* archive --output={archive} {PREVIOUS_RELEASE}:deploy")
+    shutil.unpack_archive(archive, archive.with_suffix(""))
+    return archive.with_suffix("")
 
 
-def update_keeps_the_quorum(space: Namespace) -> None:
-    space.helm("install", "--set=auth.rootPassword=first")
-    space.login = ["--user=root:first"]
-    space.settle(3)
-    space.etcdctl("put key value")
-    assert "no secret" in space.outsider()
+def previous_chart(space: Namespace) -> str:
+    return str(previous_release(space) / "helm")
 
-    # The new password makes old and new pods differ in the secret of the peer port.
-    change = "user passwd root --interactive=false"
-    space.etcdctl(change, "second\n", repeated="authentication failed")
-    space.login = ["--user=root:second"]
-    before = space.pods()
-    space.node.broken.add(space.key(1))
-    until("pod 1 is down", lambda: not space.node.pods[space.key(1)].since)
-    space.helm("upgrade", "--set=auth.rootPassword=second,podLabels.change=first")
-    space.logs(space.key(3)[1], "this pod stays for the quorum")
+
+def certificates(space: Namespace) -> Path:
+    """A copy of deploy, with the certificates of the manifests for this namespace."""
+    copy = SCRATCH / space.namespace
+    shutil.copytree("deploy", copy, ignore=shutil.ignore_patterns("certificates"))
+    script = copy / "kubernetes/tls/certificates.sh"
+    names = f"DNS:{space.name}.$namespace.svc,DNS:{space.name}.$namespace.svc.cluster.local,"
+    pods = f"pods=,DNS:*.{space.name}-members.$namespace.svc\n"
+    script.write_text(
+        script.read_text().replace("service=", f"service={names}").replace("pods=\n", pods)
+    )
+    run(f"{script} {space.namespace}")
+    client = script.with_name("certificates") / "client"
+    space.scheme = "https"
+    space.login = f"--cacert={client}/ca.pem --cert={client}/cert.pem --key={client}/key.pem"
+    return script.parent
+
+
+@contextlib.contextmanager
+def under_load(space: Namespace) -> Iterator[None]:
+    """Checks afterwards that no acknowledged write is missing."""
+    with Writer(lambda number: attempt(f"{space.client()} put load/{number} x")[0] == 0) as writer:
+        yield
+        writer.progress()
+    found = set(space.etcdctl("get load/ --prefix --keys-only").split())
+    assert {f"load/{number}" for number in writer.acknowledged} <= found
+
+
+def assert_commands_work(execute: Callable[[str], tuple[int, str]]) -> None:
+    assert execute("raft-node health") == (0, "SERVING")
+    code, output = execute("raft-node inspect")
+    assert code == 0, output
+    # A busy machine can earn advice.
+    _, output = execute("raft-node doctor")
+    assert re.match(r"\S+ sees ", output), output
+
+
+def hold_last_pod(space: Namespace, delete: Callable[[], object]) -> None:
+    """With pod 1 down, `delete` leaves pod 3 running for the quorum."""
+    space.run_only(2, 3)
+    uid = space.pods()[3]["metadata"]["uid"]
+    delete()
+    space.logs(3, "this pod stays for the quorum")
     time.sleep(HOLD_S)
     space.etcdctl("put during update")
-    assert all(pod.ages_at_stop is None for pod in before)
-    space.node.broken.remove(space.key(1))
+    assert uid in space.uids()
+
+
+def outage(space: Namespace, replicas: int, lost: int) -> None:
+    """All pods stop. The one whose claim is lost starts first, and alone."""
+    before = space.members()
+    space.stop_all()
+    space.kubectl(f"delete pvc data-{space.name}-{lost}")
+    space.run_only(lost, lost)
+    space.logs(lost, "waits for pods that may have the cluster's data")
+    pod = space.pods()[lost]
+    assert not is_ready(pod)
+    assert "waits for pods that may have" in space.exec(lost, "raft-node doctor")[1]
+    run(f"etcdctl --endpoints={pod['status']['podIP']}:2379 get key", succeeds=False)
+    space.run_only(lost, replicas)
+    space.run_only(1, replicas)
+    space.has(replicas)
+    assert space.members() == before
+    assert not any((space.volume(pod) / "removed").exists() for pod in range(1, replicas + 1))
+
+
+def empty_volumes_never_outvote_data(space: Namespace) -> None:
+    space.helm("install", PLAIN_IMAGE, "--set=replicas=1")
+    space.settle(1)
+    # The only volume has the only copy, so its loss begins a new cluster.
+    space.stop_all()
+    space.kubectl(f"delete pvc data-{space.name}-1")
+    space.run_only(1, 1)
+    space.begin(1)
+    for replicas, lost in ((3, 1), (5, 4), (3, 3)):
+        # `run_only` has taken these fields from Helm.
+        space.helm("upgrade", PLAIN_IMAGE, f"--set=replicas={replicas}", "--force-conflicts")
+        space.has(replicas)
+        outage(space, replicas, lost)
+    space.helm_test()
+
+
+def pods_that_helm_does_not_know_keep_the_data(space: Namespace) -> None:
+    space.helm("install", "--set=replicas=1")
+    space.begin(1)
+    space.run_only(1, 3)
     space.has(3)
-    space.check_stops(before)
-
-
-def all_pods_stop_and_start(space: Namespace) -> None:
-    space.helm("install")
-    space.settle(3)
-    space.etcdctl("put key value")
-    space.kubectl(f"scale statefulset {space.name} --replicas=0")
-    space.settle(0)
-
-    # Pods 2 and 3 serve although pod 1 does not return.
-    space.node.broken.add(space.key(1))
-    space.kubectl(f"scale statefulset {space.name} --replicas=3")
-    assert space.etcdctl("get key --print-value-only") == "value"
-    space.node.broken.remove(space.key(1))
+    space.kubectl(f"delete pvc data-{space.name}-1 --wait=false")
+    space.kubectl(f"delete pod {space.name}-1")
+    space.logs(1, '"is_initial":false')
     space.has(3)
 
 
 def members_are_removed_only_on_request(space: Namespace) -> None:
     space.helm("install")
-    space.settle(3)
-    space.etcdctl("put key value")
-    first = set(space.pods())
+    space.begin(3)
+    first = space.uids()
     space.helm("upgrade", "--set=replicas=5")
     space.has(5)
-    # A claim with Bitnami's number stops no release that runs already.
-    claim = space.kubectl(f"get pvc data-{space.name}-1 --output=json")
-    space.kubectl("create -f -", claim.replace(f"{space.name}-1", f"{space.name}-0"))
     space.helm("upgrade")
     space.has(5)
+    space.kubectl("create -f -", space.helm("template", "--show-only=templates/shrink.yaml"))
+    space.kubectl(f"wait --for=condition=Failed job/{space.name}-shrink --timeout=5m")
+    assert "set replicas to" in space.kubectl(f"logs job/{space.name}-shrink")
 
-    job = space.helm("template", "--show-only=templates/shrink.yaml")
-    space.kubectl("create -f -", job)
-    space.logs(f"{space.name}-shrink", "set replicas to 5 to keep it")
-    space.has(5)
-    space.helm("upgrade", "--set=replicas=4")
-    space.has(4)
-    space.run("helm rollback store 1")
+    # A removed member stays out for as long as its pod lasts.
+    space.etcdctl(f"member remove {space.members()[f'{space.name}-5']}", repeated="not found")
+    space.logs(5, "this pod was removed")
+    assert len(space.members()) == 4
+    space.release("rollback store 1")
     space.has(3)
-    assert set(space.pods()) == first
+    space.helm("upgrade", "--set=replicas=5")
+    space.has(5)
+    assert not {"4", "5"} & set(space.members().values())
+    assert all((space.volume(pod) / "removed/identity").exists() for pod in (4, 5))
+    assert first < space.uids()
+
+
+def reinstallation_continues_with_all_claims(space: Namespace) -> None:
+    assert "claims" not in space.helm("install", "--set=replicas=5")
+    space.begin(5)
+    space.uninstall()
+    assert "left claims for 5 pods" in space.helm("install", "--set=replicas=3", "--dry-run=server")
+    assert "The 5 replicas continue" in space.helm("install")
+    space.has(5)
+
+
+def lost_majority_is_forced_or_restored(space: Namespace) -> None:
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    metadata = {"name": f"data-{space.name}-99"}
+    backups = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}
+    space.kubectl("create -f -", json.dumps({**backups, "spec": claim}))
+    space.helm("install")
+    space.begin(3)
+    space.etcdctl(f"snapshot save {space.volume(99)}/saved.db")
+
+    def force(value: str) -> None:
+        space.stop_all()
+        space.helm(
+            "upgrade", f"--set-string=env.RAFT_FORCE_NEW_CLUSTER={value}", "--force-conflicts"
+        )
+
+    space.stop_all()
+    space.kubectl(f"delete pvc data-{space.name}-1 data-{space.name}-3")
+    space.run_only(1, 3)
+    space.logs(1, f"waits for a leader among the pods with data: {space.name}-2")
+    force("true")
+    log = space.logs(2, "it continues alone with")
+    force(re.findall(r"2@[0-9a-f-]+", log)[-1])
+    space.has(3)
+
+    space.uninstall()
+    [command] = re.findall(r"kubectl (delete pod,pvc .*)", Path(CHART, "README.md").read_text())
+    space.kubectl(command)
+    volume = f"restore.volume.persistentVolumeClaim.claimName={metadata['name']}"
+    space.helm("install", f"--set={volume},restore.file=saved.db,initialReplicas=2")
+    space.has(3)
+    assert int(space.etcdctl("get key -w fields").split('"Revision" : ')[1].split()[0]) > 10**9
+
+
+def update_keeps_the_quorum(space: Namespace) -> None:
+    notes = space.helm("install", "--set=auth.rootPassword=first")
+    assert "uthentication" not in notes, notes
+    space.login = "--user=root:first"
+    space.begin(3)
+    outsider = f"RAFT_NODE_ID=99 RAFT_JOIN={space.pods()[1]['status']['podIP']}:5001"
+    ports = "RAFT_PEER_LISTEN=127.0.0.1:1501 RAFT_CLIENT_LISTEN=127.0.0.1:1502"
+    _, log = space.exec(
+        2, f"env -i {outsider} {ports} RAFT_DATA_DIR=/dev/shm timeout 5 /usr/local/bin/raft-node"
+    )
+    assert "no secret" in log, log
+
+    # The new password makes old and new pods differ in the secret of the peer port.
+    space.etcdctl(
+        "user passwd root --interactive=false", "second\n", repeated="authentication failed"
+    )
+    space.login = "--user=root:second"
+    shrinking = space.helm("upgrade", "--set=auth.rootPassword=first,replicas=2", succeeds=False)
+    assert "authentication failed" in space.kubectl(f"logs job/{space.name}-shrink"), shrinking
+    before = space.uids()
+    space.helm("upgrade", "--set=auth.rootPassword=second")
+    hold_last_pod(space, lambda: space.kubectl(f"rollout restart statefulset {space.name}"))
+    space.run_only(1, 3)
+    space.has(3)
+    assert not before & space.uids()
+
+
+def waiting_pod_stops_on_request(space: Namespace) -> None:
+    space.helm("install", PLAIN_IMAGE)
+    space.begin(3)
+    hold_last_pod(space, lambda: space.kubectl(f"delete pod {space.name}-3 --wait=false"))
+    uid = space.pods()[3]["metadata"]["uid"]
+    readme = Path(CHART, "README.md").read_text()
+    [command] = re.findall(r"must stop now \|[^`]*`kubectl exec NAME -- ([^`]*)`", readme)
+    space.exec(3, command)
+    until("pod 3 stops", lambda: uid not in space.uids())
+
+    # Kubernetes' own next look at the namespace is five minutes away.
+    space.kubectl(f"delete namespace {space.namespace} --wait=false")
+    until("no pods", lambda: not space.pods())
+    [command] = re.findall(r"`kubectl (annotate namespace [^`]*)`", readme)
+    attempt(f"kubectl {command.replace('NAMESPACE', space.namespace)}")
+    space.kubectl(f"wait --for=delete namespace/{space.namespace} --timeout=2m")
+
+
+def late_password_is_reported_until_it_counts(space: Namespace) -> None:
+    assert "Authentication is off" in space.helm("install", "--set=replicas=1")
+    space.begin(1)
+    assert "authentication is still off" in space.helm("upgrade", "--set=auth.rootPassword=late")
+    space.has(1)
+    assert "authentication is off" in space.release("test store --logs", succeeds=False)
+    space.enable_authentication("late")
+    space.helm_test()
+
+
+def commands_work_in_pods_with_tls(space: Namespace) -> None:
+    folder = certificates(space) / "certificates"
+    for port in ("client", "peer"):
+        keys = {"ca.crt": "ca", "tls.crt": "cert", "tls.key": "key"}
+        files = [f"--from-file={key}={folder}/{port}-port/{name}.pem" for key, name in keys.items()]
+        space.kubectl(f"create secret generic {port} {' '.join(files)}")
+    tls = "tls.client.existingSecret=client,tls.client.clientAuth=required,tls.peer.existingSecret=peer"
+    values = f"--set={tls},auth.rootPassword=secret,archive.url=/data/archive"
+    space.helm("install", PLAIN_IMAGE, values, "--set=replicas=1")
+    space.login += " --user=root:secret"
+    space.begin(1)
+    assert_commands_work(lambda command: space.exec(1, command))
+    until("the archive", lambda: space.exec(1, "raft-node archive verify")[0] == 0)
+    space.helm_test()
+    space.helm("upgrade", PLAIN_IMAGE, values, "--set=replicas=3")
+    space.has(3)
+
+    # The members answer nothing for a while, as on a busy node.
+    pattern = f"RAFT_CLUSTER_TOKEN={space.name}-members.{space.namespace}.svc"
+    found = attempt(f"sh -c 'grep -lsFzx {pattern} /proc/[0-9]*/environ'")[1].split()
+    assert len(found) == 3, found
+    with ThreadPoolExecutor(1) as pool:
+        for file in found:
+            os.kill(int(Path(file).parent.name), signal.SIGSTOP)
+        upgrade = pool.submit(space.helm, "upgrade", PLAIN_IMAGE, values, "--set=replicas=2")
+        time.sleep(HOLD_S)
+        for file in found:
+            os.kill(int(Path(file).parent.name), signal.SIGCONT)
+        upgrade.result()
+    space.has(2)
+
+
+def upgrade_keeps_the_members(space: Namespace, *values: str) -> None:
+    """From the chart of the previous release, whose pods run."""
+    members, ordinals = space.members(), list(space.pods())
+    secrets = [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
+    with under_load(space):
+        space.helm("upgrade", "--reuse-values", *values)
+        assert "hold.sh" in space.get(f"configmap {space.name}")["data"]
+        space.has(len(members))
+    assert not any("initContainers" in pod["spec"] for pod in space.pods().values())
+    assert space.members() == members
+    assert secrets == [(space.volume(pod) / "peer-secret").read_text() for pod in ordinals]
+
+
+def previous_release_is_upgraded_and_rolled_back(space: Namespace) -> None:
+    chart, password = previous_chart(space), "--set=auth.rootPassword=kept"
+    space.login = "--user=root:kept"
+    space.helm("install", password, "--set=replicas=2", chart=chart)
+    space.begin(2)
+    # Pod 2 then has another id than its ordinal.
+    space.helm("upgrade", password, "--set=replicas=1", chart=chart)
+    space.has(1)
+    space.kubectl(f"delete pvc data-{space.name}-2")
+    space.helm("upgrade", password, "--set=replicas=3", chart=chart)
+    space.has(3)
+    upgrade_keeps_the_members(space)
+    members = space.members()
+    space.kubectl(f"delete pvc data-{space.name}-2 --wait=false")
+    space.kubectl(f"delete pod {space.name}-2")
+    space.has(3)
+    space.release("rollback store 3")
+    space.has(3)
+    assert space.members() == members
+
+
+def previous_release_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
+    space.run_bitnami(3)
+    space.helm("install", TAKE_OVER, chart=previous_chart(space))
+    space.has(3)
+    upgrade_keeps_the_members(space)
 
 
 def bitnami_volumes_are_taken_over(space: Namespace) -> None:
@@ -222,36 +346,34 @@ def bitnami_volumes_are_taken_over(space: Namespace) -> None:
     rendered = space.helm("template", SAME_NAME, "--no-hooks")
     space.kubectl("create -f -", rendered)
     for ordinal in (1, 2):
-        space.logs(space.key(ordinal)[1], "has the data of Bitnami's chart")
-    assert not any(pod.is_ready for pod in space.pods())
+        space.logs(ordinal, "has the data of Bitnami's chart")
+    assert not any(is_ready(pod) for pod in space.pods().values())
     space.remove(rendered)
+    space.kubectl("delete pvc data-store-etcd-3")
 
     space.helm("install", TAKE_OVER)
     space.has(3)
     assert "set bitnami.enabled" in space.helm("upgrade", SAME_NAME, succeeds=False)
-    space.etcdctl("put later write")
-
-    space.kubectl("delete pvc data-store-etcd-0")
+    assert_commands_work(lambda command: space.exec(0, command))
+    space.kubectl("delete pvc data-store-etcd-0 --wait=false")
     space.kubectl("delete pod store-etcd-0")
     space.has(3)
     for replicas in (2, 3):
         space.helm("upgrade", TAKE_OVER, f"--set=replicas={replicas}")
         space.has(replicas)
-    assert space.etcdctl("get later --print-value-only") == "write"
 
 
 def single_bitnami_volume_is_taken_over(space: Namespace) -> None:
     space.run_bitnami(1)
     one = "--set=replicas=1"
-    assert "set bitnami.enabled" in space.helm("install", SAME_NAME, one, succeeds=False)
-
+    space.name = "misspelt"
     space.helm("install", TAKE_OVER, one, "--set=fullnameOverride=misspelt")
-    space.logs("misspelt-0", "has no data of etcd")
-    space.run("helm uninstall store")
-    until("no pods", lambda: not space.pods())
+    space.logs(0, "has no data of etcd")
+    space.uninstall()
 
+    space.name = "store-etcd"
     space.helm("install", TAKE_OVER, one, "--set=podSecurityContext.runAsUser=65532")
-    space.logs("store-etcd-0", "set podSecurityContext.runAsUser to 1001")
+    space.logs(0, "set podSecurityContext.runAsUser to 1001")
     space.helm("upgrade", TAKE_OVER, one)
     space.has(1)
 
@@ -259,74 +381,118 @@ def single_bitnami_volume_is_taken_over(space: Namespace) -> None:
 def member_that_bitnami_removed_returns(space: Namespace) -> None:
     space.run_bitnami(3, removed=2)
     space.helm("install", TAKE_OVER)
-    assert space.etcdctl("get key --print-value-only") == "value"
-    space.kubectl("delete pod store-etcd-2")
     space.has(3)
+    assert (space.volume(2) / "removed/member").exists()
+
+
+def render(overlay: Path) -> str:
+    """The manifests with TLS, for one busy node."""
+    file = overlay / "kustomization.yaml"
+    file.write_text(file.read_text().replace("[../base]", "[../one-node]"))
+    patch = overlay / "statefulset.yaml"
+    variables = [
+        f"            - {{name: {key}, value: '{value}'}}" for key, value in PATIENT.items()
+    ]
+    patch.write_text(patch.read_text().replace("env:", "\n".join(["env:", *variables])))
+    manifest = run(f"kubectl kustomize {overlay}")
+    return re.sub(r'(minReadySeconds: |- ")40\b', rf"\g<1>{MIN_READY_S}", manifest)
 
 
 def manifests_update_one_pod_at_a_time(space: Namespace) -> None:
     space.name = "raft-node"
-    manifest = space.kubectl("kustomize deploy/kubernetes/base")
-    manifest = manifest.replace("minReadySeconds: 40", f"minReadySeconds: {MIN_READY_S}")
-    strategy = "  updateStrategy:\n    rollingUpdate: null\n    type: OnDelete\n"
-    assert strategy in manifest
-    space.kubectl("apply -f -", manifest.replace(strategy, ""))
-    space.kubectl("apply -f -", manifest)
-    space.settle(3)
-    space.etcdctl("put key value")
-
-    # Pod 3 is up to date and down, so replacing another would take the quorum.
-    space.kubectl("set env statefulset raft-node RAFT_LOG=debug,raft_node=info")
-    others = [space.node.pods[space.key(ordinal)] for ordinal in (1, 2)]
-    space.node.broken.add(space.key(3))
-    command = ["deploy/kubernetes/update", f"--namespace={space.namespace}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as update:
-        try:
-            until("a new pod 3", lambda: len(space.history()) == 4)
-            time.sleep(2 * MIN_READY_S)
-            assert not any(pod.is_deleted for pod in others)
-            space.node.broken.remove(space.key(3))
-            until("the update ends", lambda: update.poll() is not None)
-        finally:
-            update.kill()
-    assert update.returncode == 0
+    overlay, previous = certificates(space), previous_release(space) / "kubernetes/tls"
+    shutil.copytree(overlay / "certificates", previous / "certificates")
+    space.kubectl("apply -f -", render(previous))
+    space.begin(3)
+    space.kubectl("apply -f -", render(overlay))
     space.has(3)
-    space.check_stops(others)
+    assert_commands_work(lambda command: space.exec(1, command))
+    before = space.uids()
+    hold_last_pod(space, lambda: space.kubectl("set env statefulset raft-node RAFT_LOG=info"))
+    with under_load(space):
+        space.run_only(1, 3)
+        space.has(3)
+    assert not before & space.uids()
 
 
+def kubeadms_etcd_is_swapped(space: Namespace) -> None:
+    def create(number: int) -> bool:
+        command = (
+            f"--namespace={space.namespace} --request-timeout=5s create configmap map-{number}"
+        )
+        return attempt(f"kubectl {command}")[0] == 0
+
+    def execute(command: str) -> tuple[int, str]:
+        return attempt(f"kubectl --namespace=kube-system exec etcd-node -- {command}")
+
+    manifest = Path("/etc/kubernetes/manifests/etcd.yaml")
+    with Writer(create) as writer:
+        manifest.write_text(
+            re.sub(r"image: \S+", f"image: {images.SWAPPED_ETCD}", manifest.read_text())
+        )
+        until("the new store", lambda: execute("raft-node health")[0] == 0)
+        writer.progress()
+    found = {one["metadata"]["name"] for one in space.get("configmaps")["items"]}
+    assert {f"map-{number}" for number in writer.acknowledged} <= found
+    assert_commands_work(execute)
+
+
+# The long ones come first.
 TESTS = [
+    empty_volumes_never_outvote_data,
+    previous_release_is_upgraded_and_rolled_back,
     bitnami_volumes_are_taken_over,
-    update_keeps_the_quorum,
     members_are_removed_only_on_request,
-    all_pods_stop_and_start,
+    update_keeps_the_quorum,
+    previous_release_on_bitnami_volumes_is_upgraded,
+    manifests_update_one_pod_at_a_time,
+    lost_majority_is_forced_or_restored,
+    commands_work_in_pods_with_tls,
+    waiting_pod_stops_on_request,
+    reinstallation_continues_with_all_claims,
+    late_password_is_reported_until_it_counts,
+    pods_that_helm_does_not_know_keep_the_data,
     single_bitnami_volume_is_taken_over,
     member_that_bitnami_removed_returns,
-    manifests_update_one_pod_at_a_time,
+    kubeadms_etcd_is_swapped,
 ]
 
 
-def passes(node: Node, test: Callable[[Namespace], None]) -> bool:
+def passes(test: Callable[[Namespace], None]) -> bool:
     began = time.monotonic()
-    space = Namespace(node, test.__name__.replace("_", "-"))
+    # Short, because it is part of host names. The process id allows another run in the same cluster.
+    space = Namespace(f"test-{TESTS.index(test)}-{os.getpid()}")
     try:
         test(space)
     except AssertionError:
-        logs = [[str(pod.key), *pod.log.read_text().splitlines()[-8:]] for pod in space.history()]
-        print(*map("\n".join, logs), traceback.format_exc(), f"FAILED {test.__name__}", sep="\n")
+        print(
+            space.describe(),
+            traceback.format_exc(),
+            f"FAILED {test.__name__}",
+            sep="\n",
+            flush=True,
+        )
         return False
     finally:
-        node.broken.update(pod.key for pod in space.pods())
+        attempt(f"kubectl delete namespace {space.namespace} --wait=false")
     print(f"    {test.__name__}: {time.monotonic() - began:.0f} s", flush=True)
     return True
 
 
 def main() -> None:
-    scratch, names = Path(sys.argv[1]), sys.argv[2:]
+    names = sys.argv[1:]
     tests = [test for test in TESTS if not names or test.__name__ in names]
     assert len(tests) >= len(names), f"not all are tests: {names}"
-    node = Node(scratch, scratch / "programs")
-    with ThreadPoolExecutor(4) as pool:
-        results = list(pool.map(lambda test: passes(node, test), tests))
+    # The swap pauses the API for all tests.
+    last = [test for test in tests if test == kubeadms_etcd_is_swapped]
+    command = ["kubectl", "proxy", f"--port={PROXY_PORT}"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as proxy, ThreadPoolExecutor(2) as pool:
+        try:
+            assert proxy.stdout.readline(), "kubectl proxy has ended"
+            results = list(pool.map(passes, [test for test in tests if test not in last]))
+            results += map(passes, last)
+        finally:
+            proxy.terminate()
     sys.exit(not all(results))
 
 
