@@ -127,22 +127,33 @@ impl<'a> Flags<'a> {
         self.take(switch).is_some()
     }
 
-    fn log(&mut self, window: Window) -> LogOptions<'a> {
+    fn prefix(&mut self) -> Result<Option<Vec<u8>>, String> {
+        match self.take("--prefix") {
+            // Arguments arrive with this character in place of bytes that are not UTF-8.
+            Some(text) if text.contains(char::REPLACEMENT_CHARACTER) => Err(
+                r"--prefix: write a byte that is not UTF-8 like \xff, and U+FFFD as \xef\xbf\xbd"
+                    .to_owned(),
+            ),
+            text => Ok(text.map(unescaped)),
+        }
+    }
+
+    fn log(&mut self, window: Window) -> Result<LogOptions<'a>, String> {
         let detail = match (self.has("--keys"), self.has("--values")) {
             (_, true) => Detail::Values,
             (true, false) => Detail::Keys,
             (false, false) => Detail::Summary,
         };
-        let prefix = unescaped(self.take("--prefix").unwrap_or_default());
+        let prefix = self.prefix()?.unwrap_or_default();
         let (history, is_json) = (self.take("--history"), self.has("--json"));
-        LogOptions { history, prefix, window, detail, is_json }
+        Ok(LogOptions { history, prefix, window, detail, is_json })
     }
 
     fn undo(&mut self, to: Option<Target>) -> Result<UndoOptions<'a>, String> {
-        let (prefix, to) = self.take("--prefix").zip(to).ok_or("undo needs --prefix and --to")?;
+        let (prefix, to) = self.prefix()?.zip(to).ok_or("undo needs --prefix and --to")?;
         Ok(UndoOptions {
             history: self.take("--history"),
-            prefix: unescaped(prefix),
+            prefix,
             to,
             scope: Scope {
                 keeps_new: self.has("--keep-new"),
@@ -187,7 +198,7 @@ pub(super) fn parse<'a, Z: TimeZone>(
         ["list"] => Command::List,
         ["log"] => {
             let (since, until) = (target(&mut flags, "--since")?, target(&mut flags, "--until")?);
-            Command::Log(flags.log(Window { since, until }))
+            Command::Log(flags.log(Window { since, until })?)
         }
         ["undo"] => {
             let to = target(&mut flags, "--to")?;
@@ -241,6 +252,8 @@ mod tests {
             "verify --to 5",
             "verify --max-age 5",
             "log --yes",
+            "log --prefix /a\u{fffd}",
+            "undo --prefix /a\u{fffd} --to 5",
             "undo --to 5",
             "undo --prefix /a",
             "undo --prefix /a --to 5 --yes=false",
