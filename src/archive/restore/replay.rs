@@ -63,7 +63,7 @@ pub struct Restored {
 
 impl Restored {
     /// The keys from `key` to `range_end`, in order.
-    pub(crate) fn into_keys(self, key: Bytes, range_end: Bytes) -> Vec<KeyValue> {
+    pub(crate) fn keys(&self, key: Bytes, range_end: Bytes) -> Vec<KeyValue> {
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
         self.machine.store().range(&request).expect("the current revision is readable").kvs
     }

@@ -17,12 +17,14 @@ use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as Outcome;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::mvccpb::KeyValue;
 
 use super::client::{CALL_TIMEOUT, Client};
 use super::plan::{Change, Planner, Skip, Verb};
 
 const PAGE_KEYS_MAX: usize = 1024;
 const PAGE_BYTES: usize = 2 << 20;
+const SAMPLE_KEYS: i64 = 8;
 const BATCH_KEYS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// A member ignores a request for progress while the watch is catching up.
@@ -54,7 +56,13 @@ async fn range(
     limit: usize,
 ) -> Result<pb::RangeResponse, Status> {
     let limit = limit.try_into().unwrap_or(1);
-    let request = pb::RangeRequest { key, range_end, limit, ..<_>::default() };
+    read(client, pb::RangeRequest { key, range_end, limit, ..<_>::default() }).await
+}
+
+async fn read(
+    client: &mut Client<'_>,
+    request: pb::RangeRequest,
+) -> Result<pb::RangeResponse, Status> {
     let call = async |channel, request| {
         KvClient::new(channel).max_decoding_message_size(usize::MAX).range(request).await
     };
@@ -67,6 +75,32 @@ pub(super) async fn header(
     span: &Span,
 ) -> Result<pb::ResponseHeader, Status> {
     Ok(range(client, span.clone(), 1).await?.header.unwrap_or_default())
+}
+
+/// The newest keys of the whole store that have not changed after `revision`. A copy of a cluster
+/// shares the oldest keys with its original. Empty if the client cannot have them.
+pub(super) async fn sample(
+    client: &mut Client<'_>,
+    revision: i64,
+) -> Result<Vec<KeyValue>, Status> {
+    let Span { key, range_end } = Span::of(b"");
+    let request = pb::RangeRequest {
+        key,
+        range_end,
+        limit: SAMPLE_KEYS,
+        max_mod_revision: revision,
+        sort_target: pb::range_request::SortTarget::Mod.into(),
+        sort_order: pb::range_request::SortOrder::Descend.into(),
+        ..<_>::default()
+    };
+    match read(client, request).await {
+        Err(status)
+            if [Code::PermissionDenied, Code::ResourceExhausted].contains(&status.code()) =>
+        {
+            Ok(Vec::new())
+        }
+        response => Ok(response?.kvs),
+    }
 }
 
 /// Gives `planner` the present keys. Each page is as new as possible, so no compaction can end the

@@ -9,7 +9,9 @@ mod plan;
 
 use std::io;
 
-use crate::archive::{Error, Moment};
+use bytes::Bytes;
+
+use crate::archive::{Error, Moment, Restored};
 use crate::config::FullConfig;
 use crate::proto::mvccpb::KeyValue;
 
@@ -19,7 +21,7 @@ use super::text::{Refusal, keys, print, remark, word};
 
 use client::Access;
 use cluster::Span;
-use plan::{Change, Planner, Skip, Verb};
+use plan::{Change, Planner, Skip, Verb, contradicts};
 
 /// Keys of each kind that a preview lists without `--keys`. Skipped keys are always named.
 const LISTED_MAX: usize = 20;
@@ -40,8 +42,8 @@ pub(super) async fn undo(
     let cluster_id =
         header.map_err(|status| client.refusal("read the prefix", &status))?.cluster_id;
     drop(client);
-    let (target, earlier) = archived(listed, cluster_id, &span, options).await?;
-    let (mut changes, read_at) = plan(&access, &span, target, earlier, options).await?;
+    let (target, restored) = archived(listed, cluster_id, options).await?;
+    let (mut changes, read_at) = plan(&access, &span, target, restored, options).await?;
     let due = changes.iter().filter(|change| change.skip.is_none()).count();
     preview(&changes, options);
     if due == 0 {
@@ -81,13 +83,12 @@ pub(super) async fn undo(
     }
 }
 
-/// The target, and its keys in `span`. The rest of the replayed store is freed.
+/// The target, and the store at the target.
 async fn archived(
     mut listed: Listed<'_>,
     cluster_id: u64,
-    span: &Span,
     options: &UndoOptions<'_>,
-) -> Result<(Moment, Vec<KeyValue>), Refusal> {
+) -> Result<(Moment, Restored), Refusal> {
     const OTHERS: &str = "`raft-node archive list` shows the histories of other cluster ids, as \
                           from before a restore. To use one, name it with --history";
     let all = listed.catalogs.len();
@@ -103,8 +104,13 @@ async fn archived(
         Refusal(code, if may_be_elsewhere { format!("{why}. {OTHERS}") } else { why })
     })?;
     let target = Moment { revision: restored.end.revision, time_ms: restored.time_ms };
-    let earlier = restored.into_keys(span.key.clone(), span.range_end.clone()).into_iter();
-    let earlier = earlier.map(|kv| KeyValue {
+    Ok((target, restored))
+}
+
+/// The archived keys of a range, as a client gets them.
+fn archived_keys(restored: &Restored, key: &Bytes, range_end: &Bytes) -> Vec<KeyValue> {
+    let found = restored.keys(key.clone(), range_end.clone()).into_iter();
+    let found = found.map(|kv| KeyValue {
         key: kv.key,
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,
@@ -112,7 +118,7 @@ async fn archived(
         value: kv.value,
         lease: kv.lease,
     });
-    Ok((target, earlier.collect()))
+    found.collect()
 }
 
 /// The changes, and a revision from before the first read.
@@ -120,10 +126,18 @@ async fn plan(
     access: &Access,
     span: &Span,
     target: Moment,
-    earlier: Vec<KeyValue>,
+    restored: Restored,
     options: &UndoOptions<'_>,
 ) -> Result<(Vec<Change>, i64), Refusal> {
     let mut client = access.connect().await?;
+    // After a mistake, the prefix itself often has no key left that could identify the cluster.
+    let sample = cluster::sample(&mut client, target.revision).await;
+    let sample = sample.map_err(|status| client.refusal("identify the cluster", &status))?;
+    let foreign = sample.iter().find(|kv| {
+        contradicts(kv, archived_keys(&restored, &kv.key, &Bytes::new()).first(), target.revision)
+    });
+    let earlier = archived_keys(&restored, &span.key, &span.range_end);
+    drop(restored);
     let mut planner = Planner::new(earlier, target.revision, options.scope);
     let read = async {
         let read_at = cluster::header(&mut client, span).await?.revision;
@@ -135,7 +149,7 @@ async fn plan(
     let (changes, contradiction, read_at) =
         read.await.map_err(|status| client.refusal("read the prefix", &status))?;
     // Many clusters share a cluster id.
-    let evidence = match contradiction {
+    let evidence = match contradiction.or(foreign.map(|kv| kv.key.clone())) {
         Some(key) => Some(format!("its key {} differs, although it is older", word(&key))),
         None => (read_at < target.revision).then(|| format!("it is only at revision {read_at}")),
     };
@@ -146,6 +160,9 @@ async fn plan(
             return Err(Refusal::needs_attention(format!("{why}. {remedy}")));
         }
         remark(&format!("warning: {why}"));
+    } else if sample.is_empty() {
+        let why = "no older key outside the prefix could be compared with the archive";
+        remark(&format!("warning: {why}, so check that {} is the right cluster", client.address));
     }
     let place = match &options.prefix[..] {
         [] => "all keys".to_owned(),

@@ -83,7 +83,7 @@ pub(super) struct Planner {
     revision: i64,
     scope: Scope,
     changes: Vec<Change>,
-    /// A key that the cluster has not changed since the target, and that the archive has otherwise.
+    /// A key that the cluster had at the target, and that the archive has otherwise.
     contradiction: Option<Bytes>,
 }
 
@@ -100,7 +100,7 @@ impl Planner {
             self.compare(Some(&absent), None);
         }
         let earlier = self.earlier.pop_if(|earlier| earlier.key == current.key);
-        if current.mod_revision <= self.revision && earlier.as_ref() != Some(current) {
+        if contradicts(current, earlier.as_ref(), self.revision) {
             self.contradiction.get_or_insert_with(|| current.key.clone());
         }
         self.compare(earlier.as_ref(), Some(current));
@@ -139,6 +139,15 @@ impl Planner {
     }
 }
 
+/// Whether the cluster that has `current` cannot have had `earlier` at `revision`.
+pub(super) fn contradicts(current: &KeyValue, earlier: Option<&KeyValue>, revision: i64) -> bool {
+    if current.mod_revision <= revision {
+        return earlier != Some(current);
+    }
+    current.create_revision <= revision
+        && earlier.is_none_or(|earlier| earlier.create_revision != current.create_revision)
+}
+
 /// etcd's locks and elections name a key after its lease.
 fn is_lock(kv: &KeyValue) -> bool {
     let sign = if kv.lease < 0 { "-" } else { "" };
@@ -158,6 +167,7 @@ mod tests {
             value: value.into(),
             lease,
             mod_revision,
+            create_revision: mod_revision,
             ..KeyValue::default()
         };
         let mut planner = Planner::new(earlier.iter().map(kv).collect(), 5, scope);
@@ -200,6 +210,24 @@ mod tests {
                 plan(&earlier, &current, Scope { keeps_new, includes_leased });
             let expected = format!("Recreate a, Revert c, {expected}, Recreate service");
             assert_eq!((changes.join(", "), contradiction), (expected, None));
+        }
+    }
+
+    #[test]
+    fn key_that_changed_after_the_target_must_have_its_archived_creation() {
+        let kv = |create_revision, mod_revision| KeyValue {
+            create_revision,
+            mod_revision,
+            ..KeyValue::default()
+        };
+        for (current, earlier, expected) in [
+            (kv(3, 6), Some(kv(3, 4)), false),
+            (kv(6, 7), Some(kv(3, 4)), false),
+            (kv(6, 7), None, false),
+            (kv(2, 6), Some(kv(3, 4)), true),
+            (kv(5, 6), None, true),
+        ] {
+            assert_eq!(contradicts(&current, earlier.as_ref(), 5), expected, "{current:?}");
         }
     }
 

@@ -150,7 +150,7 @@ async fn undo_has_only_the_rights_of_its_user() {
     let read = r#"{"name":"a","perm":{"permType":"READ","key":"YQ==","range_end":"Yg=="}}"#;
     done(&mut cluster, 1, "auth/role/grant", &root, read).await;
     cluster.member(1).set("ETCDCTL_USER", "ann:ann");
-    let denied = ["ab: etcdserver: permission denied", "Returned 1 key"];
+    let denied = ["ab: etcdserver: permission denied", "Returned 1 key", "is the right cluster"];
     assert_has(&run(&mut cluster, undo, 1), &denied);
     assert_has(&run(&mut cluster, &format!("{undo} --user root:root"), 0), &["Returned 1 key"]);
 }
@@ -178,5 +178,34 @@ async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
     let [cert, key] = ["alice.pem", "alice-key.pem"].map(|name| files.path(name));
     let own = format!("{undo} --cert {} --key {}", cert.display(), key.display());
     assert_has(&run(&mut cluster, &own, 0), &["Returned 1 key"]);
+    assert_eq!(cluster.client(1).sure_value("/a/gone").await.expect("a value"), b"own");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let mut other = Cluster::start(Options::single()).await;
+    for (client, value) in [(cluster.client(1), "own"), (other.client(1), "other")] {
+        // The clusters have more old keys in common than the undo compares.
+        for number in 0..10 {
+            client.surely_put(&format!("/common/{number}"), "same").await;
+        }
+        client.surely_put("/name", value).await;
+        client.surely_put("/a/gone", value).await;
+        client.delete("/a/gone").await.expect("a deletion");
+    }
+    archived(&mut cluster, 14).await;
+
+    let undo = "undo --prefix /a/ --to 13 --yes";
+    let elsewhere = format!("{undo} --endpoints {}", other.member(1).client_addr);
+    assert_has(&run(&mut cluster, &elsewhere, 1), &["its key /name differs"]);
+    assert_eq!(other.client(1).sure_value("/a/gone").await, None);
+    let insisting = format!("{elsewhere} --history 1");
+    assert_has(&run(&mut cluster, &insisting, 0), &["warning: the cluster at", "Returned 1 key"]);
+
+    let text = run(&mut cluster, undo, 0);
+    assert!(!text.contains("warning"), "{text}");
     assert_eq!(cluster.client(1).sure_value("/a/gone").await.expect("a value"), b"own");
 }
