@@ -14,8 +14,9 @@ usage: raft-node archive list
        raft-node archive log [--prefix PREFIX] [--since TIME|REVISION] [--until TIME|REVISION]
                              [--keys] [--values] [--json]
        raft-node archive undo --prefix PREFIX --to TIME|REVISION [--yes | --dry-run] [--keys]
-                             [--keep-new] [--include-leased] [--endpoints HOST:PORT,...]
-                             [--user NAME[:PASSWORD]] [--cacert FILE] [--cert FILE --key FILE]
+                             [--keep-new] [--include-leased] [--other-cluster]
+                             [--endpoints HOST:PORT,...] [--user NAME[:PASSWORD]]
+                             [--cacert FILE] [--cert FILE --key FILE]
        raft-node archive restore [--to TIME|REVISION] FILE
        raft-node archive verify [--max-age 7d]
 `log` lists who changed which keys. `undo` puts a prefix back in the running cluster, as a client;
@@ -27,8 +28,16 @@ TIME is like 2026-12-27T14:02:00Z, \"2026-12-27 14:02\" (local) or \"10m ago\". 
 /// An archive without an upload for this long is dead, by any schedule.
 const AGE_MAX_DEFAULT: Duration = Duration::from_hours(7 * 24);
 
-const SWITCHES: [&str; 7] =
-    ["--keys", "--values", "--json", "--yes", "--dry-run", "--keep-new", "--include-leased"];
+const SWITCHES: [&str; 8] = [
+    "--keys",
+    "--values",
+    "--json",
+    "--yes",
+    "--dry-run",
+    "--keep-new",
+    "--include-leased",
+    "--other-cluster",
+];
 
 #[derive(Debug)]
 pub(super) enum Command<'a> {
@@ -64,6 +73,8 @@ pub(super) struct UndoOptions<'a> {
     pub(super) scope: Scope,
     pub(super) consent: Consent,
     pub(super) lists_all_keys: bool,
+    /// Whether the undo goes on although the cluster never had the target.
+    pub(super) allows_other_cluster: bool,
     pub(super) connection: Connection<'a>,
 }
 
@@ -165,6 +176,7 @@ impl<'a> Flags<'a> {
                 (false, false) => Consent::Ask,
             },
             lists_all_keys: self.has("--keys"),
+            allows_other_cluster: self.has("--other-cluster"),
             connection: Connection {
                 endpoints: self.take("--endpoints"),
                 user: self.take("--user"),

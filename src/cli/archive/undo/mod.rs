@@ -155,8 +155,9 @@ async fn plan(
     };
     if let Some(evidence) = evidence {
         let why = format!("the cluster at {} never had {target}: {evidence}", client.address);
-        if options.history.is_none() {
-            let remedy = "Check --endpoints and RAFT_ARCHIVE_URL, or insist with --history";
+        if !options.allows_other_cluster {
+            let remedy = "Check --endpoints, RAFT_ARCHIVE_URL and any --history. To copy the keys \
+                          into this cluster anyway, add --other-cluster";
             return Err(Refusal::needs_attention(format!("{why}. {remedy}")));
         }
         remark(&format!("warning: {why}"));

@@ -201,8 +201,9 @@ async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
     let undo = "undo --prefix /a/ --to 13 --yes";
     let elsewhere = format!("{undo} --endpoints {}", other.member(1).client_addr);
     assert_has(&run(&mut cluster, &elsewhere, 1), &["its key /name differs"]);
+    assert_has(&run(&mut cluster, &format!("{elsewhere} --history 1"), 1), &["--other-cluster"]);
     assert_eq!(other.client(1).sure_value("/a/gone").await, None);
-    let insisting = format!("{elsewhere} --history 1");
+    let insisting = format!("{elsewhere} --other-cluster");
     assert_has(&run(&mut cluster, &insisting, 0), &["warning: the cluster at", "Returned 1 key"]);
 
     let text = run(&mut cluster, undo, 0);
