@@ -178,6 +178,22 @@ def reinstallation_continues_with_all_claims(space: Namespace) -> None:
     space.has(5)
 
 
+def too_few_replicas_wait_for_kept_claims(space: Namespace) -> None:
+    space.helm("install")
+    space.begin(3)
+    space.uninstall()
+    space.helm("install", "--set=replicas=2")
+    until("two pods with data are ready", lambda: sum(map(is_ready, space.pods().values())) == 2)
+    space.uninstall()
+    space.kubectl(f"delete pvc data-{space.name}-1")
+    space.helm("install", "--set=replicas=1")
+    space.logs(1, "waits for pods that may have the cluster's data")
+    assert not is_ready(space.pods()[1])
+    space.helm("upgrade", "--set=replicas=3")
+    space.kubectl(f"delete pod {space.name}-1")
+    space.has(3)
+
+
 def lost_majority_is_forced_or_restored(space: Namespace) -> None:
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     metadata = {"name": f"data-{space.name}-99"}
@@ -450,6 +466,7 @@ TESTS = [
     commands_work_in_pods_with_tls,
     waiting_pod_stops_on_request,
     reinstallation_continues_with_all_claims,
+    too_few_replicas_wait_for_kept_claims,
     late_password_is_reported_until_it_counts,
     pods_that_helm_does_not_know_keep_the_data,
     single_bitnami_volume_is_taken_over,

@@ -2,7 +2,12 @@
 {{- $replicas := include "raft-node.replicas" . | int }}
 {{- $first := include "raft-node.firstOrdinal" . | int }}
 {{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-initial" $name) }}
-{{- $remembered := dig "data" "replicas" $replicas $formed }}
+{{- /* Empty pods wait for all initial pods, so those cover every claim that may hold the data. */}}
+{{- $initial := $replicas }}
+{{- if not (or (include "raft-node.bitnami" .) .Values.restore.file .Values.restore.url) }}
+{{- $initial = include "raft-node.keptClaims" . | max $replicas }}
+{{- end }}
+{{- $remembered := dig "data" "replicas" $initial $formed }}
 # The initial members are part of the cluster's id, so they must never change.
 apiVersion: v1
 kind: ConfigMap
