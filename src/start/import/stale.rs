@@ -183,6 +183,14 @@ fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
     Some((metadata.ino(), metadata.modified().ok()?))
 }
 
+/// The files of the latest import, if they are retired and not deleted.
+pub(super) fn last_retired(directory: &Path) -> Option<PathBuf> {
+    note_in(directory)?;
+    let names = (2..u32::MAX).map(|number| format!("{RETIRED}.{number}"));
+    let paths = [RETIRED.to_owned()].into_iter().chain(names).map(|name| directory.join(name));
+    paths.take_while(|path| path.exists()).last()
+}
+
 /// The files of earlier imports are kept.
 pub(super) fn unused_name(directory: &Path, name: &str) -> PathBuf {
     let (mut path, mut number) = (directory.join(name), 1);

@@ -112,6 +112,41 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
     assert_reverted(host, &of_backup);
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
+    // No later backup of the cluster has an entry of such a term.
+    assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn forgotten_wal_dir_is_refused() {
+    let logs = tempfile::tempdir().expect("a directory");
+    let wal_dir = logs.path().join("wal");
+    let flag = format!("--wal-dir={}", wal_dir.display());
+    let mut deployment = Deployment::of_etcd(1, &[&flag]).await;
+    let host = &mut deployment.hosts[0];
+    host.stop(Signal::TERM).await;
+    host.start_swapped();
+    host.client().surely_put("key", "kept").await;
+    host.logged("stale, and retired").await;
+    host.stop(Signal::TERM).await;
+
+    host.flags.remove(0);
+    assert_refused(host, "--revert", "etcd ran with --wal-dir");
+    // Without the retired files, only a later run can notice.
+    fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
+    assert_reverted(host, "--revert");
+    host.flags.push(flag);
+    assert_refused(host, "--revert", "an earlier run had no --wal-dir");
+
+    let segment = "0000000000000000-0000000000000000.wal";
+    let misplaced = host.data_dir.join("member/wal").join(segment);
+    fs::rename(misplaced, wal_dir.join(segment)).expect("move the log");
+    assert_reverted(host, "--revert");
+    host.start_etcd();
+    assert_eq!(host.client().sure_value("key").await, Some(b"kept".to_vec()));
+    host.stop(Signal::TERM).await;
+    host.flags.pop();
+    assert_refused(host, "--revert", "etcd's log is not in");
 }
 
 /// The commit index reaches the disk only with the next entry, so etcd gets these from its log.

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::start::capacity::Capacity;
 
 use super::super::record::marker_path;
-use super::super::stale::{EtcdFiles, MEMBER, NOTE, segments_in, unused_name};
+use super::super::stale::{EtcdFiles, MEMBER, NOTE, last_retired, segments_in, unused_name};
 use super::source::Source;
 use super::{Error, KEPT};
 
@@ -26,6 +26,63 @@ const STAGING: &str = "reverting.tmp";
 
 pub(super) fn was_done(directory: &Path) -> bool {
     directory.join(KEPT).is_dir()
+}
+
+/// The folder in which etcd looks for its log, with these flags.
+fn wal_dir(config: &Config, directory: &Path) -> PathBuf {
+    config.etcd_wal_dir.clone().unwrap_or_else(|| default_wal_dir(directory))
+}
+
+fn default_wal_dir(directory: &Path) -> PathBuf {
+    directory.join(MEMBER).join("wal")
+}
+
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+fn has_log(folder: &Path) -> Result<bool, Error> {
+    let unreadable = |why| Error::refused(format!("{}: {why}. Run as its owner", folder.display()));
+    Ok(!segments_in(folder).map_err(unreadable)?.is_empty())
+}
+
+/// Refuses if an earlier run had another `--wal-dir`. An etcd that misses its log forms a new
+/// cluster on the database, without the writes that only the log has.
+pub(super) fn check_done(config: &Config, directory: &Path) -> Result<(), Error> {
+    let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
+    let why = if resolved(&wal_dir) != resolved(&default) && has_log(&default)? {
+        format!(
+            "an earlier run had no --wal-dir, so etcd's log is in {}. Move any *.wal files out of \
+             {}, and then move that log there",
+            default.display(),
+            wal_dir.display()
+        )
+    } else if has_log(&wal_dir)? {
+        return Ok(());
+    } else {
+        format!(
+            "this member is reverted, but etcd's log is not in {}. Give etcd and this command the \
+             --wal-dir of the earlier run, and mount that volume",
+            wal_dir.display()
+        )
+    };
+    Err(Error::refused(format!("{why}. Do not start etcd before that")))
+}
+
+/// Refuses if `--wal-dir` is missing, although etcd's retired files show that etcd ran with it.
+pub(super) fn check_wal_flag(config: &Config, directory: &Path) -> Result<(), Error> {
+    let Some(retired) = last_retired(directory).filter(|_| config.etcd_wal_dir.is_none()) else {
+        return Ok(());
+    };
+    if !retired.join("snap/db").exists() || has_log(&retired.join("wal"))? {
+        return Ok(());
+    }
+    Err(Error::refused(format!(
+        "{} has no log, so etcd ran with --wal-dir. Pass that flag, or etcd will not find its new \
+         log. If etcd will run without the flag, pass --wal-dir={}",
+        retired.display(),
+        default_wal_dir(directory).display()
+    )))
 }
 
 /// Refuses what would fail halfway.
@@ -51,9 +108,8 @@ pub(super) fn install(
     source: &mut Source,
 ) -> Result<(Footprint, Option<PathBuf>), Error> {
     let failed = |step| move |source| Error::Failed { step, source };
-    let wal_dir = config.etcd_wal_dir.clone().unwrap_or_else(|| directory.join(MEMBER).join("wal"));
+    let wal_dir = wal_dir(config, directory);
     // A log that is part of `member` moves away with it.
-    let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let member = directory.join(MEMBER);
     let is_apart =
         !wal_dir.starts_with(&member) && !resolved(&wal_dir).starts_with(resolved(&member));

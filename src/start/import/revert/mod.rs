@@ -93,7 +93,7 @@ pub(crate) fn revert(config: &Config, backup: Option<&Path>) -> Result<Option<Re
         names_backup: backup.is_some(),
     };
     let mut source = match (decide(facts), backup) {
-        (Decision::Done, _) => return Ok(None),
+        (Decision::Done, _) => return install::check_done(config, directory).map(|()| None),
         (Decision::Conflict(why), _) => {
             return Err(explain(why, config, directory, own.and(marker)).into());
         }
@@ -103,6 +103,7 @@ pub(crate) fn revert(config: &Config, backup: Option<&Path>) -> Result<Option<Re
         (Decision::Revert, Some(backup)) => source::of_backup(config, backup, disk)?,
         (Decision::Revert, None) => source::of_member(config, disk.expect("it has data"))?,
     };
+    install::check_wal_flag(config, directory)?;
     install::check(config, directory)?;
     let (footprint, kept) = install::install(config, directory, &mut source)?;
     let new = source.directory;

@@ -25,6 +25,11 @@ const REMEDY: &str = "Start raft-node on the members that are not reverted, writ
     them, and repeat the command. If they have no quorum, start etcd on the others, and replace \
     this member with `etcdctl member remove` and `member add`";
 
+/// How far beyond a backup's term etcd begins. Raft takes entries with equal term and index for
+/// equal. So if etcd reused a term, a member that has a later backup or its own log would pass as
+/// up to date, and serve other data.
+const TERM_GAP: u64 = 1_000_000;
+
 pub(super) struct Source {
     pub(super) directory: NewDirectory,
     /// The revision and the number of keys of the directory's database.
@@ -154,7 +159,8 @@ pub(super) fn of_backup(
     check_owner(config, &cluster, member_id)?;
     let last = Position { term: term.max(1), index: index.max(1) };
     let expected = (store.revision(), store.live_keys() as u64);
-    let directory = NewDirectory::new(cluster, member_id, last, &store);
+    let mut directory = NewDirectory::new(cluster, member_id, last, &store);
+    directory.term = last.term.saturating_add(TERM_GAP);
     Ok(Source { directory, expected, machine: Machine::restore(store, index), _lock: lock })
 }
 
