@@ -45,6 +45,8 @@ tests:
         values: '4000000000x80'
       - {series: 'raft_node_disk_damages{job="raft-node", instance="a"}', values: '0x80'}
       - {series: 'raft_node_backup_failures_total{job="raft-node", instance="a"}', values: '3x80'}
+      - series: 'etcd_mvcc_db_total_size_in_bytes{job="raft-node", instance="a"}'
+        values: '1000000000x80'
       - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raft-node", instance="a"}'
         values: '1000000000x80'
       - series: 'etcd_server_quota_backend_bytes{job="raft-node", instance="a"}'
@@ -258,6 +260,8 @@ tests:
       - {series: 'raft_node_disk_damages{job="raft-node", instance="a"}', values: '0x8 2x72'}
       - series: 'raft_node_backup_failures_total{job="raft-node", instance="a"}'
         values: '0x20 0+1x60'
+      - series: 'etcd_mvcc_db_total_size_in_bytes{job="raft-node", instance="a"}'
+        values: '2000000000x80'
       - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="raft-node", instance="a"}'
         values: '2000000000x80'
       - series: 'etcd_server_quota_backend_bytes{job="raft-node", instance="a"}'
