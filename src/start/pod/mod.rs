@@ -143,7 +143,6 @@ async fn place(
         // Answers count only within one round: a pod may return with another volume at any time.
         let asked = others.iter().copied().filter(|_| asks);
         let (mut answers, errors) = inquire_all(config, pod, security, asked).await;
-        let mut join = config.join.clone();
         if let Decision::Begin(seat) | Decision::Resume(seat) = decide(&answers)
             && asks
             && seat.founders > 0
@@ -153,9 +152,12 @@ async fn place(
                 (1..=Pod::REPLICAS_MAX).filter(|one| *one != ordinal && !others.contains(one));
             let (mut further, _) = inquire_all(config, pod, security, unlisted).await;
             further.retain(|_, answer| *answer != Answer::Silence);
-            join.extend(further.keys().filter_map(|one| pod.address.sibling(*one)));
             answers.extend(further);
         }
+        let answering = answers.iter().filter(|(_, answer)| **answer != Answer::Silence);
+        let further = answering.filter_map(|(other, _)| pod.address.sibling(*other));
+        let further = further.filter(|addr| !config.join.contains(addr));
+        let join = config.join.iter().cloned().chain(further).collect();
         let wait = match decide(&answers) {
             Decision::Resume(seat) => return Ok(Place { seat, is_new: false, join }),
             Decision::Begin(seat) => return Ok(Place { seat, is_new: true, join }),
