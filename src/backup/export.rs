@@ -1,5 +1,7 @@
 //! Writes a store as etcd's database file, while writes and compactions continue.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use crate::kv::{KeyValue, LeaseState, LiveScan, SnapshotError, Store};
@@ -18,7 +20,13 @@ const EMPTY_REVISION: i64 = 1;
 /// Exports a store as a file, in steps.
 #[derive(Debug)]
 pub struct Export {
+    /// The keys at the revision at which the file's history begins.
     scan: LiveScan,
+    /// The revisions after the scan's, and those that the present pass has yet to write.
+    history: RangeInclusive<i64>,
+    history_left: RangeInclusive<i64>,
+    /// The revision that the file names as compacted, if it is positive.
+    compacted: i64,
     /// Ordered by id, as in the file.
     leases: Vec<LeaseState>,
     /// The progress through the leases, once the keys of a pass are written.
@@ -60,8 +68,12 @@ impl Export {
         let mut leases = Vec::with_capacity(store.lease_count());
         leases.extend(store.leases());
         leases.sort_unstable_by_key(|lease| lease.id.0.to_be_bytes());
+        let history = store.revision() + 1..=store.revision();
         Self {
             scan: LiveScan::with_last_deletions(store),
+            history_left: history.clone(),
+            history,
+            compacted: store.revision(),
             leases,
             tail: None,
             auth: schema::auth(store.auth()),
@@ -81,9 +93,20 @@ impl Export {
         Self { more_meta: vec![cluster.entry_of_backup()], ..self }
     }
 
-    /// Makes the database of an etcd member of `cluster`.
-    pub(super) fn for_member_of(self, cluster: &Cluster) -> Self {
-        Self { more_meta: vec![cluster.entry_of_roles()], more_buckets: cluster.buckets(), ..self }
+    /// Makes the database of an etcd member of `cluster`, with the history of `store`. A write may
+    /// depend on a read of the past, so the histories of all members must begin alike.
+    pub(super) fn for_member_of(self, cluster: &Cluster, store: &Store) -> Self {
+        let scan = LiveScan::oldest(store);
+        let history = scan.revision() + 1..=store.revision();
+        Self {
+            scan,
+            history_left: history.clone(),
+            history,
+            compacted: store.compacted_revision(),
+            more_meta: vec![cluster.entry_of_roles()],
+            more_buckets: cluster.buckets(),
+            ..self
+        }
     }
 
     /// The length of the file, once it is known.
@@ -104,20 +127,12 @@ impl Export {
         if matches!(self.stage, Stage::Done(_)) {
             return Ok(None);
         }
-        let Self { scan, keys, last_row, pages, .. } = self;
-        let scanned = scan.step(store, keys_max, |sub, kv| {
-            *last_row = kv.mod_revision;
-            let (at, kv) = if kv.version == 0 {
-                (schema::deletion(*last_row, sub), KeyValue { key: kv.key, ..KeyValue::default() })
-            } else {
-                (schema::revision(*last_row, sub), kv)
-            };
-            keys.push_change(at, schema::key_value(kv), pages);
-        })?;
+        let scanned = self.step_keys(store, keys_max)?;
         let end = if scanned { self.step_tail(keys_max.max(1)) } else { None };
         match (&self.stage, end) {
             (Stage::Measure, Some(meta)) => {
                 self.scan.rewind();
+                self.history_left = self.history.clone();
                 self.pages = Pages { next: PAGES_IN_FRONT, bytes: Some(front(&meta)) };
                 self.stage = Stage::Write(meta);
                 return Ok(Some(Bytes::new()));
@@ -133,6 +148,26 @@ impl Export {
         // The next part is about as long, and a vector that grows is copied.
         let next = Vec::with_capacity(bytes.len() + bytes.len() / 8);
         Ok(Some(std::mem::replace(bytes, next).into()))
+    }
+
+    /// Writes up to `keys_max` more keys, or one revision of the history. True if none are left.
+    fn step_keys(&mut self, store: &Store, keys_max: usize) -> Result<bool, SnapshotError> {
+        let Self { scan, history_left, keys, last_row, pages, .. } = self;
+        let mut write = |sub, kv: KeyValue| {
+            *last_row = kv.mod_revision;
+            let (at, kv) = if kv.version == 0 {
+                (schema::deletion(*last_row, sub), KeyValue { key: kv.key, ..KeyValue::default() })
+            } else {
+                (schema::revision(*last_row, sub), kv)
+            };
+            keys.push_change(at, schema::key_value(kv), pages);
+        };
+        if !scan.step(store, keys_max, &mut write)? {
+            return Ok(false);
+        }
+        let Some(main) = history_left.next() else { return Ok(true) };
+        (0..).zip(scan.changes(store, main)?).for_each(|(sub, kv)| write(sub, kv));
+        Ok(false)
     }
 
     /// Writes up to `leases_max` more leases, and after the last one the rest of the file.
@@ -156,10 +191,10 @@ impl Export {
 
     /// Returns the root page of the keys.
     fn finish_keys(&mut self) -> u64 {
-        let pages = &mut self.pages;
+        let (pages, revision) = (&mut self.pages, *self.history.end());
         // `etcdutl` takes the revision of a file from its last row.
-        if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < self.scan.revision() {
-            self.keys.push(&schema::deletion(self.scan.revision(), 0), Vec::new(), 0, pages);
+        if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < revision {
+            self.keys.push(&schema::deletion(revision, 0), Vec::new(), 0, pages);
         }
         std::mem::take(&mut self.keys).finish(pages)
     }
@@ -168,7 +203,7 @@ impl Export {
     fn finish(&mut self, keys: u64, leases: u64) -> Meta {
         let pages = &mut self.pages;
         let mut facts = Tree::default();
-        let mut entries = schema::meta(self.scan.revision(), self.index, self.term);
+        let mut entries = schema::meta(self.compacted, self.index, self.term);
         entries.extend_from_slice(&self.more_meta);
         entries.sort_unstable();
         for (name, value) in entries {

@@ -218,14 +218,16 @@ fn text(name: &[u8]) -> Result<String, Error> {
     text.map_err(|_| Error::Content("the name of a user or role is not valid UTF-8"))
 }
 
-/// The entries of the bucket `meta`, which describe the file, in order.
-pub(super) fn meta(revision_now: i64, index: u64, term: u64) -> Vec<(&'static str, Vec<u8>)> {
-    let compacted = revision(revision_now, 0);
-    vec![
+/// The entries of the bucket `meta`, which describe the file.
+pub(super) fn meta(compacted: i64, index: u64, term: u64) -> Vec<(&'static str, Vec<u8>)> {
+    let mut entries = vec![
         (APPLIED, index.to_be_bytes().to_vec()),
-        ("finishedCompactRev", compacted.clone()),
-        ("scheduledCompactRev", compacted),
         (VERSION, STORAGE_VERSION.as_bytes().to_vec()),
         (TERM, term.to_be_bytes().to_vec()),
-    ]
+    ];
+    if compacted > 0 {
+        let names = ["finishedCompactRev", "scheduledCompactRev"];
+        entries.extend(names.map(|name| (name, revision(compacted, 0))));
+    }
+    entries
 }

@@ -380,5 +380,5 @@ fn only_a_backup_of_this_program_names_its_cluster() {
     let last = LogPosition { term: 3, index: 7 };
     assert_eq!(named(export().naming(&cluster)), Some((cluster.clone(), last)));
     assert_eq!(named(export()), None);
-    assert_eq!(named(export().for_member_of(&cluster).naming(&cluster)), None);
+    assert_eq!(named(export().for_member_of(&cluster, machine.store()).naming(&cluster)), None);
 }

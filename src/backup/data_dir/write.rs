@@ -45,7 +45,8 @@ impl NewDirectory {
         committed: Position,
         store: &Store,
     ) -> Self {
-        let database = Export::new(store, committed.index, committed.term).for_member_of(&cluster);
+        let database =
+            Export::new(store, committed.index, committed.term).for_member_of(&cluster, store);
         let (term, vote, tail) = (committed.term, 0, Tail::default());
         Self { cluster, member_id, committed, term, vote, tail, database }
     }

@@ -93,6 +93,24 @@ impl LiveScan {
         Self { has_deletions: store.placeholder(store.revision).is_none(), ..Self::new(store) }
     }
 
+    /// Like [`with_last_deletions`](Self::with_last_deletions), at the oldest readable revision.
+    /// With [`changes`](Self::changes) of each later revision, that is the whole history.
+    pub(crate) fn oldest(store: &Store) -> Self {
+        let revision = store.compacted.max(Revision::EMPTY_MAIN);
+        let has_deletions = store.placeholder(revision).is_none();
+        Self { revision, pin: store.pins.pin(revision), has_deletions, ..Self::new(store) }
+    }
+
+    /// The changes of a revision after the scan's, in order. A deletion has version 0.
+    pub(crate) fn changes<'a>(
+        &self,
+        store: &'a Store,
+        main: i64,
+    ) -> Result<impl Iterator<Item = KeyValue> + use<'a>, SnapshotError> {
+        self.pin.check(&store.pins)?;
+        Ok(store.events_above(self.revision, main, false, |_| true).map(|event| event.kv))
+    }
+
     /// The revision of the scan.
     pub fn revision(&self) -> i64 {
         self.revision

@@ -2,8 +2,8 @@
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::kv::{
-    AuthRequest, Command, DeleteRangeRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest,
-    LogPosition, PutRequest, RequestOp, TxnRequest,
+    AuthRequest, Command, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseId,
+    LeaseRevokeRequest, LogPosition, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::super::tail::Tail;
@@ -49,6 +49,8 @@ fn commands() -> Vec<Command> {
         txn([("a", ""), ("c", "")].map(|(a, b)| RequestOp::DeleteRange(delete(a, b))).to_vec()),
         txn(vec![RequestOp::DeleteRange(delete("d", "g")), RequestOp::Put(put("a", 0))]),
         Command::DeleteRange(delete("none", "")),
+        // At a revision that deleted keys, and that is not the last one.
+        Command::Compact(CompactionRequest { revision: 4 }),
         Command::LeaseRevoke(LeaseRevokeRequest { id: LeaseId(5), expired_in: None }),
     ]
 }
@@ -60,7 +62,7 @@ fn any_split_between_database_and_log_gives_the_same_store() {
         for (index, command) in commands.by_ref().take(committed as usize) {
             let _ = machine.apply(LogPosition { term: 2, index }, command);
         }
-        let (at, from) = (Position { term: 2, index: committed }, machine.store().revision());
+        let at = Position { term: 2, index: committed };
         let mut new = NewDirectory::new(cluster(&[(1, 1, false)]), 1, at, machine.store());
         for (index, command) in commands {
             let at = Position { term: 3, index };
@@ -70,7 +72,8 @@ fn any_split_between_database_and_log_gives_the_same_store() {
         let imported = fixture.machine();
         let imported = imported.store();
         assert_eq!((keys(imported), imported.revision()), (keys(store), store.revision()));
-        for revision in from..=store.revision() {
+        assert_eq!(imported.compacted_revision(), store.compacted_revision(), "{committed}");
+        for revision in store.compacted_revision()..=store.revision() {
             let changes = |store: &Store| store.events(revision).map(|e| e.kv).collect::<Vec<_>>();
             assert_eq!(changes(imported), changes(store), "{committed}: {revision}");
         }
