@@ -10,12 +10,13 @@ use crate::config::Config;
 use crate::node::Handle;
 use crate::platform::threads::off_loop;
 use crate::start::Identity;
-use crate::start::import::{EtcdFiles, has_other_members, store_checksum};
+use crate::start::import::{EtcdFiles, has_other_members, record_wal_flag, store_checksum};
 
 /// Changes of users, leases and members make no revision.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) fn start(runtime: &Runtime, config: &Config, identity: &Identity, handle: &Handle) {
+    record_wal_flag(config);
     let is_plain = handle.status().cluster_id == identity.plain_cluster_id;
     if let Some(files) = EtcdFiles::find(config, identity.is_launched && !is_plain) {
         let imported = identity.imported.clone().filter(|_| !files.are_stale());

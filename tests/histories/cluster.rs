@@ -67,10 +67,6 @@ impl Cluster {
         self.hosts.len() - 1
     }
 
-    pub fn is_3_4(&self) -> bool {
-        self.etcd.components().any(|part| part.as_os_str() == "etcd-3.4")
-    }
-
     fn select(&self, is_wanted: impl Fn(&Host) -> bool) -> Vec<usize> {
         (0..self.hosts.len()).filter(|at| is_wanted(&self.hosts[*at])).collect()
     }

@@ -146,11 +146,9 @@ impl History {
             self.cluster.kill(&[at]);
         }
         self.some_requests().await?;
-        if self.cluster.is_3_4() {
-            // etcd 3.4 takes no password from the end of the log.
-            self.cluster.surely(plain_put("a/0", 0)).await?;
-        }
-        Ok(())
+        // The way back refuses a password at the end of a log.
+        self.cluster.surely(plain_put("a/0", 0)).await?;
+        self.cluster.settle().await
     }
 
     fn pick(&mut self, members: &[usize]) -> usize {

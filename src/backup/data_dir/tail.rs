@@ -4,8 +4,6 @@
 //! decide. Each keeps its term and index, and becomes the plainest request with the same effect.
 //! That effect depends only on the entries before it, so all members translate an entry alike.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use prost::Message;
 use serde_json::json;
@@ -27,8 +25,6 @@ use super::replay::may_list_twice;
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     pub(super) entries: Vec<Entry>,
-    /// The users who get a password in these entries. etcd 3.4 takes no hash from its log.
-    pub(crate) new_passwords: Vec<String>,
 }
 
 impl Tail {
@@ -71,7 +67,7 @@ impl Tail {
                 let revision = compact.revision;
                 Some(Body::Compact(pb::CompactionRequest { revision, physical: false }))
             }
-            Command::Auth(request) => self.administration(request),
+            Command::Auth(request) => Self::administration(request)?,
             Command::LeaseCheckpoint(_)
             | Command::Alarm(_)
             | Command::HashCheck(_)
@@ -134,20 +130,17 @@ impl Tail {
     }
 
     /// None for a request that only reads.
-    fn administration(&mut self, request: AuthRequest) -> Option<Body> {
-        Some(match request {
+    fn administration(request: AuthRequest) -> Result<Option<Body>, &'static str> {
+        Ok(Some(match request {
             AuthRequest::Enable { .. } => Body::AuthEnable(pb::AuthEnableRequest {}),
             AuthRequest::Disable => Body::AuthDisable(pb::AuthDisableRequest {}),
-            AuthRequest::UserAdd { name, password_hash, no_password } => {
-                let (password, hashed_password) =
-                    if no_password { <_>::default() } else { self.password(&name, &password_hash) };
-                let options = Some(authpb::UserAddOptions { no_password });
-                Body::UserAdd(pb::AuthUserAddRequest { name, password, options, hashed_password })
+            AuthRequest::UserAdd { name, no_password: true, .. } => {
+                let options = Some(authpb::UserAddOptions { no_password: true });
+                Body::UserAdd(pb::AuthUserAddRequest { name, options, ..<_>::default() })
             }
-            AuthRequest::UserChangePassword { name, password_hash } => {
-                let (password, hashed_password) = self.password(&name, &password_hash);
-                let change = pb::AuthUserChangePasswordRequest { name, password, hashed_password };
-                Body::UserChangePassword(change)
+            // Only the hash is known, and the files do not name the release that will read them.
+            AuthRequest::UserAdd { .. } | AuthRequest::UserChangePassword { .. } => {
+                return Err("sets a password, which etcd 3.4 would not take from its log");
             }
             AuthRequest::UserDelete { name } => {
                 Body::UserDelete(pb::AuthUserDeleteRequest { name })
@@ -174,15 +167,8 @@ impl Tail {
             | AuthRequest::UserGet { .. }
             | AuthRequest::UserList
             | AuthRequest::RoleGet { .. }
-            | AuthRequest::RoleList => return None,
-        })
-    }
-
-    /// The password for etcd 3.4, and the hash for later releases. Without the first, 3.4 would
-    /// accept the empty password. So it gets one that nobody knows.
-    fn password(&mut self, user: &str, hash: &Bytes) -> (String, String) {
-        self.new_passwords.push(user.to_owned());
-        (format!("{:032x}", rand::random::<u128>()), STANDARD.encode(hash))
+            | AuthRequest::RoleList => return Ok(None),
+        }))
     }
 }
 

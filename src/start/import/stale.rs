@@ -183,6 +183,24 @@ fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
     Some((metadata.ino(), metadata.modified().ok()?))
 }
 
+/// Exists if the member last ran with `--wal-dir`.
+pub(super) fn wal_flag_path(config: &Config) -> PathBuf {
+    config.data_dir.join("etcd-wal-dir")
+}
+
+/// Records `--wal-dir`, so that the way back notices if the flag is forgotten.
+pub(crate) fn record_wal_flag(config: &Config) {
+    let path = wal_flag_path(config);
+    let recorded = match &config.etcd_wal_dir {
+        Some(wal_dir) => fs::write(&path, wal_dir.as_os_str().as_encoded_bytes()),
+        None if path.exists() => fs::remove_file(&path),
+        None => Ok(()),
+    };
+    if let Err(error) = recorded {
+        warn!(file = %path.display(), %error, "--wal-dir is not recorded for the way back");
+    }
+}
+
 /// The files of the latest import, if they are retired and not deleted.
 pub(super) fn last_retired(directory: &Path) -> Option<PathBuf> {
     note_in(directory)?;

@@ -131,9 +131,13 @@ async fn forgotten_wal_dir_is_refused() {
     host.stop(Signal::TERM).await;
 
     host.flags.remove(0);
+    assert_refused(host, "--revert", "this member ran with --wal-dir");
+    // Release 0.2.0 has no record of the flag, but its retired files show it.
+    let record = host.data_dir.join("raft-node/etcd-wal-dir");
+    fs::remove_file(&record).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
-    // Without the retired files, only a later run can notice.
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
+    // Without either, only a later run can notice.
     assert_reverted(host, "--revert");
     host.flags.push(flag);
     assert_refused(host, "--revert", "an earlier run had no --wal-dir");
@@ -147,6 +151,12 @@ async fn forgotten_wal_dir_is_refused() {
     host.stop(Signal::TERM).await;
     host.flags.pop();
     assert_refused(host, "--revert", "etcd's log is not in");
+}
+
+async fn assert_is_root(host: &Host, name: &str) {
+    let user = User::login(host, name).await;
+    let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..<_>::default() };
+    user.client.kv().range(user.request(all)).await.expect("the user may read every key");
 }
 
 /// The commit index reaches the disk only with the next entry, so etcd gets these from its log.
@@ -166,9 +176,16 @@ async fn last_change_of_users_or_members_reaches_etcd() {
     let root = User::login(&deployment.hosts[0], "root").await;
     let add =
         pb::AuthUserAddRequest { name: "new".into(), password: "new".into(), ..<_>::default() };
-    AuthClient::new(root.client.channel()).user_add(root.request(add)).await.expect("add a user");
+    let mut auth = AuthClient::new(root.client.channel());
+    auth.user_add(root.request(add)).await.expect("add a user");
+    // This entry carries the commit index of the password to every disk.
+    let grant = pb::AuthUserGrantRoleRequest { user: "new".into(), role: "root".into() };
+    auth.user_grant_role(root.request(grant)).await.expect("grant a role");
+    for host in &deployment.hosts {
+        assert_is_root(host, "new").await;
+    }
     go_back(&mut deployment).await;
-    User::login(&deployment.hosts[1], "new").await;
+    assert_is_root(&deployment.hosts[1], "new").await;
 
     deployment.stop(Signal::TERM).await;
     deployment.start_swapped().await;

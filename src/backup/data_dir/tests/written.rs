@@ -37,13 +37,13 @@ fn written(mut new: NewDirectory, store: &Store) -> Fixture {
 fn commands() -> Vec<Command> {
     let txn = |success| Command::Txn(TxnRequest { success, ..TxnRequest::default() });
     let puts = ["a", "b", "c", "d", "e", "f"].map(|key| RequestOp::Put(put(key, 0)));
-    let (root, password_hash) = (|| "root".to_owned(), "hash".into());
+    let (root, password_hash) = (|| "root".to_owned(), "".into());
     vec![
         txn(puts.to_vec()),
         Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(5), ttl_s: 60 }),
         Command::Put(put("leased", 5)),
         Command::Put(put("rejected", 6)),
-        Command::Auth(AuthRequest::UserAdd { name: root(), password_hash, no_password: false }),
+        Command::Auth(AuthRequest::UserAdd { name: root(), password_hash, no_password: true }),
         Command::Auth(AuthRequest::UserGrantRole { name: root(), role: root() }),
         // `b` stays between the two.
         txn([("a", ""), ("c", "")].map(|(a, b)| RequestOp::DeleteRange(delete(a, b))).to_vec()),
@@ -106,5 +106,20 @@ fn single_change_of_members_is_translated_and_any_other_refused() {
     }
     for after in [&[voter, (3, 1, false)][..], &[voter, learner, (3, 1, true)], &[(1, 1, true)]] {
         Tail::default().push_change(next, &before, &cluster(after)).expect_err("etcd cannot");
+    }
+}
+
+#[test]
+fn password_beyond_the_commit_index_is_refused() {
+    let (mut machine, mut tail) = (Machine::new(), Tail::default());
+    let (name, password_hash) = (|| "ann".to_owned(), || "hash".into());
+    let requests = [
+        AuthRequest::UserAdd { name: name(), password_hash: password_hash(), no_password: false },
+        AuthRequest::UserChangePassword { name: name(), password_hash: password_hash() },
+    ];
+    for (index, request) in (1..).zip(requests) {
+        let at = Position { term: 1, index };
+        let pushed = tail.push_command(at, &mut machine, Command::Auth(request).into());
+        assert!(pushed.is_err_and(|why| why.contains("password")), "{index}");
     }
 }

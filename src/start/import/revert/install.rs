@@ -17,7 +17,9 @@ use crate::config::Config;
 use crate::start::capacity::Capacity;
 
 use super::super::record::marker_path;
-use super::super::stale::{EtcdFiles, MEMBER, NOTE, last_retired, segments_in, unused_name};
+use super::super::stale::{
+    EtcdFiles, MEMBER, NOTE, last_retired, segments_in, unused_name, wal_flag_path,
+};
 use super::source::Source;
 use super::{Error, KEPT};
 
@@ -69,18 +71,21 @@ pub(super) fn check_done(config: &Config, directory: &Path) -> Result<(), Error>
     Err(Error::refused(format!("{why}. Do not start etcd before that")))
 }
 
-/// Refuses if `--wal-dir` is missing, although etcd's retired files show that etcd ran with it.
+/// Refuses if `--wal-dir` is missing, although the member or etcd ran with it.
 pub(super) fn check_wal_flag(config: &Config, directory: &Path) -> Result<(), Error> {
-    let Some(retired) = last_retired(directory).filter(|_| config.etcd_wal_dir.is_none()) else {
-        return Ok(());
-    };
-    if !retired.join("snap/db").exists() || has_log(&retired.join("wal"))? {
+    if config.etcd_wal_dir.is_some() {
         return Ok(());
     }
+    let evidence = match last_retired(directory) {
+        _ if wal_flag_path(config).exists() => "this member ran with --wal-dir".to_owned(),
+        Some(retired) if retired.join("snap/db").exists() && !has_log(&retired.join("wal"))? => {
+            format!("{} has no log, so etcd ran with --wal-dir", retired.display())
+        }
+        _ => return Ok(()),
+    };
     Err(Error::refused(format!(
-        "{} has no log, so etcd ran with --wal-dir. Pass that flag, or etcd will not find its new \
-         log. If etcd will run without the flag, pass --wal-dir={}",
-        retired.display(),
+        "{evidence}. Pass that flag, or etcd will not find its new log. If etcd will run without \
+         the flag, pass --wal-dir={}",
         default_wal_dir(directory).display()
     )))
 }

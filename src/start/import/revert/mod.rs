@@ -117,9 +117,6 @@ pub(crate) fn revert(config: &Config, backup: Option<&Path>) -> Result<Option<Re
         notes
             .push(format!("the data fill much of the quota of {quota}: see --quota-backend-bytes"));
     }
-    for user in &new.tail.new_passwords {
-        notes.push(format!("on etcd 3.4, set the password of {user:?} again"));
-    }
     let (cluster, member_id, undecided) = (new.cluster, new.member_id, new.tail.len());
     Ok(Some(Reverted { cluster, member_id, footprint, undecided, kept, notes }))
 }
