@@ -295,6 +295,7 @@ instruments! {
         CallersUnheard = "an empty member forms a cluster before others can have called it",
         FormationIgnored = "empty members form a cluster whatever their policy says",
         LaterPodsUnheard = "a pod forms a cluster without asking the pods that were added later",
+        UnawaitedPodJoins = "a pod joins although empty pods would form a cluster without it",
         UnlistedPodLeaves = "a pod sets its data aside because a cluster does not list it",
         RemovedPodReturns = "a pod joins again between its member's removal and its own deletion",
         FollowingCampaigns = "empty members elect an empty leader although a member has data",

@@ -53,6 +53,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let restore_bump_revision = bump_revision(reader);
     let (etcd_data_dir, etcd_wal_dir) = etcd_directories(reader);
     let bootstrap = recovery::bootstrap(reader);
+    let is_bootstrap_shared = reader.get("RAFT_BOOTSTRAP_SHARED", value::switch);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
     let (archiving, archive_access) = (archive::read(reader), archive::access(reader));
@@ -132,6 +133,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         archiving,
         archive_access,
         pod,
+        is_bootstrap_shared: is_bootstrap_shared?,
     })
 }
 

@@ -23,6 +23,8 @@ pub struct FullConfig {
     pub(crate) archiving: Option<Archiving>,
     pub(crate) archive_access: ArchiveAccess,
     pub(crate) pod: Option<Pod>,
+    /// `RAFT_BOOTSTRAP_SHARED`.
+    pub(crate) is_bootstrap_shared: bool,
 }
 
 impl FullConfig {
@@ -92,6 +94,7 @@ impl From<Config> for FullConfig {
             archiving: None,
             archive_access: ArchiveAccess::default(),
             pod: None,
+            is_bootstrap_shared: false,
         }
     }
 }

@@ -48,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 100] = [
+pub static VARIABLES: [Variable; 101] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -132,6 +132,12 @@ pub static VARIABLES: [Variable; 100] = [
         "majority",
         "how many initial members must report an empty directory before a new cluster forms: \
          `majority` or `all`; with `never`, no new cluster forms",
+    ),
+    fixed(
+        "RAFT_BOOTSTRAP_SHARED",
+        "false",
+        "whether all members get the same RAFT_BOOTSTRAP; a node outside RAFT_PEERS then joins \
+         only with `never`",
     ),
     path(
         "RAFT_POD_VOLUME",

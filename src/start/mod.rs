@@ -18,6 +18,7 @@ mod early_port;
 mod error;
 pub(crate) mod fence;
 pub mod force;
+mod growth;
 pub(crate) mod identify;
 mod identity;
 pub(crate) mod import;
@@ -65,6 +66,7 @@ pub(crate) async fn find_cluster(
         None => false,
     };
     let is_initial = !identity.peers.is_empty() || identity.imported.is_some();
+    growth::check(config, is_initial, directory.is_formed || directory.is_rejoined)?;
     let as_configured = || {
         let cluster_id = accepted.expect("such a directory names its cluster");
         Bootstrap::joined(cluster_id, identity.peer_addresses())

@@ -133,11 +133,18 @@ def empty_volumes_never_outvote_data(space: Namespace) -> None:
     space.helm_test()
 
 
-def pods_that_helm_does_not_know_keep_the_data(space: Namespace) -> None:
+def pods_that_helm_does_not_know_join_no_cluster(space: Namespace) -> None:
     space.helm("install", "--set=replicas=1")
     space.begin(1)
+    listed = json.dumps({"data": space.get(f"configmap {space.name}")["data"]})
     space.run_only(1, 3)
+    space.logs(3, "Scale with the chart's value `replicas`")
+    assert len(space.members()) == 1
+    space.helm("upgrade", "--set=replicas=3", "--force-conflicts")
     space.has(3)
+
+    # The state of a release that `kubectl scale` has grown under chart 0.2.0.
+    space.kubectl(f"patch configmap {space.name} --patch='{listed}'")
     space.kubectl(f"delete pvc data-{space.name}-1 --wait=false")
     space.kubectl(f"delete pod {space.name}-1")
     space.logs(1, '"is_initial":false')
@@ -190,7 +197,6 @@ def too_few_replicas_wait_for_kept_claims(space: Namespace) -> None:
     space.logs(1, "waits for pods that may have the cluster's data")
     assert not is_ready(space.pods()[1])
     space.helm("upgrade", "--set=replicas=3")
-    space.kubectl(f"delete pod {space.name}-1")
     space.has(3)
 
 
@@ -431,6 +437,23 @@ def manifests_update_one_pod_at_a_time(space: Namespace) -> None:
     assert not before & space.uids()
 
 
+def manifests_grow_only_with_the_documented_patch(space: Namespace) -> None:
+    space.name = "raft-node"
+    overlay = certificates(space)
+    space.kubectl("apply -f -", render(overlay))
+    space.begin(3)
+    space.run_only(1, 4)
+    space.logs(4, "Set RAFT_BOOTSTRAP=never on all members")
+    assert len(space.members()) == 3
+    space.run_only(1, 3)
+    readme = Path("deploy/README.md").read_text()
+    [patch] = re.findall(r"^ +(spec: .*RAFT_BOOTSTRAP.*)$", readme, re.MULTILINE)
+    space.kubectl(f"patch statefulset raft-node --patch='{patch}'")
+    space.has(3)
+    space.run_only(1, 4)
+    space.has(4)
+
+
 def kubeadms_etcd_is_swapped(space: Namespace) -> None:
     def create(number: int) -> bool:
         command = (
@@ -468,7 +491,8 @@ TESTS = [
     reinstallation_continues_with_all_claims,
     too_few_replicas_wait_for_kept_claims,
     late_password_is_reported_until_it_counts,
-    pods_that_helm_does_not_know_keep_the_data,
+    pods_that_helm_does_not_know_join_no_cluster,
+    manifests_grow_only_with_the_documented_patch,
     single_bitnami_volume_is_taken_over,
     member_that_bitnami_removed_returns,
     kubeadms_etcd_is_swapped,

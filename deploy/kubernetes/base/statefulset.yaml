@@ -78,6 +78,10 @@ spec:
             # Two pods that lost their volumes must not form a new cluster without the third.
             - name: RAFT_BOOTSTRAP
               value: all
+            # They would not wait for a later pod, so such a pod joins only after the value above
+            # has become `never`: see "Scaling" in deploy/README.md.
+            - name: RAFT_BOOTSTRAP_SHARED
+              value: "true"
             # For the probes and the hook. It stays plain when the other ports get TLS.
             - name: RAFT_METRICS_LISTEN
               value: 0.0.0.0:2381

@@ -1,8 +1,9 @@
 //! What a pod does with its volume, given the answers of the other pods. No I/O.
 //!
-//! Two rules keep empty volumes from outvoting data. A cluster forms only if every pod answers that
-//! it is empty. And data is set aside only after its own history has removed its member: the member
-//! learns that while it runs, from its log or from a peer that shares the history.
+//! Three rules keep empty volumes from outvoting data. A cluster forms only if every pod answers
+//! that it is empty. A pod that would not be asked never becomes a member. And data is set aside
+//! only after its own history has removed its member: the member learns that while it runs, from
+//! its log or from a peer that shares the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -133,6 +134,8 @@ pub struct Facts<'a> {
     pub initial_replicas: u64,
     /// How many pods must be empty for that.
     pub formation: Formation,
+    /// Whether the settings, which all pods share, name this pod as present or initial.
+    pub is_awaited: bool,
     /// Every other pod that is present or initial, by ordinal.
     pub answers: &'a BTreeMap<u64, Answer>,
 }
@@ -146,6 +149,9 @@ pub enum Decision {
     Begin(Seat),
     /// It asks again later.
     Wait(Wait),
+    /// It exits, because empty pods would form a cluster without asking it for its data. Its
+    /// settings may differ at the next start.
+    Refuse,
 }
 
 /// What a pod waits for.
@@ -175,6 +181,8 @@ pub fn decide(facts: Facts) -> Decision {
     });
     let is_listed = |seat: Seat| listed == Some(seat.id);
     let has_cluster = roster.is_some() || answers.values().any(|one| *one == Answer::Leaderless);
+    let may_join = facts.is_awaited || facts.formation == Formation::Never;
+    mutate!(UnawaitedPodJoins => let may_join = true);
     match (volume, roster) {
         (Volume::Data(seat), _) => Decision::Resume(seat),
         (Volume::Removed { is_same_pod: true, .. }, _) => {
@@ -193,6 +201,7 @@ pub fn decide(facts: Facts) -> Decision {
         }
         // The other founders may need its vote.
         (Volume::Unused(seat), None) if has_cluster && seat.founders > 1 => Decision::Resume(seat),
+        (_, Some(_)) if listed.is_none() && !may_join => Decision::Refuse,
         (_, Some(roster)) => {
             let id = listed.unwrap_or_else(|| new_id(facts, roster));
             Decision::Begin(Seat { id, founders: 0 })
@@ -202,7 +211,7 @@ pub fn decide(facts: Facts) -> Decision {
 }
 
 fn without_leader(facts: Facts) -> Decision {
-    let Facts { ordinal, volume, initial_replicas, formation, answers } = facts;
+    let Facts { ordinal, volume, initial_replicas, formation, answers, .. } = facts;
     let pods_with = |answer: Answer| -> Vec<u64> {
         answers.iter().filter(|(_, one)| **one == answer).map(|(pod, _)| *pod).collect()
     };
@@ -269,7 +278,28 @@ mod tests {
         others: &[Answer],
     ) -> Decision {
         let answers = &(1..).filter(|pod| *pod != ordinal).zip(others.iter().cloned()).collect();
-        decide(Facts { ordinal, volume, initial_replicas: start.0, formation: start.1, answers })
+        let (initial_replicas, formation) = start;
+        decide(Facts { ordinal, volume, initial_replicas, formation, is_awaited: true, answers })
+    }
+
+    #[test]
+    fn pod_that_founders_would_not_await_becomes_no_member() {
+        use Formation::{All, Never};
+        let (without, with) = (serving(&[(1, 1)], 0), serving(&[(1, 1), (2, 2)], 0));
+        let removed = Volume::Removed { id: id(7), is_same_pod: false };
+        for (volume, answer, formation, is_awaited, expected) in [
+            (Volume::Empty, &without, All, false, Decision::Refuse),
+            (removed, &without, All, false, Decision::Refuse),
+            (Volume::Empty, &without, All, true, Begin(seat(2, 0))),
+            (Volume::Empty, &without, Never, false, Begin(seat(2, 0))),
+            (Volume::Empty, &with, All, false, Begin(seat(2, 0))),
+            (Volume::Data(seat(2, 0)), &with, All, false, Resume(seat(2, 0))),
+        ] {
+            let answers = &BTreeMap::from([(1, answer.clone())]);
+            let facts =
+                Facts { ordinal: 2, volume, initial_replicas: 1, formation, is_awaited, answers };
+            assert_eq!(decide(facts), expected, "{facts:?}");
+        }
     }
 
     #[test]

@@ -37,6 +37,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A wait is logged once it has lasted this long, and whenever its reason changes after that.
 const WAIT_NOTICE: Duration = Duration::from_secs(3);
 
+const UNAWAITED: &str = "the list of pods lacks this pod, so empty pods could form a new cluster \
+                         without asking this pod for its data. Scale with the chart's value \
+                         `replicas`, and not with `kubectl scale`";
+
 /// Checks the volume, and writes the file that [`Security`] reads from it.
 pub(crate) fn prepare(config: &FullConfig) -> Result<(), StartError> {
     let Some(pod) = &config.pod else { return Ok(()) };
@@ -130,15 +134,20 @@ async fn place(
     let (ordinal, initial_replicas) = (pod.address.ordinal, pod.initial_replicas);
     let present = config.join.iter().filter_map(|addr| pod.address.ordinal_of(addr.as_str()));
     let initial = (1..=initial_replicas).filter(|_| formation != Formation::Never);
-    let others: BTreeSet<u64> = present.chain(initial).filter(|other| *other != ordinal).collect();
+    let mut others: BTreeSet<u64> = present.chain(initial).collect();
+    let is_awaited = others.remove(&ordinal);
 
     let routes = || vacancy::routes(&config.peer_advertise);
     let open_port = || EarlyPort::open(config, security, routes(), async {});
     let _port = volume.is_empty().then(open_port).transpose()?;
     let (began, mut logged) = (Instant::now(), None);
     let asks = !matches!(volume, Volume::Data(_));
-    let decide =
-        |answers: &_| decide(Facts { ordinal, volume, initial_replicas, formation, answers });
+    let decide = |answers: &_| {
+        decide(Facts { ordinal, volume, initial_replicas, formation, is_awaited, answers })
+    };
+    if !is_awaited && !asks && formation != Formation::Never {
+        warn!("{UNAWAITED}");
+    }
     loop {
         // Answers count only within one round: a pod may return with another volume at any time.
         let asked = others.iter().copied().filter(|_| asks);
@@ -147,7 +156,7 @@ async fn place(
             && asks
             && seat.founders > 0
         {
-            // `kubectl scale` adds pods that the settings lack. Those count if they answer.
+            // Release 0.2.0 let pods join that the settings lack. Those count if they answer.
             let unlisted =
                 (1..=Pod::REPLICAS_MAX).filter(|one| *one != ordinal && !others.contains(one));
             let (mut further, _) = inquire_all(config, pod, security, unlisted).await;
@@ -162,6 +171,9 @@ async fn place(
             Decision::Resume(seat) => return Ok(Place { seat, is_new: false, join }),
             Decision::Begin(seat) => return Ok(Place { seat, is_new: true, join }),
             Decision::Wait(wait) => wait,
+            Decision::Refuse => {
+                return Err(StartError::File { variable: "RAFT_JOIN", why: UNAWAITED.to_owned() });
+            }
         };
         let why = explain(config, pod, &wait);
         awaited.set(&why);

@@ -25,6 +25,7 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::CallersUnheard, scenarios::an_emptied_founder_is_rebuilt),
     (Mutant::FormationIgnored, scenarios::bootstrap_policy_decides_when_a_cluster_forms),
     (Mutant::LaterPodsUnheard, pods::emptied_first_pod_waits_for_the_later_ones),
+    (Mutant::UnawaitedPodJoins, pods::pods_that_the_settings_lack_get_no_data),
     (Mutant::UnlistedPodLeaves, pods::pod_keeps_data_that_another_history_does_not_list),
     (Mutant::RemovedPodReturns, pods::removed_member_returns_only_in_a_new_pod),
     (Mutant::FollowingCampaigns, scenarios::a_late_initial_member_follows),

@@ -71,6 +71,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         pods::emptied_first_pod_waits_for_the_later_ones,
         pods::set_without_any_data_forms_a_new_cluster,
         pods::pod_keeps_data_that_another_history_does_not_list,
+        pods::pods_that_the_settings_lack_get_no_data,
         pods::removed_member_returns_only_in_a_new_pod,
         pods::empty_volumes_never_outvote_data,
         random::a_minority_of_bad_directories_loses_nothing,

@@ -225,11 +225,13 @@ impl Set {
 
     fn place(&mut self, at: usize) {
         let (ordinal, initial_replicas) = (at as u64 + 1, self.initial_replicas);
-        let others = (0..self.replicas.max(initial_replicas as usize)).filter(|other| *other != at);
+        let awaited = 0..self.replicas.max(initial_replicas as usize);
+        let (is_awaited, others) = (awaited.contains(&at), awaited.filter(|other| *other != at));
         let answers = &others.map(|other| (other as u64 + 1, self.answer(at, other))).collect();
         let (volume, formation) = (self.volume(at), Formation::All);
-        let seat = match decide(Facts { ordinal, volume, initial_replicas, formation, answers }) {
-            Decision::Wait(_) => return,
+        let facts = Facts { ordinal, volume, initial_replicas, formation, is_awaited, answers };
+        let seat = match decide(facts) {
+            Decision::Wait(_) | Decision::Refuse => return,
             Decision::Resume(seat) => seat,
             Decision::Begin(seat) => {
                 let fresh = SimDisk::new(self.world.rng.next());
@@ -308,6 +310,17 @@ pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed>
         set.until("the empty cluster's end", |set| !set.world.stops.is_empty())?;
         (set.durable, set.world.is_writing) = (durable, true);
         set.settle()
+    })
+}
+
+/// Like `kubectl scale`, which adds pods and leaves the settings as they are.
+pub fn pods_that_the_settings_lack_get_no_data() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut set = Set::install(seed, 1, 1)?;
+        (1..3).for_each(|at| set.create(at));
+        set.run_ms(10_000)?;
+        ensure((1..3).all(|at| set.volume(at) == Volume::Empty), "pod 1 would not await a member")?;
+        set.scale(3)
     })
 }
 
