@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_node::cli::{Uses, beside};
 use raft_node::compat::{self, Launch};
-use raft_node::config::{self, FullConfig};
+use raft_node::config::FullConfig;
 use raft_node::process::{exit, log};
 use raft_node::{app, cli};
 
@@ -27,28 +26,12 @@ fn main() -> ExitCode {
     if arguments.first().is_some_and(|command| command == "etcd") {
         return launch(&arguments[1..]);
     }
-    let arguments: Vec<String> =
-        arguments.iter().map(|word| word.to_string_lossy().into()).collect();
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match arguments.as_slice() {
-        [] => match FullConfig::from_env() {
-            Ok(config) => run(&config),
-            Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
-        },
-        ["health"] => beside(Uses::ClientPort, |config| cli::health(config, "ready")),
-        ["health", service] => beside(Uses::ClientPort, |config| cli::health(config, service)),
-        ["doctor", arguments @ ..] => cli::doctor(arguments),
-        ["inspect", arguments @ ..] => cli::inspect(arguments),
-        ["archive", arguments @ ..] => {
-            beside(Uses::Archive, |config| cli::archive(config, arguments))
-        }
-        ["stop"] => cli::stop(),
-        ["hold", arguments @ ..] => cli::hold(arguments),
-        ["shrink", arguments @ ..] => cli::shrink(arguments),
-        ["smoke-test", arguments @ ..] => cli::smoke_test(arguments),
-        ["--version" | "-V" | "version"] => print(&cli::version()),
-        ["--help" | "-h" | "help"] => print(&config::help()),
-        _ => refuse(exit::CONFIGURATION, config::USAGE),
+    if !arguments.is_empty() {
+        return cli::run(&arguments);
+    }
+    match FullConfig::from_env() {
+        Ok(config) => run(&config),
+        Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
     }
 }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::admin::advice::{Advice, Diagnosis, Severity};
-use crate::config::{self, Config};
+use crate::config::Config;
 use crate::net::address::HostPort;
 use crate::net::dial::{self, Dialer};
 use crate::process::{exit, log};
@@ -18,14 +18,13 @@ use super::outcome::complain;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs the command. Without an address it asks the member [`beside`] it.
-pub fn doctor(arguments: &[&str]) -> ExitCode {
-    match arguments {
-        [] => beside(Uses::ClientPort, |config| report(ask_own(config))),
-        [address] => match address.trim_start_matches("http://").trim_end_matches('/').parse() {
-            Ok(address) => examine(&Dialer::plain(), &address),
-            Err(_) => complain(exit::CONFIGURATION, ADDRESS_HINT),
-        },
-        _ => complain(exit::CONFIGURATION, config::USAGE),
+pub(super) fn doctor(address: Option<&str>) -> ExitCode {
+    let Some(address) = address else {
+        return beside(Uses::ClientPort, |config| report(ask_own(config)));
+    };
+    match address.trim_start_matches("http://").trim_end_matches('/').parse() {
+        Ok(address) => examine(&Dialer::plain(), &address),
+        Err(_) => complain(exit::CONFIGURATION, ADDRESS_HINT),
     }
 }
 

@@ -24,7 +24,7 @@ type Variables = Vec<(OsString, OsString)>;
 
 /// The settings that a command needs.
 #[derive(Clone, Copy, Debug)]
-pub enum Uses {
+pub(super) enum Uses {
     /// The addresses for clients with their TLS, and the data directory.
     ClientPort,
     /// The data directory.
@@ -49,7 +49,7 @@ impl Uses {
 
 /// Runs `command` with the settings of the member beside it, or else with those of its own
 /// environment.
-pub fn beside(uses: Uses, command: impl FnOnce(&FullConfig) -> ExitCode) -> ExitCode {
+pub(super) fn beside(uses: Uses, command: impl FnOnce(&FullConfig) -> ExitCode) -> ExitCode {
     let own: Variables = std::env::vars_os().collect();
     let configured = FullConfig::for_command(&own, &uses.variables());
     // Without any variable, a data directory at the default path shows which member is meant.
@@ -63,7 +63,7 @@ pub fn beside(uses: Uses, command: impl FnOnce(&FullConfig) -> ExitCode) -> Exit
 }
 
 /// The command `raft-node stop`. An image without a shell has no `kill`.
-pub fn stop() -> ExitCode {
+pub(super) fn stop() -> ExitCode {
     let stopped =
         Neighbour::find(&std::env::vars_os().collect()).and_then(|Neighbour { pid, .. }| {
             // First, because this process ends with the member's container.

@@ -174,6 +174,11 @@ fn print_env(translation: &Translation) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Whether `word` is one of etcd's flags, with its dashes.
+pub(crate) fn is_flag(word: &str) -> bool {
+    flags::find(word.trim_start_matches('-')).is_some()
+}
+
 fn help() -> String {
     let mut text = format!("{USAGE}\n\nFlags:");
     for row in flags::TABLE {

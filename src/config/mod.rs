@@ -68,6 +68,7 @@ pub(crate) use cgroup::SocketMemory;
 pub(crate) use full::{ClientPort, LogOutput};
 pub(crate) use names::{injected_for_a_service, nearest};
 pub(crate) use pod::{Pod, PodAddress};
+pub(crate) use usage::reference;
 pub(crate) use value::switch;
 
 /// Every variable begins with this.

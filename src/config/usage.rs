@@ -1,50 +1,90 @@
-//! The output of `--help` and `--version`. No flag configures a node.
+//! The parts of `--help` that describe the member itself. No flag configures a node.
 
 use std::fmt::Write as _;
 
-use super::VARIABLES;
+use super::{PREFIX, VARIABLES, Variable};
 
-/// Every form of the command line, one per line.
+/// The forms of the command line, one per line.
 pub const USAGE: &str = "\
-usage: raft-node                     runs a node
+usage: raft-node                     runs a node, configured by RAFT_* variables and by no flag
        raft-node etcd [FLAGS]        runs a node with etcd's flags; so does the name `etcd`
-       raft-node etcd --check [FLAGS]
-                                     says what that would do with etcd's data, and writes nothing
-       raft-node health [service]    checks the node that runs with this environment
-       raft-node doctor [HOST:PORT]  says what is wrong with the cluster, and what to do
-       raft-node inspect [PATH] [--json]
-                                     shows what is in a data directory or a file
-       raft-node archive list        shows from when to when the archive restores
-       raft-node archive restore [--to TIME|REVISION] FILE
-                                     replays the archive into a backup
-       raft-node archive verify      replays the archive, and compares its hash
-       raft-node archive log         lists who changed which keys, and when
-       raft-node archive undo --prefix PREFIX --to TIME|REVISION
-                                     puts one prefix back in the running cluster
-       raft-node stop                stops the node that runs beside this command
-       raft-node hold SERVICE SECONDS
-                                     a preStop hook: waits while the quorum needs this pod
-       raft-node shrink URL LAST_POD removes the members of the pods after LAST_POD
-       raft-node smoke-test URL      writes, reads and deletes a key, and runs `doctor`
-       raft-node --version, -V       prints the version
-       raft-node --help, -h          prints the variables and the exit codes
-A node is configured by RAFT_* environment variables and by no flag of its own.";
+       raft-node health [service]    checks the node that runs here
+       raft-node COMMAND --help      explains any command; `raft-node --help` lists the commands";
 
-/// The output of `--help`: the usage, every variable with its default, and the exit codes.
+const COLUMNS_MAX: usize = 100;
+
+/// The variables of a member on three hosts.
+const USUAL: [&str; 7] =
+    ["NODE_ID", "PEERS", "JOIN", "PEER_LISTEN", "CLIENT_LISTEN", "DATA_DIR", "LOG"];
+
+/// Headings, with the beginnings of their variables' names. The longest match decides.
+const GROUPS: [(&str, &[&str]); 9] = [
+    (
+        "Members and addresses",
+        &["NODE_", "ROLE", "REPL", "PEER_", "CLIENT_ADVERTISE", "METRICS_", "CLUSTER_", "POD_"],
+    ),
+    ("Backups and recovery", &["BOOTSTRAP", "RESTORE", "ETCD_", "FORCE_", "BACKUP_", "ARCHIVE_"]),
+    ("Elections", &["HEARTBEAT_", "ELECTION_", "PREFERRED_", "LEADER_"]),
+    (
+        "Memory and history",
+        &[
+            "MEMORY_", "QUOTA_", "LOG_CACHE_", "MAX_", "RESPONSE_", "REQUEST_", "WATCH_", "AUTO_",
+            "CORRUPT_", "SCRUB_",
+        ],
+    ),
+    ("Logs, traces and shutdown", &["LOG_", "SLOW_", "TRACING_", "SHUTDOWN_"]),
+    ("Users", &["AUTH_", "BCRYPT_", "ROOT_", "AUDIT_"]),
+    ("TLS for clients", &["TLS_"]),
+    ("TLS and secrets between members", &["PEER_TLS_", "PEER_SECRET_"]),
+    ("Connections and browsers", &["CLIENT_", "ALLOWED_", "PLAIN_", "GATEWAY"]),
+];
+const FIRST_GROUP: &str = "Usual variables, with their defaults";
+
+/// The usage, every variable with its default, and the exit codes.
 pub fn help() -> String {
-    let mut text = format!("{USAGE}\n\nVariables, with their defaults:\n");
-    for variable in &VARIABLES {
-        let (name, default, meaning) = (variable.name, variable.default, variable.meaning);
-        write!(text, "  {name} ({default})\n      {meaning}\n").expect("a string takes all");
-    }
-    text.push_str(EXIT_CODES);
-    text
+    format!("{USAGE}\n\n{}", reference())
 }
 
-const EXIT_CODES: &str = "
+/// Every variable, by group, and the exit codes.
+pub(crate) fn reference() -> String {
+    let mut text = String::new();
+    for heading in [FIRST_GROUP].into_iter().chain(GROUPS.map(|(heading, _)| heading)) {
+        writeln!(text, "{heading}:").expect("a string takes all");
+        for variable in VARIABLES.iter().filter(|one| heading_of(one) == Some(heading)) {
+            wrap(&mut text, 2, &format!("{} ({})", variable.name, variable.default));
+            wrap(&mut text, 6, variable.meaning);
+        }
+        text.push('\n');
+    }
+    text + EXIT_CODES
+}
+
+fn heading_of(variable: &Variable) -> Option<&'static str> {
+    let name = variable.name.strip_prefix(PREFIX)?;
+    if USUAL.contains(&name) {
+        return Some(FIRST_GROUP);
+    }
+    let starts = GROUPS.iter().flat_map(|(heading, all)| all.iter().map(|start| (*heading, start)));
+    let matches = starts.filter(|(_, start)| name.starts_with(**start));
+    matches.max_by_key(|(_, start)| start.len()).map(|(heading, _)| heading)
+}
+
+fn wrap(text: &mut String, indent: usize, paragraph: &str) {
+    let mut line = " ".repeat(indent - 1);
+    for word in paragraph.split(' ') {
+        if line.len() + 1 + word.len() > COLUMNS_MAX {
+            writeln!(text, "{line}").expect("a string takes all");
+            line = " ".repeat(indent - 1);
+        }
+        write!(line, " {word}").expect("a string takes all");
+    }
+    writeln!(text, "{line}").expect("a string takes all");
+}
+
+const EXIT_CODES: &str = "\
 Exit codes:
   0   stopped as asked, or removed from the cluster
-  78  the configuration is wrong
+  78  the configuration or the command line is wrong
   69  a port is in use, or its address is not on this machine: a later start may go well
   74  the disk failed, is damaged, or belongs to another member; `inspect`: there is damage
   75  the disk is full: with room, a start may go well
@@ -57,13 +97,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn help_names_every_variable_and_every_exit_code() {
+    fn help_names_every_variable_once_and_every_exit_code() {
         let help = help();
         for variable in &VARIABLES {
-            assert!(help.contains(variable.name), "{}", variable.name);
+            let entry = format!("\n  {} (", variable.name);
+            assert_eq!(help.matches(&entry).count(), 1, "{} needs a group", variable.name);
         }
         for code in ["0", "78", "69", "75", "74", "70"] {
             assert!(help.contains(&format!("\n  {code} ")), "{code}");
         }
+        assert!(help.lines().all(|line| line.chars().count() <= COLUMNS_MAX), "{help}");
     }
 }

@@ -29,6 +29,7 @@ pub mod latency;
 pub mod launch;
 pub mod link;
 pub mod load;
+pub mod man_page;
 pub mod member;
 pub mod mount;
 mod ports;

@@ -1,260 +1,233 @@
-//! The arguments of the commands. clap is no dependency of a build without the drill.
+//! The arguments of the commands, as clap reads them, and their checks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chrono::{DateTime, TimeZone};
+use clap::{Args, Subcommand};
 
 use crate::archive::{Target, Window};
 
+use super::command::{Command, Connection, Consent, Detail, LogOptions, Scope, UndoOptions};
 use super::text::unescaped;
 
-pub(super) const USAGE: &str = "\
-usage: raft-node archive list
-       raft-node archive log [--prefix PREFIX] [--since TIME|REVISION] [--until TIME|REVISION]
-                             [--keys] [--values] [--json]
-       raft-node archive undo --prefix PREFIX --to TIME|REVISION [--yes | --dry-run] [--keys]
-                             [--keep-new] [--include-leased] [--other-cluster]
-                             [--endpoints HOST:PORT,...] [--user NAME[:PASSWORD]]
-                             [--cacert FILE] [--cert FILE --key FILE]
-       raft-node archive restore [--to TIME|REVISION] FILE
-       raft-node archive verify [--max-age 7d]
-`log` lists who changed which keys. `undo` puts a prefix back in the running cluster, as a client;
-it also reads etcdctl's variables, such as ETCDCTL_USER. `restore` writes a backup of the whole
-store, by default of the latest state; FILE may be - for standard output.
-TIME is like 2026-12-27T14:02:00Z, \"2026-12-27 14:02\" (local) or \"10m ago\". All commands but
-`list` take --history NAME. RAFT_ARCHIVE_URL names the archive.";
+const TARGET: &str = "TIME|REVISION";
+const NOTES: &str = "\
+TIME is like 2026-12-27T14:02:00Z, \"2026-12-27 14:02\" (local) or \"10m ago\".
+RAFT_ARCHIVE_URL names the archive.";
 
-/// An archive without an upload for this long is dead, by any schedule.
-const AGE_MAX_DEFAULT: Duration = Duration::from_hours(7 * 24);
+#[derive(Debug, Args)]
+#[command(after_help = NOTES)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+    /// The history, as `list` names it, if the archive has several
+    #[arg(long, global = true, value_name = "NAME")]
+    history: Option<String>,
+    /// Release 0.2.0 takes the target of `restore` before that word too.
+    #[arg(long = "to", hide = true)]
+    early_to: Option<String>,
+}
 
-const SWITCHES: [&str; 8] = [
-    "--keys",
-    "--values",
-    "--json",
-    "--yes",
-    "--dry-run",
-    "--keep-new",
-    "--include-leased",
-    "--other-cluster",
-];
-
-#[derive(Debug)]
-pub(super) enum Command<'a> {
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show from when to when the archive restores
     List,
-    Log(LogOptions<'a>),
-    Undo(UndoOptions<'a>),
-    Restore { to: Target, history: Option<&'a str>, file: &'a str },
-    Verify { history: Option<&'a str>, age_max: Duration },
+    /// List who changed which keys, and when
+    #[command(after_help = NOTES)]
+    Log(Log),
+    /// Put one prefix back in the running cluster, as a client
+    #[command(after_help = NOTES)]
+    Undo(Box<Undo>),
+    /// Replay the archive into a backup of the whole store
+    #[command(after_help = NOTES)]
+    Restore {
+        /// The state to restore [default: the latest]
+        #[arg(long, value_name = TARGET, allow_hyphen_values = true)]
+        to: Option<String>,
+        /// The backup to write, or - for standard output
+        file: String,
+    },
+    /// Replay the archive, and compare its hash
+    Verify {
+        /// Fail if the last upload is older
+        #[arg(long, default_value = "7d", value_parser = humantime::parse_duration)]
+        max_age: Duration,
+    },
 }
 
-#[derive(Debug)]
-pub(super) struct LogOptions<'a> {
-    pub(super) history: Option<&'a str>,
-    pub(super) prefix: Vec<u8>,
-    pub(super) window: Window,
-    pub(super) detail: Detail,
-    pub(super) is_json: bool,
+#[derive(Debug, Args)]
+struct Log {
+    /// Only the keys with this prefix; `\xff` stands for a byte
+    #[arg(long, allow_hyphen_values = true)]
+    prefix: Option<String>,
+    /// The first change
+    #[arg(long, value_name = TARGET)]
+    since: Option<String>,
+    /// The last change
+    #[arg(long, value_name = TARGET)]
+    until: Option<String>,
+    /// List each key of a change
+    #[arg(long)]
+    keys: bool,
+    /// List each key with its value
+    #[arg(long)]
+    values: bool,
+    /// Print one JSON object for each change
+    #[arg(long)]
+    json: bool,
 }
 
-/// How much of a change is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Detail {
-    Summary,
-    Keys,
-    Values,
+#[derive(Debug, Args)]
+#[allow(clippy::struct_excessive_bools, reason = "one for each switch")]
+struct Undo {
+    /// The keys to put back; `\xff` stands for a byte
+    #[arg(long, allow_hyphen_values = true)]
+    prefix: String,
+    /// The state to return to
+    #[arg(long, value_name = TARGET)]
+    to: String,
+    /// Write without a question
+    #[arg(long)]
+    yes: bool,
+    /// Show the changes, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// List every key in the preview
+    #[arg(long)]
+    keys: bool,
+    /// Keep the keys that were created since
+    #[arg(long)]
+    keep_new: bool,
+    /// Change keys that have a lease too, such as locks
+    #[arg(long)]
+    include_leased: bool,
+    /// Go on although the cluster never had that state
+    #[arg(long)]
+    other_cluster: bool,
+    #[command(flatten)]
+    connection: Connection,
 }
 
-#[derive(Debug)]
-pub(super) struct UndoOptions<'a> {
-    pub(super) history: Option<&'a str>,
-    pub(super) prefix: Vec<u8>,
-    pub(super) to: Target,
-    pub(super) scope: Scope,
-    pub(super) consent: Consent,
-    pub(super) lists_all_keys: bool,
-    /// Whether the undo goes on although the cluster never had the target.
-    pub(super) allows_other_cluster: bool,
-    pub(super) connection: Connection<'a>,
-}
-
-/// Which differences an undo takes back.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Scope {
-    pub(super) keeps_new: bool,
-    pub(super) includes_leased: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consent {
-    Ask,
-    Given,
-    DryRun,
-}
-
-/// The flags that etcdctl has too.
-#[derive(Debug)]
-pub(super) struct Connection<'a> {
-    pub(super) endpoints: Option<&'a str>,
-    pub(super) user: Option<&'a str>,
-    pub(super) password: Option<&'a str>,
-    pub(super) cacert: Option<&'a str>,
-    pub(super) cert: Option<&'a str>,
-    pub(super) key: Option<&'a str>,
-}
-
-/// The flags that no command has taken yet.
-struct Flags<'a>(BTreeMap<&'a str, &'a str>);
-
-impl<'a> Flags<'a> {
-    /// Also returns the other words.
-    fn split(arguments: &[&'a str]) -> Result<(Self, Vec<&'a str>), String> {
-        let (mut flags, mut words) = (BTreeMap::new(), Vec::new());
-        let mut arguments = arguments.iter().copied();
-        while let Some(word) = arguments.next() {
-            if !word.starts_with('-') || word == "-" {
-                words.push(word);
-                continue;
+impl Arguments {
+    /// Reads the times. `remark` learns how a time without a zone was read.
+    pub(super) fn resolve<Z: TimeZone>(
+        &self,
+        now: &DateTime<Z>,
+        remark: &mut dyn FnMut(&str),
+    ) -> Result<Command<'_>, String> {
+        let mut target = |flag: &str, raw: &str| {
+            let parsed = Target::parse(raw, now);
+            let (target, offset) = parsed.map_err(|why| format!("{flag} {raw:?}: {why}"))?;
+            if let Some(offset) = offset {
+                remark(&format!("{raw:?} has no zone, so it is local time (UTC{offset}): {target}"));
             }
-            let (flag, value) = word.split_once('=').map_or((word, None), |(a, b)| (a, Some(b)));
-            let value = match (SWITCHES.contains(&flag), value) {
-                (true, None) => Some(""),
-                (true, Some(_)) => return Err(format!("{flag} takes no value")),
-                (false, _) => value.or_else(|| arguments.next()),
-            };
-            let value = value.ok_or_else(|| format!("{flag} is unknown, or lacks its value"))?;
-            if flags.insert(flag, value).is_some() {
-                return Err(format!("{flag} is given twice"));
-            }
-        }
-        Ok((Self(flags), words))
-    }
-
-    fn take(&mut self, flag: &str) -> Option<&'a str> {
-        self.0.remove(flag)
-    }
-
-    fn has(&mut self, switch: &str) -> bool {
-        self.take(switch).is_some()
-    }
-
-    fn prefix(&mut self) -> Result<Option<Vec<u8>>, String> {
-        match self.take("--prefix") {
-            // Arguments arrive with this character in place of bytes that are not UTF-8.
-            Some(text) if text.contains(char::REPLACEMENT_CHARACTER) => Err(
-                r"--prefix: write a byte that is not UTF-8 like \xff, and U+FFFD as \xef\xbf\xbd"
-                    .to_owned(),
-            ),
-            text => Ok(text.map(unescaped)),
-        }
-    }
-
-    fn log(&mut self, window: Window) -> Result<LogOptions<'a>, String> {
-        let detail = match (self.has("--keys"), self.has("--values")) {
-            (_, true) => Detail::Values,
-            (true, false) => Detail::Keys,
-            (false, false) => Detail::Summary,
+            Ok::<_, String>(target)
         };
-        let prefix = self.prefix()?.unwrap_or_default();
-        let (history, is_json) = (self.take("--history"), self.has("--json"));
-        Ok(LogOptions { history, prefix, window, detail, is_json })
-    }
-
-    fn undo(&mut self, to: Option<Target>) -> Result<UndoOptions<'a>, String> {
-        let (prefix, to) = self.prefix()?.zip(to).ok_or("undo needs --prefix and --to")?;
-        Ok(UndoOptions {
-            history: self.take("--history"),
-            prefix,
-            to,
-            scope: Scope {
-                keeps_new: self.has("--keep-new"),
-                includes_leased: self.has("--include-leased"),
-            },
-            consent: match (self.has("--yes"), self.has("--dry-run")) {
-                (_, true) => Consent::DryRun,
-                (true, false) => Consent::Given,
-                (false, false) => Consent::Ask,
-            },
-            lists_all_keys: self.has("--keys"),
-            allows_other_cluster: self.has("--other-cluster"),
-            connection: Connection {
-                endpoints: self.take("--endpoints"),
-                user: self.take("--user"),
-                password: self.take("--password"),
-                cacert: self.take("--cacert"),
-                cert: self.take("--cert"),
-                key: self.take("--key"),
-            },
+        let history = self.history.as_deref();
+        Ok(match (&self.action, &self.early_to) {
+            (Action::Restore { to: Some(_), .. }, Some(_)) => Err("--to is given twice")?,
+            (Action::Restore { to, file }, early_to) => {
+                let to = match to.as_ref().or(early_to.as_ref()) {
+                    Some(raw) => target("--to", raw)?,
+                    None if Target::parse(file, now).is_err() => Target::Latest,
+                    None => Err(format!("{file:?} is a target, and no file: put --to before it"))?,
+                };
+                Command::Restore { to, history, file }
+            }
+            (_, Some(_)) => Err("--to must follow `restore` or `undo`")?,
+            (Action::List, _) if history.is_some() => Err("`list` has no flag --history")?,
+            (Action::List, _) => Command::List,
+            (Action::Verify { max_age }, _) => Command::Verify { history, age_max: *max_age },
+            (Action::Log(log), _) => {
+                let since = log.since.as_ref().map(|raw| target("--since", raw)).transpose()?;
+                let until = log.until.as_ref().map(|raw| target("--until", raw)).transpose()?;
+                Command::Log(log.options(history, Window { since, until })?)
+            }
+            (Action::Undo(undo), _) => {
+                Command::Undo(undo.options(history, target("--to", &undo.to)?)?)
+            }
         })
     }
 }
 
-/// `remark` learns how a time without a zone was read.
-pub(super) fn parse<'a, Z: TimeZone>(
-    arguments: &[&'a str],
-    now: &DateTime<Z>,
-    remark: &mut dyn FnMut(&str),
-) -> Result<Command<'a>, String> {
-    let with_usage = |why: String| format!("{why}\n{USAGE}");
-    let (mut flags, words) = Flags::split(arguments).map_err(with_usage)?;
-    let mut target = |flags: &mut Flags<'_>, flag: &str| {
-        let Some(raw) = flags.take(flag) else { return Ok(None) };
-        let parsed = Target::parse(raw, now);
-        let (target, offset) = parsed.map_err(|why| format!("{flag} {raw:?}: {why}"))?;
-        if let Some(offset) = offset {
-            remark(&format!("{raw:?} has no zone, so it is local time (UTC{offset}): {target}"));
-        }
-        Ok::<_, String>(Some(target))
-    };
-    let command = match words[..] {
-        ["list"] => Command::List,
-        ["log"] => {
-            let (since, until) = (target(&mut flags, "--since")?, target(&mut flags, "--until")?);
-            Command::Log(flags.log(Window { since, until })?)
-        }
-        ["undo"] => {
-            let to = target(&mut flags, "--to")?;
-            Command::Undo(flags.undo(to).map_err(with_usage)?)
-        }
-        ["restore", file] => {
-            let to = target(&mut flags, "--to")?;
-            if to.is_none() && Target::parse(file, now).is_ok() {
-                return Err(format!("{file:?} is a target, and no file: put --to before it"));
-            }
-            let (to, history) = (to.unwrap_or(Target::Latest), flags.take("--history"));
-            Command::Restore { to, history, file }
-        }
-        ["verify"] => {
-            let age_max = flags.take("--max-age").map(humantime::parse_duration).transpose();
-            let age_max = age_max.map_err(|_| "--max-age: expected a time such as 10m or 7d")?;
-            let history = flags.take("--history");
-            Command::Verify { history, age_max: age_max.unwrap_or(AGE_MAX_DEFAULT) }
-        }
-        _ => return Err(USAGE.to_owned()),
-    };
-    match flags.0.into_keys().next() {
-        Some(flag) => Err(with_usage(format!("`{}` has no flag {flag}", words[0]))),
-        None => Ok(command),
+impl Log {
+    fn options<'a>(
+        &self,
+        history: Option<&'a str>,
+        window: Window,
+    ) -> Result<LogOptions<'a>, String> {
+        let detail = match (self.keys, self.values) {
+            (_, true) => Detail::Values,
+            (true, false) => Detail::Keys,
+            (false, false) => Detail::Summary,
+        };
+        let prefix = prefix(self.prefix.as_deref().unwrap_or_default())?;
+        Ok(LogOptions { history, prefix, window, detail, is_json: self.json })
     }
+}
+
+impl Undo {
+    fn options<'a>(
+        &'a self,
+        history: Option<&'a str>,
+        to: Target,
+    ) -> Result<UndoOptions<'a>, String> {
+        Ok(UndoOptions {
+            history,
+            prefix: prefix(&self.prefix)?,
+            to,
+            scope: Scope { keeps_new: self.keep_new, includes_leased: self.include_leased },
+            consent: match (self.yes, self.dry_run) {
+                (_, true) => Consent::DryRun,
+                (true, false) => Consent::Given,
+                (false, false) => Consent::Ask,
+            },
+            lists_all_keys: self.keys,
+            allows_other_cluster: self.other_cluster,
+            connection: &self.connection,
+        })
+    }
+}
+
+fn prefix(text: &str) -> Result<Vec<u8>, String> {
+    // `docker exec` and `kubectl exec` pass this character in place of bytes that are not UTF-8.
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        let why = r"--prefix: write a byte that is not UTF-8 like \xff, and U+FFFD as \xef\xbf\xbd";
+        return Err(why.to_owned());
+    }
+    Ok(unescaped(text))
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::FromArgMatches;
+
     use super::*;
 
-    fn parsed(line: &str) -> Result<Command<'_>, String> {
-        parse(&line.split(' ').collect::<Vec<_>>(), &DateTime::UNIX_EPOCH, &mut |_| {})
+    fn parsed(line: &str) -> Result<Command<'static>, String> {
+        let command = Arguments::augment_args(clap::Command::new("archive").no_binary_name(true));
+        let matches = command.try_get_matches_from(line.split(' '));
+        let arguments = matches.and_then(|matches| Arguments::from_arg_matches(&matches));
+        let arguments = Box::leak(Box::new(arguments.map_err(|error| error.to_string())?));
+        arguments.resolve(&DateTime::UNIX_EPOCH, &mut |_| {})
     }
 
     #[test]
     fn flags_stand_anywhere_and_only_once() {
-        for line in ["restore --to 5 a=b", "restore a=b --to=5"] {
+        for line in ["restore --to 5 a=b", "restore a=b --to=5", "--to 5 restore a=b"] {
             let Ok(Command::Restore { to, history: None, file }) = parsed(line) else {
                 panic!("{line}")
             };
             assert_eq!((to, file), (Target::Revision(5), "a=b"));
         }
+        for line in ["--history h verify", "verify --history=h"] {
+            assert!(matches!(parsed(line), Ok(Command::Verify { history: Some("h"), .. })));
+        }
+        assert!(matches!(parsed("restore -"), Ok(Command::Restore { file: "-", .. })));
         for wrong in [
+            "--to 1 restore --to 2 f",
+            "--to 5 verify",
+            "list --history h",
             "restore",
             "restore 14:02",
             "restore f --to",

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use crate::archive::{self, Catalog, Cause, Change, Error, Failure, KeyChange, Target, Utc};
 use crate::process::exit;
 
-use super::arguments::{Detail, LogOptions};
+use super::command::{Detail, LogOptions};
 use super::listed::Listed;
 use super::text::{Refusal, escaped, keys, remark, word};
 

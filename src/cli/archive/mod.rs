@@ -2,6 +2,7 @@
 //! running member.
 
 mod arguments;
+mod command;
 mod listed;
 mod log;
 mod restore;
@@ -13,19 +14,16 @@ use std::process::ExitCode;
 use crate::config::FullConfig;
 use crate::process::exit;
 
-use arguments::{Command, USAGE};
+use command::Command;
 use listed::Listed;
-use text::{Refusal, print, remark};
+use text::{Refusal, remark};
 
-/// Runs `raft-node archive` with these arguments.
-pub fn archive(config: &FullConfig, arguments: &[&str]) -> ExitCode {
-    if arguments.iter().any(|word| ["--help", "-h"].contains(word)) {
-        print(USAGE);
-        return ExitCode::from(exit::CLEAN);
-    }
+pub(super) use arguments::Arguments;
+
+pub(super) fn run(config: &FullConfig, arguments: &Arguments) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Refusal(exit::BUG, error.to_string()));
-    match runtime.and_then(|runtime| runtime.block_on(run(config, arguments))) {
+    match runtime.and_then(|runtime| runtime.block_on(execute(config, arguments))) {
         Ok(()) => ExitCode::from(exit::CLEAN),
         Err(Refusal(code, why)) => {
             remark(&why);
@@ -34,9 +32,9 @@ pub fn archive(config: &FullConfig, arguments: &[&str]) -> ExitCode {
     }
 }
 
-async fn run(config: &FullConfig, arguments: &[&str]) -> Result<(), Refusal> {
+async fn execute(config: &FullConfig, arguments: &Arguments) -> Result<(), Refusal> {
     // "10m ago" counts from the call, however long the listing takes.
-    let command = arguments::parse(arguments, &chrono::Local::now(), &mut remark);
+    let command = arguments.resolve(&chrono::Local::now(), &mut remark);
     let command = command.map_err(Refusal::wrong)?;
     let listed = Listed::open(config).await?;
     match command {

@@ -5,14 +5,13 @@
 mod text;
 mod view;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
 use serde::Serialize;
 
 use crate::backup::{self, Content, OnDisk};
-use crate::config;
 use crate::process::{exit, log};
 use crate::storage::{self, RealDisk, inspect};
 
@@ -21,7 +20,6 @@ use super::outcome::complain;
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
 
-const JSON: &str = "--json";
 const PREFIXES_SHOWN: usize = 10;
 
 /// The content at a path.
@@ -60,16 +58,19 @@ impl Found {
     }
 }
 
-/// Runs the command with its arguments. Without a path it reads the data directory of the
-/// member [`beside`] it.
-pub fn inspect(arguments: &[&str]) -> ExitCode {
-    let (options, paths): (Vec<&str>, Vec<&str>) =
-        arguments.iter().copied().partition(|argument| argument.starts_with('-'));
-    let as_json = options == [JSON];
-    match (&paths[..], as_json || options.is_empty()) {
-        ([], true) => beside(Uses::DataDirectory, |config| show(&config.data_dir, as_json)),
-        ([path], true) => show(Path::new(path), as_json),
-        _ => complain(exit::CONFIGURATION, config::USAGE),
+#[derive(Debug, clap::Args)]
+pub(super) struct Arguments {
+    /// The directory or file [default: the data directory of the member that runs here]
+    path: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(Arguments { path, json }: &Arguments) -> ExitCode {
+    match path {
+        Some(path) => show(path, *json),
+        None => beside(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
     }
 }
 

@@ -19,10 +19,13 @@ use crate::config::{Config, LogFormat, PodAddress};
 use crate::net::address::HostPort;
 use crate::process::exit;
 
-const USAGE: &str = "\
-usage: raft-node hold SERVICE SECONDS
-SERVICE is a headless Service of the pods that are ready. A pod counts toward the quorum once its
-member has run for SECONDS. All pods need the same plain port in RAFT_METRICS_LISTEN.";
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// A headless Service of the pods that are ready
+    service: String,
+    /// A pod counts toward the quorum once its member has run for this long
+    seconds: u64,
+}
 
 /// Long enough for a member on a busy node.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -83,15 +86,14 @@ fn decide(Facts { is_ready, has_dns, others }: &Facts) -> Decision {
     }
 }
 
-/// Runs the command with its arguments.
-pub fn hold(arguments: &[&str]) -> ExitCode {
-    let [service, seconds] = arguments else { return complain(exit::CONFIGURATION, USAGE) };
+pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
     beside(Uses::ClientPort, |config| {
         let probes = config.metrics_listen.iter().find(|one| !one.tls).map(|one| one.address);
-        let (Some(probes), Ok(seconds)) = (probes, seconds.parse()) else {
-            return complain(exit::CONFIGURATION, USAGE);
+        let Some(probes) = probes else {
+            let why = "all pods need the same plain port in RAFT_METRICS_LISTEN for this";
+            return complain(exit::CONFIGURATION, why);
         };
-        let hook = Hook { config, service, probes, settling: Duration::from_secs(seconds) };
+        let hook = Hook { config, service, probes, settling: Duration::from_secs(*seconds) };
         block_on(hook.run()).map_or_else(|code| code, |()| ExitCode::from(exit::CLEAN))
     })
 }

@@ -1,11 +1,7 @@
 //! The commands that the chart and the manifests run: the preStop hook, the job before an upgrade,
 //! and `helm test`.
 
-mod hold;
+pub(super) mod hold;
 mod remote;
-mod shrink;
-mod smoke_test;
-
-pub use hold::hold;
-pub use shrink::shrink;
-pub use smoke_test::smoke_test;
+pub(super) mod shrink;
+pub(super) mod smoke_test;

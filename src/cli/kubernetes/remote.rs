@@ -1,7 +1,7 @@
 //! A client of the cluster's Service, for commands that run in a pod of their own.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tonic::metadata::{Ascii, MetadataValue};
@@ -14,9 +14,27 @@ use crate::net::tls::{Dialling, client_config};
 use crate::proto::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 
-pub(super) const OPTIONS: &str = "\
-  --password-file FILE   logs in as root, if FILE exists
-  --tls-dir DIRECTORY    has ca.crt, tls.crt and tls.key, for a URL with https://";
+#[derive(Debug, clap::Args)]
+pub(super) struct RemoteArguments {
+    /// The cluster's Service, such as `http://store:2379`
+    url: String,
+    /// Log in as root, if FILE exists
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// The directory with ca.crt, tls.crt and tls.key, for a URL with https://
+    #[arg(long, value_name = "DIRECTORY")]
+    tls_dir: Option<PathBuf>,
+}
+
+impl RemoteArguments {
+    pub(super) fn remote(&self) -> Result<Remote<'_>, &'static str> {
+        let (tls_dir, password_file) = (self.tls_dir.as_deref(), self.password_file.as_deref());
+        let address = self.url.strip_prefix(if tls_dir.is_some() { "https://" } else { "http://" });
+        let expected = "expected the URL http://HOST:PORT, or https://HOST:PORT with --tls-dir";
+        let address = address.and_then(|address| address.parse().ok()).ok_or(expected)?;
+        Ok(Remote { address, tls_dir, password_file })
+    }
+}
 
 /// Of a connection, and of each call. A login hashes a password, which is slow on a busy node.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,23 +75,7 @@ pub(super) struct Session {
     token: Option<MetadataValue<Ascii>>,
 }
 
-impl<'a> Remote<'a> {
-    /// Reads the URL, which comes first, and the [`OPTIONS`]. Returns the other arguments.
-    pub(super) fn parse(arguments: &[&'a str]) -> Option<(Self, Vec<&'a str>)> {
-        let mut arguments = arguments.iter().copied();
-        let (scheme, address) = arguments.next()?.split_once("://")?;
-        let (mut tls_dir, mut password_file, mut others) = (None, None, Vec::new());
-        while let Some(argument) = arguments.next() {
-            match argument {
-                "--tls-dir" => tls_dir = Some(Path::new(arguments.next()?)),
-                "--password-file" => password_file = Some(Path::new(arguments.next()?)),
-                other => others.push(other),
-            }
-        }
-        let remote = Self { address: address.parse().ok()?, tls_dir, password_file };
-        (scheme == if tls_dir.is_some() { "https" } else { "http" }).then_some((remote, others))
-    }
-
+impl Remote<'_> {
     pub(super) fn dialer(&self) -> Result<Dialer, Failure> {
         let Some(directory) = self.tls_dir else { return Ok(Dialer::plain()) };
         let [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| directory.join(name));
@@ -129,16 +131,16 @@ mod tests {
 
     #[test]
     fn scheme_must_agree_with_the_tls_option() {
-        for (line, others) in [
-            ("http://a:1 last --password-file p --check", Some(&["last", "--check"][..])),
-            ("https://a:1 --tls-dir d", Some(&[])),
-            ("https://a:1", None),
-            ("http://a:1 --tls-dir d", None),
-            ("http://a:1 --password-file", None),
-            ("a:1", None),
+        for (url, tls_dir, is_valid) in [
+            ("http://a:1", None, true),
+            ("https://a:1", Some("d"), true),
+            ("https://a:1", None, false),
+            ("http://a:1", Some("d"), false),
+            ("a:1", None, false),
         ] {
-            let parsed = Remote::parse(&line.split(' ').collect::<Vec<_>>());
-            assert_eq!(parsed.as_ref().map(|(_, others)| &others[..]), others, "{line}");
+            let (url, tls_dir) = (url.to_owned(), tls_dir.map(PathBuf::from));
+            let arguments = RemoteArguments { url, password_file: None, tls_dir };
+            assert_eq!(arguments.remote().is_ok(), is_valid, "{arguments:?}");
         }
     }
 }

@@ -12,31 +12,34 @@ use crate::process::exit;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest};
 
-use super::remote::{Failure, OPTIONS, Remote};
+use super::remote::{Failure, Remote, RemoteArguments};
 
-const USAGE: &str = "\
-usage: raft-node shrink URL LAST_POD [OPTIONS]
-LAST_POD is the peer address of the highest pod that stays. RAFT_JOIN lists the present pods.
-  --check                removes no member, and fails if one is surplus";
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    remote: RemoteArguments,
+    /// The peer address of the highest pod that stays. RAFT_JOIN lists the present pods
+    #[arg(value_parser = |raw: &str| PodAddress::parse(raw).ok_or(POD_ADDRESS))]
+    last_pod: PodAddress,
+    /// Remove no member, and fail if one is surplus
+    #[arg(long)]
+    check: bool,
+}
+
+const POD_ADDRESS: &str = "expected a pod's address, such as store-3.members:5001";
 
 /// How long attempts are repeated without a removal.
 const PATIENCE: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs the command with its arguments.
-pub fn shrink(arguments: &[&str]) -> ExitCode {
-    let parsed = Remote::parse(arguments).and_then(|(remote, others)| match others[..] {
-        [last] => Some((remote, PodAddress::parse(last)?, false)),
-        [last, "--check"] => Some((remote, PodAddress::parse(last)?, true)),
-        _ => None,
-    });
-    let Some((remote, last, only_checks)) = parsed else {
-        return complain(exit::CONFIGURATION, &format!("{USAGE}\n{OPTIONS}"));
-    };
-    block_on(run(&remote, &last, only_checks)).unwrap_or_else(|code| code)
+pub(crate) fn run(Arguments { remote, last_pod, check }: &Arguments) -> ExitCode {
+    match remote.remote() {
+        Ok(remote) => block_on(shrink(&remote, last_pod, *check)).unwrap_or_else(|code| code),
+        Err(why) => complain(exit::CONFIGURATION, why),
+    }
 }
 
-async fn run(remote: &Remote<'_>, last: &PodAddress, only_checks: bool) -> ExitCode {
+async fn shrink(remote: &Remote<'_>, last: &PodAddress, only_checks: bool) -> ExitCode {
     let (name, mut is_shrinking) = (last.name_of(last.ordinal), has_later_pod(last).await);
     let mut progress = Instant::now();
     loop {

@@ -10,14 +10,18 @@ use crate::process::exit;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
-use super::remote::{Failure, OPTIONS, Remote};
+use super::remote::{Failure, Remote, RemoteArguments};
 
-const USAGE: &str = "usage: raft-node smoke-test URL [OPTIONS]";
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    remote: RemoteArguments,
+}
 
-/// Runs the command with its arguments.
-pub fn smoke_test(arguments: &[&str]) -> ExitCode {
-    let Some((remote, _)) = Remote::parse(arguments).filter(|(_, others)| others.is_empty()) else {
-        return complain(exit::CONFIGURATION, &format!("{USAGE}\n{OPTIONS}"));
+pub(crate) fn run(Arguments { remote }: &Arguments) -> ExitCode {
+    let remote = match remote.remote() {
+        Ok(remote) => remote,
+        Err(why) => return complain(exit::CONFIGURATION, why),
     };
     match block_on(use_a_key(&remote)).map(|used| used.and_then(|()| remote.dialer())) {
         Ok(Ok(dialer)) => doctor::examine(&dialer, &remote.address),

@@ -7,7 +7,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use crate::cli::archive::arguments::Connection;
+use crate::cli::archive::command::Connection;
 use crate::cli::archive::text::{Refusal, escaped};
 use crate::config::FullConfig;
 use crate::net::address::HostPort;
@@ -29,15 +29,15 @@ pub(super) struct Access {
 impl Access {
     /// A flag wins over etcdctl's variable, which wins over the member's settings. The member's own
     /// certificate is never used as the client's.
-    pub(super) fn new(flags: &Connection<'_>, config: &FullConfig) -> Result<Self, String> {
-        let setting = |flag: Option<&str>, name: &str| {
+    pub(super) fn new(flags: &Connection, config: &FullConfig) -> Result<Self, String> {
+        let setting = |flag: &Option<String>, name: &str| {
             let variable = || std::env::var(format!("ETCDCTL_{name}")).ok();
-            flag.map(str::to_owned).or_else(variable).filter(|value| !value.is_empty())
+            flag.clone().or_else(variable).filter(|value| !value.is_empty())
         };
         let [cacert, cert, key] =
-            [(flags.cacert, "CACERT"), (flags.cert, "CERT"), (flags.key, "KEY")]
+            [(&flags.cacert, "CACERT"), (&flags.cert, "CERT"), (&flags.key, "KEY")]
                 .map(|(flag, name)| setting(flag, name).map(PathBuf::from));
-        let endpoints = setting(flags.endpoints, "ENDPOINTS");
+        let endpoints = setting(&flags.endpoints, "ENDPOINTS");
         let (addresses, scheme_has_tls) = match &endpoints {
             Some(list) => parse_endpoints(list)?,
             None => (vec![config.client_loopback()], None),
@@ -50,8 +50,8 @@ impl Access {
         } else {
             Dialer::plain()
         };
-        let password = setting(flags.password, "PASSWORD");
-        let login = setting(flags.user, "USER").map(|user| {
+        let password = setting(&flags.password, "PASSWORD");
+        let login = setting(&flags.user, "USER").map(|user| {
             let split = || user.split_once(':').map(|(name, password)| (name, password.to_owned()));
             let (name, password) = password
                 .map(|password| (user.as_str(), password))

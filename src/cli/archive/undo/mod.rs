@@ -15,7 +15,7 @@ use crate::archive::{Error, Moment, Restored};
 use crate::config::FullConfig;
 use crate::proto::mvccpb::KeyValue;
 
-use super::arguments::{Consent, UndoOptions};
+use super::command::{Consent, UndoOptions};
 use super::listed::Listed;
 use super::text::{Refusal, keys, print, remark, word};
 

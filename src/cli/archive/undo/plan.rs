@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::cli::archive::arguments::Scope;
+use crate::cli::archive::command::Scope;
 use crate::proto::mvccpb::KeyValue;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

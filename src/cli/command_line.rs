@@ -1,0 +1,201 @@
+//! The command line, read by clap. Under the name `etcd`, [`compat`](crate::compat) reads it.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+
+use crate::process::exit;
+use crate::{compat, config};
+
+use super::kubernetes::{hold, shrink, smoke_test};
+use super::neighbour::{Uses, beside, stop};
+use super::outcome::{complain, say};
+use super::{archive, doctor, health, inspect};
+
+const PROGRAM: &str = "raft-node";
+
+/// One member of a Raft cluster: a key-value store with etcd's v3 API
+#[derive(Debug, Parser)]
+#[command(name = PROGRAM, bin_name = PROGRAM, args_conflicts_with_subcommands = true)]
+#[command(override_usage = config::USAGE.trim_start_matches("usage: "))]
+#[command(after_help = config::reference())]
+struct CommandLine {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Print the version
+    #[arg(short = 'V', long)]
+    version: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a member with etcd's flags; check or revert an import of etcd's data
+    Etcd {
+        /// `raft-node etcd --help` lists the flags
+        #[arg(allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
+    /// Check the member that runs here; exit with 0 if it is serving
+    Health {
+        /// `ready`: it can serve; `leader`: it leads; "": it makes progress; or a gRPC service
+        #[arg(default_value = "ready")]
+        service: String,
+    },
+    /// Say what is wrong with the cluster, and what to do
+    Doctor {
+        /// The client port of any member, without TLS [default: the member that runs here]
+        #[arg(value_name = "HOST:PORT")]
+        address: Option<String>,
+    },
+    /// Show what a data directory, a log segment, a snapshot or a backup contains
+    Inspect(inspect::Arguments),
+    /// Read the archive: list, verify, restore, and undo changes
+    Archive(archive::Arguments),
+    /// Stop the member that runs here
+    Stop,
+    /// Kubernetes' preStop hook: wait while the quorum needs this pod
+    Hold(hold::Arguments),
+    /// Remove the members of surplus pods, before a scale-down
+    Shrink(shrink::Arguments),
+    /// Write, read and delete a key, and run `doctor`
+    SmokeTest(smoke_test::Arguments),
+    /// Print the completions for a shell
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    /// Print the version
+    Version,
+}
+
+/// Runs the command in `arguments`, which are not empty and do not begin with `etcd`.
+pub fn run(arguments: &[OsString]) -> ExitCode {
+    let command = match parse(arguments) {
+        Ok(command) => command,
+        Err(error) if error.use_stderr() => return complain(exit::CONFIGURATION, &explain(&error)),
+        Err(help) => return print(help.to_string().trim_end()),
+    };
+    match command {
+        Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
+        Command::Health { service } => {
+            beside(Uses::ClientPort, |config| health::health(config, &service))
+        }
+        Command::Doctor { address } => doctor::doctor(address.as_deref()),
+        Command::Inspect(arguments) => inspect::run(&arguments),
+        Command::Archive(arguments) => {
+            beside(Uses::Archive, |config| archive::run(config, &arguments))
+        }
+        Command::Stop => stop(),
+        Command::Hold(arguments) => hold::run(&arguments),
+        Command::Shrink(arguments) => shrink::run(&arguments),
+        Command::SmokeTest(arguments) => smoke_test::run(&arguments),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut CommandLine::command(), PROGRAM, &mut script);
+            print(&String::from_utf8_lossy(&script))
+        }
+        Command::Version => print(&version()),
+    }
+}
+
+/// Runs `raft-node inspect` with these arguments.
+pub fn inspect(arguments: &[&str]) -> ExitCode {
+    run(&["inspect"].iter().chain(arguments).map(OsString::from).collect::<Vec<_>>())
+}
+
+/// The version of this program and of the API that it serves, in one line.
+pub fn version() -> String {
+    let (own, api) = (crate::version::described(), crate::api::VERSION);
+    format!("{PROGRAM} {own} (serves the API of etcd {api})")
+}
+
+fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
+    let wrong = |why| CommandLine::command().error(ErrorKind::InvalidSubcommand, why);
+    // clap would print the help, and pass over the other words.
+    if arguments.len() > 1 && ["--version", "-V", "--help", "-h"].iter().any(|w| arguments[0] == *w)
+    {
+        return Err(wrong("--version and --help stand alone; a command's --help follows its name"));
+    }
+    let words = [PROGRAM.into()].into_iter().chain(arguments.iter().cloned());
+    match CommandLine::try_parse_from::<_, OsString>(words)? {
+        CommandLine { command: Some(command), .. } => Ok(command),
+        CommandLine { version: true, .. } => Ok(Command::Version),
+        CommandLine { .. } => Err(wrong("a member takes no arguments")),
+    }
+}
+
+/// clap's message. For a flag of etcd, the command that takes it.
+fn explain(error: &clap::Error) -> String {
+    let text = error.to_string();
+    match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(flag))
+            if text.contains("raft-node etcd [FLAGS]") && compat::is_flag(flag) =>
+        {
+            format!(
+                "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* \
+                 variables: `raft-node etcd --print-env {flag} …` prints them"
+            )
+        }
+        _ => text.trim_end().to_owned(),
+    }
+}
+
+fn print(answer: &str) -> ExitCode {
+    say(answer);
+    ExitCode::from(exit::CLEAN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &str) -> Result<Command, clap::Error> {
+        parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn every_command_has_help() {
+        CommandLine::command().debug_assert();
+        for command in CommandLine::command().get_subcommands() {
+            for line in [format!("{} --help", command.get_name()), format!("help {command}")] {
+                let help = parsed(&line).unwrap_err();
+                assert!(!help.use_stderr(), "{line}: {help}");
+                assert!(help.to_string().contains(&format!("raft-node {command}")), "{help}");
+            }
+        }
+    }
+
+    #[test]
+    fn mistake_is_named_with_its_remedy() {
+        for (line, expected) in [
+            ("docter", "'docter'"),
+            ("docter", "'doctor'"),
+            ("--data-dir=/x", "raft-node etcd --data-dir"),
+            ("--listen-client-urls http://a:1", "raft-node etcd --listen-client-urls"),
+            ("--no-such-flag", "unexpected argument '--no-such-flag'"),
+            ("inspect --data-dir /x", "unexpected argument '--data-dir'"),
+            ("inspect --jsn", "'--json'"),
+            ("archive restor f", "'restore'"),
+            ("archive", "restore"),
+            ("health ready leader", "'leader'"),
+            ("--version --help", "stand alone"),
+            ("--", "takes no arguments"),
+        ] {
+            let error = parsed(line).unwrap_err();
+            assert!(error.use_stderr() && explain(&error).contains(expected), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn health_takes_the_empty_service() {
+        assert!(matches!(parsed("health "), Ok(Command::Health { service }) if service.is_empty()));
+    }
+
+    #[test]
+    fn man_page_is_current() {
+        harness::man_page::assert_current(CommandLine::command());
+    }
+}

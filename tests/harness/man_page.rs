@@ -1,0 +1,52 @@
+//! The man pages in `deploy/man`, which clap_mangen renders from the programs' own help.
+
+use std::fs;
+use std::io::{self, Write};
+
+use clap::Command;
+use clap_mangen::Man;
+
+/// Compares the page of `program` with its file. With `UPDATE_GOLDENFILES=1`, writes the file.
+pub fn assert_current(program: Command) {
+    let mut program = program.disable_help_subcommand(true);
+    program.build();
+    let path = format!("deploy/man/{}.1", program.get_name());
+    let page = render(&program).expect("a vector takes all");
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1") {
+        fs::write(&path, &page).expect("the page can be written");
+    }
+    let is_current = fs::read_to_string(&path).is_ok_and(|stored| stored == page);
+    assert!(is_current, "{path} is out of date: run this test with UPDATE_GOLDENFILES=1");
+}
+
+/// One page for all commands. It names no version, so that a release does not change it.
+fn render(program: &Command) -> io::Result<String> {
+    let (man, mut page) = (Man::new(program.clone()).source(program.get_name()), Vec::new());
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    man.render_options_section(&mut page)?;
+    render_commands(program, &mut page)?;
+    if let Some(text) = program.get_after_help() {
+        let text = text.to_string().replace('\\', r"\e").replace('-', r"\-");
+        writeln!(page, ".SH NOTES\n.nf\n{text}\n.fi")?;
+    }
+    let page = String::from_utf8(page).map_err(io::Error::other)?;
+    // Each section begins with the same definition of an apostrophe.
+    let is_kept = |(at, line): &(usize, &str)| *at < 2 || !line.contains(".ds Aq");
+    Ok(page.lines().enumerate().filter(is_kept).flat_map(|(_, line)| [line, "\n"]).collect())
+}
+
+fn render_commands(parent: &Command, page: &mut Vec<u8>) -> io::Result<()> {
+    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let (man, mut part) = (Man::new(command.clone()), Vec::new());
+        man.render_description_section(&mut part)?;
+        man.render_synopsis_section(&mut part)?;
+        man.render_options_section(&mut part)?;
+        let part = String::from_utf8_lossy(&part).replace(".SH DESCRIPTION\n", "");
+        let name = command.get_bin_name().unwrap_or_default();
+        write!(page, ".SH \"{name}\"\n{}", part.replace(".SH ", ".SS "))?;
+        render_commands(command, page)?;
+    }
+    Ok(())
+}
