@@ -9,7 +9,7 @@ use tracing::{error, info, warn};
 use crate::config::{Config, FullConfig};
 use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
-use crate::process::exit;
+use crate::process::{exit, log};
 use crate::start::wipe::{self, Lost};
 use crate::start::{Identity, StartError, fence, pod, security};
 use crate::tasks::memory;
@@ -21,9 +21,16 @@ use super::settings::{VERSIONS, write_memory_bytes};
 use super::signals::Signals;
 use super::starter::{Abort, Starter, Wait};
 
-/// Like [`run_full`], with the defaults for the settings that `Config` does not hold.
+/// Like [`run_full`], unless a variable is set that `Config` does not hold.
 pub fn run(config: &Config) -> ExitCode {
-    run_full(&FullConfig::from(config.clone()))
+    match FullConfig::of_view(config) {
+        Ok(config) => run_full(&config),
+        // Not through the log, which the caller may not have set up.
+        Err(why) => {
+            log::print(&mut std::io::stderr(), &why);
+            ExitCode::from(exit::CONFIGURATION)
+        }
+    }
 }
 
 /// Runs a node until a signal stops it, or the cluster has removed it.

@@ -152,7 +152,7 @@ impl Node {
     /// [`StartError`]. Nothing is running after that.
     pub fn start(config: &Config) -> Result<Self, StartError> {
         let mut runtime = runtime(Builder::new_current_thread())?;
-        let config = &FullConfig::from(config.clone());
+        let config = &FullConfig::of_view(config).map_err(StartError::Security)?;
         Ok(Starter::new(config, Host::Process, &mut runtime)?.start(None, &mut runtime)?)
     }
 }

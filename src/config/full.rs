@@ -10,6 +10,9 @@ use super::archive::{ArchiveAccess, Archiving};
 use super::pod::Pod;
 use super::{Config, Faults, Reader, VARIABLES, auth, value};
 
+const NOT_CARRIED: &str = "`Config` cannot hold this value, so no node starts from this `Config`. \
+                           Start the node with `raft_node::embed`, or run `raft-node`";
+
 /// Everything that the variables set.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +54,47 @@ impl FullConfig {
         pairs: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
     ) -> Result<Self, Faults> {
         Self::read(pairs.into_iter().map(|(name, value)| (name.into(), value.into())), None)
+    }
+
+    /// The view for callers of [`Config::from_env`]. Its warnings name each variable that it lacks.
+    pub(super) fn into_view(self) -> Config {
+        let defaults = Self::from(self.config.clone());
+        let (port, default_port) = (&self.client_port, &defaults.client_port);
+        let (access, default_access) = (&self.archive_access, &defaults.archive_access);
+        let differences = [
+            ("RAFT_CLIENT_LISTEN or RAFT_CLIENT_ADVERTISE", port.sockets != default_port.sockets),
+            ("RAFT_GATEWAY", port.has_gateway != default_port.has_gateway),
+            ("RAFT_AUTH_TOKEN", port.has_tokens != default_port.has_tokens),
+            ("RAFT_ALLOWED_ORIGINS", port.allowed_origins.is_some()),
+            ("RAFT_PLAIN_HTTP_HOSTS", port.plain_http_hosts.is_some()),
+            ("RAFT_PEER_LISTEN", !self.more_peer_listen.is_empty()),
+            ("RAFT_ARCHIVE_URL", self.archiving.is_some()),
+            ("RAFT_ARCHIVE_KEY_FILE", access.key_file.is_some()),
+            (
+                "RAFT_ARCHIVE_METADATA_CREDENTIALS",
+                access.uses_metadata != default_access.uses_metadata,
+            ),
+            ("RAFT_POD_VOLUME", self.pod.is_some()),
+            ("RAFT_BOOTSTRAP_SHARED", self.is_bootstrap_shared),
+        ];
+        let mut lacking: Vec<_> = differences.iter().filter(|one| one.1).map(|one| one.0).collect();
+        // The caller sets up the log. Any other difference counts, also without a name above.
+        if lacking.is_empty()
+            && self != (Self { log_outputs: self.log_outputs.clone(), ..defaults })
+        {
+            lacking.push("a variable");
+        }
+        let mut config = self.config;
+        config.warnings.extend(lacking.iter().map(|name| format!("{name}: {NOT_CARRIED}")));
+        config
+    }
+
+    /// The settings of a node that a program starts with the view. A node never runs without a
+    /// guard or an archive that its variables ask for.
+    pub(crate) fn of_view(config: &Config) -> Result<Self, String> {
+        let lacking = config.warnings.iter().filter(|warning| warning.ends_with(NOT_CARRIED));
+        let lacking: Vec<&str> = lacking.map(String::as_str).collect();
+        if lacking.is_empty() { Ok(config.clone().into()) } else { Err(lacking.join("\n")) }
     }
 
     /// All advertised client addresses, in the form in which the log has them. `bound_port` takes
@@ -167,6 +211,25 @@ mod tests {
     #[test]
     fn config_alone_gets_the_documented_defaults() {
         assert_eq!(FullConfig::from(full(&[]).config), full(&[]));
+    }
+
+    #[test]
+    fn no_node_starts_from_a_config_that_lacks_a_setting() {
+        let started = |pair| FullConfig::of_view(&Config::from_pairs([pair]).unwrap());
+        for (name, value) in [
+            ("RAFT_ALLOWED_ORIGINS", "https://app.test"),
+            ("RAFT_GATEWAY", "off"),
+            ("RAFT_AUTH_TOKEN", "none"),
+            ("RAFT_ARCHIVE_URL", "/archive"),
+            ("RAFT_PLAIN_HTTP_HOSTS", "a.test"),
+            (LISTEN, "unix:///run/a.sock"),
+        ] {
+            let why = started((name, value)).unwrap_err();
+            assert!(why.starts_with(name), "{why}");
+        }
+        for pair in [("RAFT_GATEWAY", "on"), ("RAFT_LOG_OUTPUTS", "stdout"), (LISTEN, ":1,:2")] {
+            started(pair).unwrap();
+        }
     }
 
     #[test]

@@ -228,8 +228,12 @@ impl FullConfig {
 
 impl Config {
     /// The configuration in this process's environment, under the memory limit of its cgroup.
+    ///
+    /// This struct has no field for some variables, such as `RAFT_GATEWAY` and `RAFT_ARCHIVE_URL`.
+    /// If one is set, [`warnings`](Self::warnings) names it, and no node starts from the result.
+    /// [`embed`](crate::embed) takes all variables.
     pub fn from_env() -> Result<Self, Faults> {
-        FullConfig::from_env().map(|full| full.config)
+        FullConfig::from_env().map(FullConfig::into_view)
     }
 
     /// The configuration in `pairs` of name and value, as if they were the whole environment.
@@ -238,7 +242,7 @@ impl Config {
         N: Into<OsString>,
         V: Into<OsString>,
     {
-        FullConfig::from_pairs(pairs).map(|full| full.config)
+        FullConfig::from_pairs(pairs).map(FullConfig::into_view)
     }
 
     /// The variables that exist, in the order in which they are documented.

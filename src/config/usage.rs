@@ -28,8 +28,16 @@ const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Memory and history",
         &[
-            "MEMORY_", "QUOTA_", "LOG_CACHE_", "MAX_", "RESPONSE_", "REQUEST_", "WATCH_", "AUTO_",
-            "CORRUPT_", "SCRUB_",
+            "MEMORY_",
+            "QUOTA_",
+            "LOG_CACHE_",
+            "MAX_",
+            "RESPONSE_",
+            "REQUEST_",
+            "WATCH_",
+            "AUTO_",
+            "CORRUPT_",
+            "SCRUB_",
         ],
     ),
     ("Logs, traces and shutdown", &["LOG_", "SLOW_", "TRACING_", "SHUTDOWN_"]),
