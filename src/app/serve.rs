@@ -246,6 +246,7 @@ impl Clients {
         );
         let mut operations = operations.with_authentication(tokens, passwords);
         if let Some(password) = authentication::root_password(config)? {
+            authentication::warn_of_stray_characters(config, &password);
             operations = operations.awaiting_root();
             runtime.spawn(operations.clone().create_root(password));
         }

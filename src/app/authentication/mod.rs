@@ -80,6 +80,34 @@ pub(super) fn root_password(config: &Config) -> Result<Option<String>, StartErro
     Ok(Some(password))
 }
 
+/// Warns if root's password has characters that a person would not type. They are not trimmed,
+/// because a password may have them on purpose.
+pub(super) fn warn_of_stray_characters(config: &Config, password: &str) {
+    let is_file = matches!(config.root_password, Some(RootPassword::File(_)));
+    let variable = if is_file { ROOT_PASSWORD_FILE } else { ROOT_PASSWORD };
+    if let Some(stray) = stray_characters(password) {
+        warn!(
+            "{variable}: root's password includes {stray}, so a login must include the same. If \
+             that is a mistake, log in with it once and run `etcdctl user passwd root`"
+        );
+    }
+}
+
+fn stray_characters(password: &str) -> Option<&'static str> {
+    let is_quoted = |quote| password.strip_prefix(quote).is_some_and(|rest| rest.ends_with(quote));
+    if password.starts_with('\u{feff}') {
+        Some("a byte order mark")
+    } else if password.contains(char::is_control) {
+        Some("a line break or another control character")
+    } else if password.trim() != password {
+        Some("a blank at its beginning or end")
+    } else if is_quoted('"') || is_quoted('\'') {
+        Some("the quotes around it")
+    } else {
+        None
+    }
+}
+
 fn is_pipe(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
 }
@@ -229,5 +257,15 @@ mod tests {
         let work = Box::new(move || tell.send(getpriority_process(None)).expect("it waits"));
         threads.send(work).expect("a thread takes it");
         assert_eq!(told.recv().expect("it runs"), getpriority_process(None));
+    }
+
+    #[test]
+    fn stray_characters_of_a_password_are_named() {
+        for odd in ["a ", " a", "a\t", "a\u{a0}", "\u{feff}a", "a\nb", "a\r", "\"a\"", "'a'"] {
+            assert!(stray_characters(odd).is_some(), "{odd:?}");
+        }
+        for usual in ["correct horse", "\"", "it's", "'a\"", "pässword"] {
+            assert_eq!(stray_characters(usual), None, "{usual:?}");
+        }
     }
 }
