@@ -44,6 +44,7 @@ RUN mkdir -p src/bin/raft-drill \
 # COPY keeps the files' own times, which may be older than the stand-ins': cargo would call the
 # stand-ins up to date.
 COPY build.rs ./
+COPY docs docs
 COPY proto proto
 COPY src src
 ARG REVISION=unknown

@@ -13,6 +13,10 @@ pub(super) struct Card {
     pub(super) manual: &'static str,
 }
 
+/// etcdctl saves from one member only, and refuses `--endpoints` beside the variable.
+const SAVE_BACKUP: &str =
+    "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} etcdctl snapshot save backup.db";
+
 pub(super) const NO_QUORUM: Card = Card {
     kind: "no-quorum",
     severity: Severity::Critical,
@@ -156,7 +160,7 @@ pub(super) const DISK_DAMAGED: Card = Card {
     effect: "Nothing yet: the member serves from memory, but cannot restart from these files.",
     remedy: "Save a backup, and check the disk. Restart the member only while the others are \
              healthy: they rebuild it.",
-    command: "etcdctl snapshot save backup.db",
+    command: SAVE_BACKUP,
     manual: "docs/runbooks.md#raftdiskdamaged",
 };
 
@@ -249,7 +253,7 @@ pub(super) const BACKUP: Card = Card {
     effect: "Nothing, but that member's newest backup gets older.",
     remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full. The member tries again \
              within a minute. Save a backup by hand meanwhile.",
-    command: "etcdctl snapshot save backup.db",
+    command: SAVE_BACKUP,
     manual: "docs/runbooks.md#raftbackupsfail",
 };
 

@@ -4,6 +4,8 @@
 //! The console reads the cluster from `/cluster`, and everything else through the JSON gateway and
 //! `api::console`, so it has exactly the permissions of its user.
 
+mod manual;
+
 use std::fmt::Write as _;
 
 use axum::extract::{Path, State};
@@ -65,6 +67,9 @@ pub(super) async fn page(State(admin): State<Admin>) -> Response {
 }
 
 pub(super) async fn file(Path(path): Path<String>) -> Response {
+    if let Some(text) = manual::text(&path) {
+        return served("text/plain; charset=utf-8", text);
+    }
     let Some((name, content)) = FILES.iter().find(|(name, _)| *name == path) else {
         return StatusCode::NOT_FOUND.into_response();
     };

@@ -1,6 +1,6 @@
 // The view of users and roles. It only reads.
 
-import { LAST, label, only, prefixed } from "./lib/bytes.js";
+import { LAST, label, nameLabel, only, prefixed } from "./lib/bytes.js";
 import { act, h } from "./lib/dom.js";
 import { hasLeader } from "./lib/feed.js";
 import { call, login, spanOf } from "./lib/gateway.js";
@@ -60,7 +60,7 @@ const table = (id, title, column, rows) => h("section.card.names", { id }, h("h2
   rows.length === 0 ? h("p.empty", {}, "None.") : h("table", {},
     h("thead", {}, h("tr", {}, h("th", {}, "Name"), h("th", {}, column))),
     h("tbody", {}, rows.map(([name, cell]) =>
-      h("tr", { key: name }, h("td", {}, h("b", {}, name)), h("td", {}, cell))))));
+      h("tr", { key: name }, h("td", {}, h("b", {}, nameLabel(name))), h("td", {}, cell))))));
 
 /** @param {Access} may */
 export function usersView(may) {
@@ -77,7 +77,7 @@ export function usersView(may) {
       h("button", { onclick: act(() => state.expire()) }, "Refresh")),
     h("div.cards", {},
       table("users", may.isAdmin ? "Users" : "Your user", "Roles",
-        [...known.users].map(([name, roles]) => [name, roles.join(", ") || "–"])),
+        [...known.users].map(([name, roles]) => [name, roles.map(nameLabel).join(", ") || "–"])),
       table("roles", may.isAdmin ? "Roles" : "Your roles", "Permissions",
         [...known.roles].map(([name, permissions]) => [name, name === "root" ? "everything"
           : permissions.length === 0 ? "–" : permissions.map(permissionLine)]))));

@@ -4,7 +4,7 @@ use harness::steps::browser::Browser;
 use harness::{Cluster, Options};
 use sha2::{Digest, Sha256};
 
-use super::enable_users;
+use super::{call, enable_users};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
@@ -61,12 +61,18 @@ async fn root_logs_in_again_and_removes_a_member() {
     let first = cluster.settled().await;
     let addr = cluster.member(first.id).client_addr.clone();
     let remove = format!("Remove: node{}", cluster.others(first.id)[0]);
+    for name in ["root\u{200b}", "root\u{3164}", "zoë b"] {
+        call(&addr, "auth/user/add", json!({"name": name, "password": "secret"})).await;
+    }
     enable_users(&addr).await;
     browser.open(&addr, "actions").await;
     browser.log_in("root", "secret").await;
     browser.counts(".members li", 3).await;
     browser.press("Users").await;
-    browser.counts("#users tbody tr", 2).await;
+    browser.counts("#users tbody tr", 5).await;
+    for shown in [r"root\xe2\x80\x8b", r"root\xe3\x85\xa4", "zoë b"] {
+        browser.shows("#users", shown).await;
+    }
     browser.press("Actions").await;
     browser.press(&remove).await;
     browser.shows("dialog", "2 members vote, and writes need 2 of them.").await;

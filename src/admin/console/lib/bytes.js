@@ -70,6 +70,14 @@ export const unescaped = (text) => fromText(text).replace(/\\(?:\\|x([0-9a-fA-F]
   (_, digits) => (digits ? String.fromCharCode(parseInt(digits, 16)) : "\\"));
 
 /**
+ * The name of a user or role, for display: no name may pass for another.
+ * @param {string} name
+ */
+export const nameLabel = (name) => label(fromText(name), Infinity)
+  .replace(/,|(?<= ) |[^\P{Z} ]|\p{Default_Ignorable_Code_Point}|\u2800/gu,
+    (part) => [...fromText(part)].map((byte) => `\\x${hex(byte)}`).join(""));
+
+/**
  * A key, or a part of one, for display.
  * @param {Bytes} bytes
  */

@@ -1,7 +1,7 @@
 // The user's login and permissions. The member enforces the permissions; the console reads them
 // to list what the user may see, and to offer only what will work.
 
-import { LAST, merged } from "./bytes.js";
+import { LAST, merged, nameLabel } from "./bytes.js";
 import { act, h } from "./dom.js";
 import { hasLeader } from "./feed.js";
 import { reason } from "./format.js";
@@ -65,5 +65,5 @@ export function withAccess(view) {
 }
 
 export const userMenu = () => login.token !== "" && h("span.user", {},
-  h("span", {}, login.name),
+  h("span", {}, nameLabel(login.name)),
   h("button.quiet", { onclick: () => setLogin("", "") }, "Log out"));
