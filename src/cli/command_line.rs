@@ -41,7 +41,7 @@ enum Command {
     /// Check the member that runs here; exit with 0 if it is serving
     Health {
         /// `ready`: it can serve; `leader`: it leads; "": it makes progress; or a gRPC service
-        #[arg(default_value = "ready")]
+        #[arg(default_value = "ready", value_name = "service")]
         service: String,
     },
     /// Say what is wrong with the cluster, and what to do
@@ -99,11 +99,6 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         }
         Command::Version => print(&version()),
     }
-}
-
-/// Runs `raft-node inspect` with these arguments.
-pub fn inspect(arguments: &[&str]) -> ExitCode {
-    run(&["inspect"].iter().chain(arguments).map(OsString::from).collect::<Vec<_>>())
 }
 
 /// The version of this program and of the API that it serves, in one line.

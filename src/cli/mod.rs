@@ -10,6 +10,14 @@ mod kubernetes;
 mod neighbour;
 mod outcome;
 
+use std::ffi::OsString;
+use std::process::ExitCode;
+
 pub(crate) use check::check;
-pub use command_line::{inspect, run, version};
+pub use command_line::{run, version};
 pub use health::health;
+
+/// Runs `raft-node inspect` with these arguments.
+pub fn inspect(arguments: &[&str]) -> ExitCode {
+    run(&["inspect"].iter().chain(arguments).map(OsString::from).collect::<Vec<_>>())
+}

@@ -119,7 +119,9 @@ impl Arguments {
             let parsed = Target::parse(raw, now);
             let (target, offset) = parsed.map_err(|why| format!("{flag} {raw:?}: {why}"))?;
             if let Some(offset) = offset {
-                remark(&format!("{raw:?} has no zone, so it is local time (UTC{offset}): {target}"));
+                remark(&format!(
+                    "{raw:?} has no zone, so it is local time (UTC{offset}): {target}"
+                ));
             }
             Ok::<_, String>(target)
         };
