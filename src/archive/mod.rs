@@ -1,5 +1,5 @@
 //! The committed log in object storage, and its replay to any revision or time (point-in-time
-//! recovery). `docs/archive-format.md` describes the objects.
+//! recovery). `docs/internals/archive-format.md` describes the objects.
 //!
 //! The applier of every member appends to a [`Feed`]. The leader's [`Uploader`] writes *segments*
 //! of that feed, and now and then a *base*: a snapshot of the store. A [`restore()`] loads a base

@@ -4,7 +4,7 @@
 //! `record` are the format of the log; `segment`, `spare` and `state` its parts; [`Wal`] writes it
 //! and [`WalReader`] reads it; [`SnapshotStore`] keeps the snapshots; all other durable state is in
 //! small text files (`small_file`); [`open()`] opens all of them. The formats and their guarantees
-//! are in `docs/wal.md` and `docs/snapshot.md`.
+//! are in `docs/internals/wal.md` and `docs/internals/snapshot.md`.
 //!
 //! The caller must keep this order:
 //! - a vote, a term, an entry: [`Wal::append`], [`Wal::sync`], *then* messages that reveal it;

@@ -58,7 +58,7 @@ async fn record(server: Server, metrics: Arc<Metrics>, security: Security, data_
     }
 }
 
-/// The size of the snapshot that still has its temporary name (docs/snapshot.md).
+/// The size of the snapshot that still has its temporary name (docs/internals/snapshot.md).
 fn unfinished_bytes(data_dir: &Path) -> io::Result<u64> {
     let files = fs::read_dir(data_dir)?.flatten();
     let unfinished = files.filter(|file| file.file_name().to_string_lossy().contains(".tmp-"));

@@ -1,4 +1,4 @@
-//! The names and the bytes of objects, as `docs/archive-format.md` describes them. No I/O.
+//! The names and the bytes of objects (`docs/internals/archive-format.md`). No I/O.
 
 pub(super) mod envelope;
 pub(super) mod keys;

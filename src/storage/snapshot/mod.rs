@@ -2,7 +2,7 @@
 //!
 //! A file is written under a temporary name, synced, and renamed, so every file with a final name
 //! is complete. The log refers to the current snapshot: that file must exist and be valid, and all
-//! others are removed at start. `docs/snapshot.md` describes the format.
+//! others are removed at start. `docs/internals/snapshot.md` describes the format.
 //!
 //! The core ignores a received snapshot if the log has reached that entry meanwhile, or if another
 //! member leads by then. So it gets its final name only when the log is about to refer to it, and

@@ -1,5 +1,5 @@
-//! The code writes the dumps in `testdata/dumps.md` byte for byte, and the tables in `docs/wal.md`
-//! and `docs/snapshot.md` match the dumps.
+//! The code writes the dumps in `testdata/dumps.md` byte for byte, and the tables in
+//! `docs/internals/wal.md` and `docs/internals/snapshot.md` match the dumps.
 
 use crate::raft::types::{Configuration, Entry, Payload, SnapshotMeta};
 use crate::storage::testing::SimDisk;
@@ -9,8 +9,8 @@ use crate::storage::{DataDir, Options};
 use super::model::*;
 
 const DUMPS: &str = include_str!("testdata/dumps.md");
-const WAL: &str = include_str!("../../../docs/wal.md");
-const SNAPSHOT: &str = include_str!("../../../docs/snapshot.md");
+const WAL: &str = include_str!("../../../docs/internals/wal.md");
+const SNAPSHOT: &str = include_str!("../../../docs/internals/snapshot.md");
 
 /// The little log that the dumps show.
 fn example() -> (SimDisk, DataDir<SimDisk>) {

@@ -95,7 +95,7 @@ fn flipped_bit_is_detected_or_harmless() {
 }
 
 /// Whole sectors of zeros look like a torn write. With a durability marker they count as damage,
-/// and without one they are cut (`docs/wal.md`).
+/// and without one they are cut (`docs/internals/wal.md`).
 #[test]
 fn marker_distinguishes_a_zeroed_sector_from_a_torn_write() {
     for (marked, found) in [(true, true), (false, false)] {

@@ -3,7 +3,7 @@
 //! One [`append`](Wal::append) is one group of records and one write; [`sync`](Wal::sync) makes all
 //! appends before it durable (group commit). Segments are preallocated, zeroed files. When one is
 //! full the next is begun, and those that a snapshot covers are recycled
-//! ([`release`](Wal::release)). `docs/wal.md` describes the format and its guarantees.
+//! ([`release`](Wal::release)). `docs/internals/wal.md` describes the format and its guarantees.
 //!
 //! On a full disk the log continues in a file that is kept for that, the *reserve*, so deletions,
 //! votes and everything that frees space still work. When that is full too, an append fails with
@@ -214,8 +214,8 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Writes a marker, without a sync, that the last sync succeeded, if no group contains that
-    /// yet. So damage to the last acknowledged group is recognised as damage (`docs/wal.md`). Costs
-    /// a write of 128 bytes beside the next group; to be called when no append is waiting.
+    /// yet. So damage to the last acknowledged group shows as damage (`docs/internals/wal.md`).
+    /// Costs a write of 128 bytes beside the next group; to be called when no append is waiting.
     pub fn write_durability_marker(&mut self) -> Result<(), Error> {
         let active = &self.active;
         let marked = active.marked_bytes >= active.content_bytes;

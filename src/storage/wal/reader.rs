@@ -6,7 +6,7 @@
 //!
 //! Only data that was never acknowledged is cut: the end of the last segment, if a sector is blank
 //! that a complete write would have filled, and no later group marks it as durable. Everything else
-//! is reported as damage (`docs/wal.md` has the full reasoning).
+//! is reported as damage (`docs/internals/wal.md` has the full reasoning).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

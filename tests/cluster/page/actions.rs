@@ -2,6 +2,7 @@
 
 use harness::steps::browser::Browser;
 use harness::{Cluster, Options};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{call, enable_users};

@@ -310,7 +310,7 @@ fn fingerprint(directory: &Path) -> Vec<(PathBuf, u32)> {
 }
 
 /// The file that contains `bytes`, and their offset. They should occur in several values: the log
-/// stores a few values masked (docs/wal.md), and those are not found.
+/// stores a few values masked (docs/internals/wal.md), and those are not found.
 pub fn place_of(directory: &Path, bytes: &[u8]) -> (PathBuf, u64) {
     let found = files(directory).into_iter().find_map(|(path, content)| {
         let offset = content.windows(bytes.len()).position(|window| window == bytes)?;
