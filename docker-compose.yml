@@ -1,7 +1,7 @@
 # Three members on one machine. `docker compose up --build --wait` starts them with node1 as the
 # leader, so `docker stop node1` forces an election. To remove them with their data and their ids:
 #
-#   docker compose --profile grow down --volumes && rm -f .env
+#   docker compose --profile '*' down --volumes --remove-orphans && rm -f .env
 #
 # Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
 # top-level `name`, nor a health check's `start_interval`.

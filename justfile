@@ -124,6 +124,13 @@ reproducible:
 arm64:
     .ci/arm64
 
+# Take the README's pictures
+pictures: status-page lab-page
+
+# Render the man pages from the programs' help
+man:
+    UPDATE_GOLDENFILES=1 cargo test --lib --bins man_page
+
 # Take the picture of the console for the docs
 status-page:
     cargo build --release
@@ -135,7 +142,7 @@ compose-up:
 
 # Remove all members, their data and their ids
 compose-down:
-    docker compose --profile grow down --volumes
+    docker compose --profile '*' down --volumes --remove-orphans
     rm -f .env
 
 # Install from the repository and from the package, and run what was installed
