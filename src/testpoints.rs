@@ -346,6 +346,14 @@ instruments! {
         LaggardLogDropped = "a follower that is briefly silent after a snapshot loses its log",
         StuckLaggardAwaited = "writers are paced for a follower that makes no progress",
 
+        // Replicas.
+        ReplicaConfirmsRead = "a replica's request for a read index counts as a confirmation",
+        WriterWaitsForReplica = "writers are paced for a replica that catches up",
+        LogKeptForReplica = "the leader keeps its log for a replica that is slow or away",
+        ReplicasCatchUpTogether = "several replicas get snapshots at the same time",
+        ReplicaAwaitedAtStart = "voters that start together wait for a replica that is away",
+        EqualPriorityAsks = "a voter takes leadership from one of the same priority",
+
         // Joins.
         JoinTokenIgnored = "an empty member joins a cluster with another token",
         OwnClusterNotPreferred = "an empty member joins another cluster although its own lists it",

@@ -23,6 +23,7 @@ use crate::telemetry::metrics::ArchiveReport;
 use super::Admin;
 use super::advice::{self, Advice};
 use super::health::alarm_name;
+use super::status::LagView;
 
 /// One event.
 #[derive(Debug, Serialize)]
@@ -41,11 +42,14 @@ struct Cluster {
 }
 
 #[derive(Debug, Serialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the page wants each by its name")]
 struct MemberOfCluster {
     id: String,
     name: String,
     client_addrs: Vec<String>,
     learner: bool,
+    replica: bool,
+    lag: Option<LagView>,
     /// The time since its last report, and the reason.
     silent_ms: Option<u64>,
     silent_why: Option<String>,
@@ -89,6 +93,7 @@ struct Report {
     shutting_down: bool,
     events: Vec<TimelineView>,
     archive: Option<ArchiveReport>,
+    leader_priority: u16,
 }
 
 #[derive(Debug, Serialize)]
@@ -173,6 +178,8 @@ fn member(
         name: member.name.clone(),
         client_addrs: member.client_addrs.clone(),
         learner: member.learner,
+        replica: member.replica,
+        lag: view.replica_lag.map(LagView::from),
         silent_ms: silent.as_ref().map(|(time, _)| time.as_millis() as u64),
         silent_why: silent.as_ref().map(|(_, why)| why.clone()),
         stopped: *has_stopped,
@@ -208,6 +215,7 @@ fn shown(report: &MemberReport) -> Report {
         shutting_down: report.shutting_down,
         events: report.events.iter().map(event).collect(),
         archive: report.conditions.archive.clone(),
+        leader_priority: report.conditions.standing.priority.0,
     }
 }
 

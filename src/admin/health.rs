@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 
 use crate::kv::AlarmKind;
-use crate::server::Consistency;
+use crate::server::{Consistency, REPLICA_STALE};
 
 use super::probes;
 use super::{Admin, query_values, text};
@@ -35,6 +35,10 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     // This form is a liveness probe, and a restart would not help a member that waits for data.
     if serializable && admin.server.refuse_without_data().is_err() {
         return Ok(());
+    }
+    // Nor would it help a replica that is behind.
+    if admin.server.handle().is_stale() {
+        return if serializable { Ok(()) } else { Err(format!("RANGE ERROR:{REPLICA_STALE}")) };
     }
     let consistency =
         if serializable { Consistency::Serializable } else { Consistency::Linearizable };

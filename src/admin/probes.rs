@@ -22,11 +22,13 @@ enum Check {
     DataCorruption,
     /// This member's own data can be read.
     SerializableRead,
+    /// The same, and they are within `RAFT_REPLICA_MAX_LAG`.
+    FreshRead,
     /// The latest data of the cluster can be read here.
     LinearizableRead,
     /// This release understands all committed entries.
     Apply,
-    /// This member is a voter.
+    /// This member is a voter or a replica.
     NonLearner,
     /// This member has applied all that was committed when it started, and is not shutting down.
     Started,
@@ -36,7 +38,7 @@ const LIVEZ: &[Check] = &[Check::EventLoop, Check::SerializableRead];
 
 const READYZ: &[Check] = &[
     Check::DataCorruption,
-    Check::SerializableRead,
+    Check::FreshRead,
     Check::LinearizableRead,
     Check::Apply,
     Check::NonLearner,
@@ -136,7 +138,7 @@ impl Check {
         match self {
             Self::EventLoop => "event_loop",
             Self::DataCorruption => "data_corruption",
-            Self::SerializableRead => "serializable_read",
+            Self::SerializableRead | Self::FreshRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::Apply => "apply",
             Self::NonLearner => "non_learner",
@@ -149,7 +151,8 @@ impl Check {
             Self::EventLoop if server.handle().status().alive => Ok(()),
             Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
             Self::DataCorruption => data_corruption(server),
-            Self::SerializableRead => {
+            Self::FreshRead if server.handle().is_stale() => Err(server::REPLICA_STALE.to_owned()),
+            Self::SerializableRead | Self::FreshRead => {
                 read_own_data(server);
                 Ok(())
             }

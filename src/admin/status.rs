@@ -1,5 +1,7 @@
 //! `/status`: the state of this member as JSON.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderValue, header};
@@ -7,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
 use crate::kv::Alarm;
+use crate::node::status::freshness::ReplicaLag;
 use crate::node::{Member, Status};
 use crate::server::PeerContact;
 use crate::telemetry::metrics::ArchiveReport;
@@ -16,14 +19,33 @@ use super::health::alarm_name;
 
 /// A member as this one sees it.
 #[derive(Debug, Serialize)]
+#[expect(clippy::struct_excessive_bools, reason = "scripts want each by its name")]
 struct MemberView {
     id: u64,
     name: String,
     peer_addr: String,
     client_addrs: Vec<String>,
     learner: bool,
+    replica: bool,
+    /// Null unless it is a replica that has reported.
+    lag: Option<LagView>,
     leader: bool,
     this: bool,
+}
+
+/// How far a replica is behind.
+#[derive(Debug, Serialize)]
+pub(super) struct LagView {
+    /// At least so many.
+    revisions: u64,
+    /// At most so many. Null if that is unknown.
+    seconds: Option<f64>,
+}
+
+impl From<ReplicaLag> for LagView {
+    fn from(ReplicaLag { revisions, ms }: ReplicaLag) -> Self {
+        Self { revisions, seconds: ms.map(|ms| Duration::from_millis(ms).as_secs_f64()) }
+    }
 }
 
 /// Another member, and how this one reaches it.
@@ -52,6 +74,9 @@ struct StatusView {
     node_version: &'static str,
     node_commit: Option<&'static str>,
     role: &'static str,
+    replica: bool,
+    /// Null unless this member is a replica.
+    lag: Option<LagView>,
     term: u64,
     leader: Option<u64>,
     commit_index: u64,
@@ -71,6 +96,7 @@ struct StatusView {
     /// since.
     halted_before: Option<u64>,
     leader_confirmed: bool,
+    leader_priority: u16,
     shutting_down: bool,
     members: Vec<MemberView>,
     peers: Vec<PeerView>,
@@ -121,6 +147,7 @@ fn view(admin: &Admin) -> StatusView {
     let members = handle.members();
     let peers = peers(&members, &overview.contacts(), &status);
     let member_view = |member: Member| MemberView {
+        lag: overview.replica_lag(&member).map(LagView::from),
         leader: status.leader == Some(member.id),
         this: member.id == status.node_id,
         id: member.id.get(),
@@ -128,6 +155,7 @@ fn view(admin: &Admin) -> StatusView {
         peer_addr: member.peer_addr,
         client_addrs: member.client_addrs,
         learner: member.learner,
+        replica: member.replica,
     };
     StatusView {
         name: status.name.to_string(),
@@ -137,6 +165,8 @@ fn view(admin: &Admin) -> StatusView {
         node_version: versions.node,
         node_commit: crate::version::commit(),
         role: status.role.as_str(),
+        replica: status.replica,
+        lag: handle.replica_lag().map(LagView::from),
         term: status.term.0,
         leader: status.leader.map(crate::raft::NodeId::get),
         commit_index: status.commit.0,
@@ -153,6 +183,7 @@ fn view(admin: &Admin) -> StatusView {
         disk_stalled: status.disk_stalled,
         halted_before: status.halted_before.map(|index| index.0),
         leader_confirmed: status.leader_confirmed,
+        leader_priority: handle.leadership().standing().priority.0,
         shutting_down: status.shutting_down,
         members: members.into_iter().map(member_view).collect(),
         peers,
@@ -165,7 +196,6 @@ fn view(admin: &Admin) -> StatusView {
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
-    use std::time::Duration;
 
     use serde_json::json;
 
@@ -181,6 +211,7 @@ mod tests {
             peer_addr: String::new(),
             client_addrs: Vec::new(),
             learner: false,
+            replica: false,
         };
         let last_contact = Some(Duration::from_millis(250));
         let contacts = [PeerContact { id: heard, reached: true, last_contact }];

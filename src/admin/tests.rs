@@ -49,6 +49,7 @@ fn routes_over(
         peer_addr: "node1:5001".to_owned(),
         client_addrs: vec![],
         learner: false,
+        replica: false,
     }];
     let (handle, mut ends) = Handle::for_tests(machine, members);
     ends.status.send_replace(Arc::new(status));

@@ -23,8 +23,8 @@ use crate::server::HealthMonitor;
 /// open them.
 const PEER_WATCHES_MAX: usize = 256;
 
-/// A service name for `Check` that only a preferred leader knows. It is healthy when the member is
-/// ready and expects no transfer to itself.
+/// A service name for `Check` that only a member with a raised priority knows. It is healthy when
+/// the member is ready and expects no transfer to itself.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
 /// A service name for `Check` that a member knows only while it forwards a transfer to `target`.

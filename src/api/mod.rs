@@ -27,6 +27,7 @@ use crate::proto::raft::diagnostics_server::DiagnosticsServer;
 use crate::proto::raft::leader_server::LeaderServer;
 use crate::proto::raft::leadership_server::LeadershipServer;
 use crate::proto::raft::membership_server::MembershipServer;
+use crate::proto::raft::replicas_server::ReplicasServer;
 use crate::server::{MESSAGE_BYTES_MAX, Membership, Server};
 use crate::telemetry::metrics::{RpcName, Rpcs};
 
@@ -129,6 +130,7 @@ const PEER_SERVICES: &[&str] = &[
     LeadershipServer::<peer::leadership::LeadershipService>::NAME,
     DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,
     MembershipServer::<peer::membership::MembershipService>::NAME,
+    ReplicasServer::<peer::membership::ReplicasService>::NAME,
     NodeRegistrationServer::<peer::registration::Registration>::NAME,
     HEALTH,
     REFLECTION,
@@ -192,6 +194,7 @@ pub(crate) fn peer_routes_of<S>(
         .add_service(peer::leadership::LeadershipService::server(handle.clone(), dialer.clone()))
         .add_service(peer::diagnostics::DiagnosticsService::server(handle.clone()))
         .add_service(peer::membership::MembershipService::server(membership.clone(), dialer))
+        .add_service(peer::membership::ReplicasService::server(membership.clone()))
         .add_service(peer::registration::Registration::server(membership, request_vote))
         .add_service(health::HealthService::server(handle, PEER_SERVICES, None));
     let services = with_reflection(services, proto::PEER_DESCRIPTORS, PEER_SERVICES);

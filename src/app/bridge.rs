@@ -97,7 +97,7 @@ impl Inbox for DriverInbox {
     }
 
     fn round_trip(&self, peer: NodeId, took: Duration) {
-        self.round_trips.observe(peer, took);
+        self.round_trips.observe(peer, took, &self.members);
     }
 
     fn lease_times(&self, questions: Vec<LeaseQuestion>, reply: LeaseReply) {

@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, watch};
 use crate::config::FullConfig;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
+use crate::node::priority::Priority;
 use crate::node::survey::Verdict;
 use crate::node::workers::staging::Staging;
 use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
@@ -79,6 +80,7 @@ impl Node {
             open(config, identity, security, bootstrap, &disk, log_sizes)?;
         let (membership, own) = (replayed.restored.membership().clone(), directories.own());
         unused::warn_of(config, identity, &membership);
+        let last_index = replayed.wal.last().index;
 
         let (metrics, disk_space) =
             (Arc::new(new_metrics(config, identity.node_id())), DiskSpace::default());
@@ -110,7 +112,8 @@ impl Node {
         .with_disk_space(disk_space.clone())
         .with_write_memory(write_memory_bytes(config))
         .with_quota(quota)
-        .with_preference(config.preferred_leader)
+        .with_priority(Priority(config.role.priority))
+        .with_lag_max(config.role.lag_max)
         .with_revisions(revisions_seen)
         .with_entry_times(EntryTimes::new(config.traces.is_some()));
         name_members(&handle.member_registry(), &attributes, identity.node_id(), &membership);
@@ -170,6 +173,7 @@ impl Node {
         let links = ClientLinks {
             peer_calls: Arc::clone(&peer_calls),
             replies: callers,
+            last_index,
             attributes: attributes.clone(),
             host: host.clone(),
         };

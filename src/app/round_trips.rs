@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use crate::config::Config;
+use crate::node::Members;
 use crate::raft::NodeId;
 use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
@@ -23,6 +24,7 @@ const PERSISTENCE: Duration = Duration::from_secs(2);
 
 /// The round-trip times to all peers.
 pub(crate) struct RoundTrips {
+    own: NodeId,
     metrics: Arc<Metrics>,
     election_timeout_min: Duration,
     seen: Mutex<BTreeMap<NodeId, Seen>>,
@@ -57,14 +59,17 @@ impl Seen {
 }
 
 impl RoundTrips {
-    pub(super) fn new(config: &Config, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(config: &Config, own: NodeId, metrics: Arc<Metrics>) -> Self {
         let election_timeout_min = Duration::from_millis(config.election_timeout_min_ms);
-        Self { metrics, election_timeout_min, seen: Mutex::default() }
+        Self { own, metrics, election_timeout_min, seen: Mutex::default() }
     }
 
-    /// Takes a measured round-trip time to `peer`.
-    pub(super) fn observe(&self, peer: NodeId, took: Duration) {
+    /// Takes a measured round-trip time to `peer`. No election depends on that of a replica.
+    pub(super) fn observe(&self, peer: NodeId, took: Duration, members: &Members) {
         self.metrics.observe_round_trip(peer.get(), took);
+        if members.is_replica(self.own) || members.is_replica(peer) {
+            return;
+        }
         let limit = self.election_timeout_min / COMFORT_SHARE;
         let change =
             self.seen.locked().entry(peer).or_default().observe(took, limit, Instant::now());

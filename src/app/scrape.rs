@@ -13,6 +13,7 @@ use crate::transport::{self, PeerCalls};
 /// The function that updates and writes the metrics.
 pub(super) fn scrape(
     operations: server::Server,
+    overview: server::Overview,
     metrics: &Arc<Metrics>,
     peer_calls: Arc<OnceLock<PeerCalls>>,
     security: Security,
@@ -50,6 +51,11 @@ pub(super) fn scrape(
         let counts = peer_calls.get().map(PeerCalls::counts).unwrap_or_default();
         metrics.peer_traffic.set(counts.into_iter().map(traffic).collect());
         note_conditions(&metrics.conditions, &operations, &security);
+        let lags = handle.members().into_iter().filter_map(|member| {
+            let lag = overview.replica_lag(&member)?;
+            Some((member.id.get(), lag.revisions, lag.ms))
+        });
+        metrics.conditions.set_replica_lags(lags);
         metrics.render(format)
     }
 }

@@ -29,7 +29,7 @@ use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::process::exit;
-use crate::raft::Attributes;
+use crate::raft::{Attributes, Index};
 use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
@@ -53,8 +53,8 @@ use super::snapshots::Transfers;
 use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
-    backups, conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish,
-    readiness, scrub, stale_files, traces,
+    backups, conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader,
+    publish, readiness, scrub, stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -77,6 +77,8 @@ pub(super) struct Network {
 pub(super) struct ClientLinks {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
+    /// The end of the log at the start.
+    pub(super) last_index: Index,
     pub(super) attributes: Attributes,
     pub(super) host: Host,
 }
@@ -103,7 +105,7 @@ impl Consensus {
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
         let incoming = incoming.with_server_pings(transport_config.keepalive_timeout);
         let (advice, host) = (Advice::new(config, identity), network.host.clone());
-        let round_trips = RoundTrips::new(config, Arc::clone(&driver.metrics));
+        let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
@@ -214,7 +216,7 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        ClientLinks { peer_calls, replies, attributes, host }: ClientLinks,
+        ClientLinks { peer_calls, replies, last_index, attributes, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime(config.client_threads))?;
@@ -222,10 +224,9 @@ impl Clients {
         let ClientListeners { sockets, metrics: for_metrics } = listeners;
         let incoming = client_port(&runtime, config, sockets, metrics, security)?;
         let names = allowed_names(config);
-        runtime.spawn(publish::publish(handle.clone(), attributes));
-        if config.preferred_leader {
-            runtime.spawn(preferred_leader::run(config, handle.clone(), Arc::clone(&peer_calls)));
-        }
+        runtime.spawn(publish::publish(handle.clone(), attributes, config.role.joins_as_replica));
+        preferred_leader::start(&runtime, config, handle, &peer_calls);
+        freshness::start(&runtime, config, handle, last_index);
         let handle = start_batchers(&runtime, handle, replies, metrics);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());
@@ -257,7 +258,8 @@ impl Clients {
         scrub::start(config, &handle, metrics)?;
         stale_files::start(&runtime, config, identity, &handle);
         let traces = traces::start(&runtime, config, &handle, metrics, &peer_calls);
-        let scrape = scrape(operations.clone(), metrics, peer_calls, security.clone());
+        let scrape =
+            scrape(operations.clone(), overview.clone(), metrics, peer_calls, security.clone());
         let checks = metrics.health_checks.clone();
         let pages = admin::counting_router(operations.clone(), overview, VERSIONS, scrape, checks);
         let tls = security.clients.as_ref();
@@ -466,13 +468,17 @@ impl Addresses {
 /// member ends, because nothing that it serves could be trusted.
 async fn compare_data(operations: server::Server, interval_ms: u64, host: Host) {
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
-    operations.compare_data(interval).await;
+    operations.clone().compare_data(interval).await;
+    let is_replica = operations.handle().status().replica;
+    let (alarm, variable) =
+        if is_replica { ("", "RAFT_ROLE") } else { (" (alarm CORRUPT)", "RAFT_REPLACES") };
     host.fail(
         exit::DISK,
-        "this member's data differs from the majority's (alarm CORRUPT), so it serves nothing. \
-         Keep its data directory for analysis, remove the member, and let a new one with an empty \
-         directory join under a new id (RAFT_JOIN, RAFT_REPLACES)"
-            .to_owned(),
+        format!(
+            "this member's data differs from the majority's{alarm}, so it serves nothing. Keep its \
+             data directory for analysis, remove the member, and let a new one with an empty \
+             directory join under a new id (RAFT_JOIN, {variable})"
+        ),
     );
 }
 

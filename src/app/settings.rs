@@ -54,6 +54,7 @@ pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstra
         peer_addr: identity.address.to_string(),
         client_addrs: vec![config.client_advertise.to_string()],
         learner: false,
+        replica: false,
     };
     let others = bootstrap.peers.iter().filter(|(id, _)| *id != own.id).map(|(id, addr)| Member {
         id: *id,
@@ -61,6 +62,7 @@ pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstra
         peer_addr: addr.clone(),
         client_addrs: Vec::new(),
         learner: false,
+        replica: false,
     });
     let mut members: Vec<Member> = others.chain([own.clone()]).collect();
     members.sort_by_key(|member| member.id);
@@ -190,6 +192,7 @@ pub(super) fn first_status(config: &Config, node_id: NodeId, cluster_id: u64) ->
         halted_before: None,
         shutting_down: false,
         learner: false,
+        replica: false,
         removed: false,
     }
 }

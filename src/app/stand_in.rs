@@ -153,6 +153,7 @@ impl Parts {
             peer_addr: config.peer_advertise.to_string(),
             client_addrs: vec![config.client_advertise.to_string()],
             learner: false,
+            replica: false,
         };
         let (watchdog, machine) = (Watchdog::new(), Arc::default());
         let handle = Handle::new(
@@ -174,7 +175,13 @@ impl Parts {
         runtime.spawn(operations.health().clone().run());
         runtime.spawn(overview.clone().run());
         let metrics = Arc::new(new_metrics(&config, id));
-        let scrape = scrape(operations.clone(), &metrics, Arc::default(), security.clone());
+        let scrape = scrape(
+            operations.clone(),
+            overview.clone(),
+            &metrics,
+            Arc::default(),
+            security.clone(),
+        );
         let pages = admin::router(operations.clone(), overview, VERSIONS, scrape);
         let tls = security.clients.as_ref();
         metrics_port::start(runtime, listeners.metrics, &pages, tls, &metrics.clients)?;

@@ -234,6 +234,7 @@ mod tests {
             peer_addr: String::new(),
             client_addrs: Vec::new(),
             learner,
+            replica: false,
         };
         let own = member(1, false);
         assert!(!has_successor(&[own.clone(), member(2, true)], own.id));

@@ -64,6 +64,9 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let log_outputs = full::log_outputs(reader);
     let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
+    let is_preferred = timing.as_ref().is_some_and(|timing| timing.preferred_leader);
+    let joins = members.as_ref().map(|members| members.peers.is_empty());
+    let role = super::role::read(reader, is_preferred, joins);
 
     let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);
     let members = members?;
@@ -132,6 +135,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         archiving,
         archive_access,
         pod,
+        role: role?,
     })
 }
 

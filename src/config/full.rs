@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use super::addresses::{self, Endpoint, Sockets};
 use super::archive::{ArchiveAccess, Archiving};
 use super::pod::Pod;
+use super::role::Role;
 use super::{Config, Faults, Reader, VARIABLES, auth, value};
 
 /// Everything that the variables set.
@@ -23,6 +24,7 @@ pub struct FullConfig {
     pub(crate) archiving: Option<Archiving>,
     pub(crate) archive_access: ArchiveAccess,
     pub(crate) pod: Option<Pod>,
+    pub(crate) role: Role,
 }
 
 impl FullConfig {
@@ -85,6 +87,7 @@ impl From<Config> for FullConfig {
             plain_http_hosts: None,
         };
         Self {
+            role: Role::voter(config.preferred_leader),
             config,
             client_port,
             more_peer_listen: Vec::new(),

@@ -26,6 +26,7 @@ mod memory;
 mod names;
 mod pod;
 mod recovery;
+mod role;
 mod security;
 mod traces;
 mod usage;

@@ -48,7 +48,7 @@ const fn path(name: &'static str, default: &'static str, meaning: &'static str) 
 }
 
 /// Every variable, in the order in which they are documented.
-pub static VARIABLES: [Variable; 100] = [
+pub static VARIABLES: [Variable; 103] = [
     fixed(
         "RAFT_NODE_ID",
         "1",
@@ -70,6 +70,17 @@ pub static VARIABLES: [Variable; 100] = [
         "RAFT_REPLACES",
         "unset",
         "with RAFT_JOIN: the id of a dead member that this one replaces",
+    ),
+    fixed(
+        "RAFT_ROLE",
+        "voter",
+        "with RAFT_JOIN: `replica` joins as a member that serves clients and never votes",
+    ),
+    fixed(
+        "RAFT_REPLICA_MAX_LAG",
+        "0",
+        "a replica whose data may be older than this refuses stale reads, and is not ready; `0`: \
+         no limit",
     ),
     fixed("RAFT_PEER_LISTEN", "127.0.0.1:5001", "the listen addresses of the peer port"),
     derived(
@@ -216,6 +227,11 @@ pub static VARIABLES: [Variable; 100] = [
         "this member asks for leadership after its start, and when it regains contact",
     )
     .of_kind(Kind::Switch),
+    derived(
+        "RAFT_LEADER_PRIORITY",
+        "`1`, or `100` for a preferred leader",
+        "leadership goes to the ready voter with the highest; `0`: this member hands over at once",
+    ),
     derived(
         "RAFT_MEMORY_LIMIT_BYTES",
         "the limit of the cgroup",

@@ -123,6 +123,10 @@ impl Control {
                     why: "that member is stopped or isolated".to_owned(),
                 });
             };
+            if target.status().learner {
+                let what = format!("hand over to the member at index {to}");
+                return Err(Error::Refused { what, why: "that member does not vote".to_owned() });
+            }
             // On a busy machine a transfer can time out, or another member can win.
             let _ = block_on(leader.transfer_leadership(Some(target.status().node_id)))?;
             Ok(None)

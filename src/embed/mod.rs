@@ -122,6 +122,7 @@ pub enum Error {
 #[must_use]
 pub struct Builder {
     members: usize,
+    replicas: usize,
     variables: Vec<(Option<usize>, String, String)>,
 }
 
@@ -144,29 +145,43 @@ impl Builder {
         self
     }
 
+    /// Adds replicas: members that serve clients and never vote. Their indexes follow those of the
+    /// voters.
+    pub fn replicas(mut self, replicas: usize) -> Self {
+        self.replicas = replicas;
+        self
+    }
+
     /// Starts the members, and returns when all of them serve.
     pub fn start(self) -> Result<Cluster, Error> {
         if self.members == 0 {
             return Err(Error::NoMembers);
         }
         let data = tempfile::Builder::new().prefix("raft-node-").tempdir()?;
-        let ports = (0..2 * self.members).map(|_| reserve_port());
+        let count = self.members + self.replicas;
+        let ports = (0..2 * count).map(|_| reserve_port());
         let (addresses, ports): (Vec<_>, Vec<_>) = ports.collect::<Result<_, _>>()?;
-        let (clients, peers) = addresses.split_at(self.members);
-        let all = peers.iter().zip(1..).map(|(address, id)| format!("{id}={address}"));
+        let (clients, peers) = addresses.split_at(count);
+        let voters = &peers[..self.members];
+        let join = voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let all = voters.iter().zip(1..).map(|(address, id)| format!("{id}={address}"));
         let all = all.collect::<Vec<_>>().join(",");
         let is_addressed = self.variables.iter().any(|(_, name, _)| ADDRESSING.contains(&&**name));
         let links = (!is_addressed).then(|| Links::start(peers)).transpose()?;
         let mut configs = Vec::new();
-        for index in 0..self.members {
+        for index in 0..count {
             let directory = data.path().join(format!("node{}", index + 1));
             let mut own = vec![
                 ("RAFT_NODE_ID", (index + 1).to_string()),
-                ("RAFT_PEERS", all.clone()),
                 ("RAFT_PEER_LISTEN", peers[index].to_string()),
                 ("RAFT_CLIENT_LISTEN", clients[index].to_string()),
                 ("RAFT_DATA_DIR", directory.display().to_string()),
             ];
+            if index < self.members {
+                own.push(("RAFT_PEERS", all.clone()));
+            } else {
+                own.extend([("RAFT_JOIN", join.clone()), ("RAFT_ROLE", "replica".to_owned())]);
+            }
             let overrides = links.as_ref().and_then(|links| links.overrides(index));
             own.extend(overrides.map(|overrides| ("RAFT_PEER_OVERRIDES", overrides)));
             configs.push(self.config(index, &own)?);
@@ -220,7 +235,7 @@ impl Cluster {
 
     /// The settings for a cluster with this number of members.
     pub fn builder(members: usize) -> Builder {
-        Builder { members, variables: Vec::new() }
+        Builder { members, replicas: 0, variables: Vec::new() }
     }
 
     /// The client URLs of all members, running or not.

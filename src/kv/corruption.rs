@@ -50,17 +50,22 @@ impl HashCheck {
         }
     }
 
-    /// The members that differ from a majority. Contains 0 if all have reported and there is no
-    /// majority.
-    fn odd(&self) -> Vec<u64> {
+    /// The hash that a majority has reported.
+    pub(super) fn agreed(&self) -> Option<u32> {
         let mut votes: BTreeMap<u32, usize> = BTreeMap::new();
         for hash in self.reports.values() {
             *votes.entry(*hash).or_insert(0) += 1;
         }
         let quorum = self.members.len() / 2 + 1;
-        match votes.iter().find(|(_, count)| **count >= quorum) {
-            Some((agreed, _)) => {
-                let odd = self.reports.iter().filter(|(_, hash)| *hash != agreed);
+        votes.into_iter().find(|(_, count)| *count >= quorum).map(|(hash, _)| hash)
+    }
+
+    /// The members that differ from a majority. Contains 0 if all have reported and there is no
+    /// majority.
+    fn odd(&self) -> Vec<u64> {
+        match self.agreed() {
+            Some(agreed) => {
+                let odd = self.reports.iter().filter(|(_, hash)| **hash != agreed);
                 odd.map(|(member, _)| *member).collect()
             }
             None if self.reports.len() == self.members.len() => vec![0],

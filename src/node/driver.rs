@@ -455,6 +455,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let (own, config) = (self.identity.node_id, raft.membership());
         // A node that joins has no configuration yet.
         let learner = config.learners.contains(&own) || config.voters.is_empty();
+        let replica = config.is_replica(own);
         Status {
             node_id: own,
             cluster_id: self.identity.cluster_id,
@@ -476,7 +477,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 && !disk_stalled
                 && halted_before.is_none()
                 && !lacks_data
-                && !learner,
+                && (replica || !learner),
             leader_confirmed: seen.role == Role::Leader
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
             applied_at_start,
@@ -486,6 +487,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             halted_before,
             shutting_down,
             learner,
+            replica,
             removed: self.status.borrow().removed,
         }
     }

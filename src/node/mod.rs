@@ -21,6 +21,7 @@ pub mod error;
 pub mod event;
 #[cfg(any(test, feature = "sim"))]
 mod for_tests;
+pub mod priority;
 pub mod replay;
 pub mod replica;
 pub(crate) mod space;

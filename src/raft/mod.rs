@@ -132,7 +132,7 @@ pub use config::{Config, Restored};
 pub use election::transfer::TransferError;
 pub use membership::change::{
     ADDRESS_BYTES_MAX, ATTRIBUTE_BYTES_MAX, CHANGES_MAX, Change, ChangeError, MEMBERS_MAX,
-    REMOVED_MAX, TargetRole,
+    REMOVED_MAX, REPLICAS_MAX, TargetRole,
 };
 pub use message::{Body, Message, Refusal};
 pub use node::RaftNode;

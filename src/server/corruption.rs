@@ -3,6 +3,9 @@
 //! The leader starts a check (see [`HashCheckRequest`]). Every member hashes its store as of that
 //! entry in the log, slowly, and reports the hash. Unlike in etcd this is on by default, and a
 //! member that differs from the majority exits while the others continue.
+//!
+//! Replicas have no say, since they could outvote the voters. Each compares its own hash with the
+//! majority's, and exits without an alarm if they differ.
 
 use std::time::Duration;
 
@@ -27,12 +30,12 @@ impl Server {
     /// Without an interval it starts none. Returns when the data of this member differs from that
     /// of the majority.
     pub async fn compare_data(self, interval: Option<Duration>) {
-        let mut began = Instant::now();
-        while !self.differs() {
+        let (mut began, mut own) = (Instant::now(), None);
+        while !self.differs() && !own.is_some_and(|own| self.replica_differs(own)) {
             let committed = self.handle().status().commit;
             tokio::time::sleep(POLL_INTERVAL).await;
             if let Some(scan) = self.handle().take_hash_check() {
-                self.report(scan).await;
+                own = self.report(scan).await;
             }
             let due = interval.is_some_and(|interval| began.elapsed() >= interval);
             if due && self.handle().status().leader_confirmed {
@@ -50,18 +53,18 @@ impl Server {
     fn compared_members(&self, committed: Index) -> Vec<u64> {
         let (members, status) = (self.handle().members(), self.handle().status());
         let keeps_up = |id| status.match_indexes.get(id).is_some_and(|index| *index >= committed);
-        let compared = members.iter().filter(|member| !member.learner || keeps_up(&member.id));
+        let compared =
+            members.iter().filter(|one| !one.learner || (!one.replica && keeps_up(&one.id)));
         compared.map(|member| member.id.get()).collect()
     }
 
-    async fn report(&self, check: HashCheckScan) {
+    async fn report(&self, check: HashCheckScan) -> Option<HashReportRequest> {
         let HashCheckScan { check, scan } = check;
         let hash = match self.hash(scan).await {
-            Ok(Some(hash)) => hash,
-            Ok(None) => return,
+            Ok(hash) => hash?,
             Err(error) => {
                 warn!(check, ?error, "cannot compute the hash for the hash check");
-                return;
+                return None;
             }
         };
         let member = self.handle().status().node_id.get();
@@ -71,6 +74,12 @@ impl Server {
             Err(_) if self.differs() => {}
             Err(error) => warn!(check, ?error, "cannot report the hash for the hash check"),
         }
+        Some(request)
+    }
+
+    fn replica_differs(&self, own: HashReportRequest) -> bool {
+        let agreed = || self.handle().with_store(|store| store.agreed_hash(own.check));
+        self.handle().status().replica && agreed().is_some_and(|hash| hash != own.hash)
     }
 
     /// Computes the hash. None if a snapshot has replaced the store in the meantime.

@@ -39,6 +39,8 @@ pub enum Error {
     NotEnoughStarted,
     /// Learners do not serve this request.
     Learner,
+    /// The data of this replica may be older than its operator allows.
+    ReplicaStale,
     /// Authentication is off, so there are no logins.
     AuthDisabled,
     /// The user does not exist, or the password is wrong.

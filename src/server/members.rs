@@ -11,19 +11,21 @@ use std::time::{Duration, Instant};
 use crate::net::address::HostPort;
 use crate::node::{Handle, Member, NoStore, RequestError, SharedStore, clock};
 use crate::raft::{
-    Change, ChangeError, Configuration, DirectoryId, NodeId, TargetRole, Term, is_current,
+    Change, ChangeError, Configuration, DirectoryId, NodeId, REPLICAS_MAX, TargetRole, Term,
+    is_current,
 };
 
 use super::Error;
 
-/// The maximum number of learners that are not promoted automatically, as in etcd.
+/// The maximum number of learners that are not promoted automatically, as in etcd. Replicas do
+/// not count.
 const LEARNERS_MAX: usize = 1;
 
 /// Maximum number of attempts to choose an id: another member may assign the same one concurrently.
 const ID_TRIES: usize = 4;
 
 /// If two callers register the same member at once, the second one finds it registered on its next
-/// try.
+/// try. If two replicas ask for the last place, the second one finds it taken.
 const REGISTER_TRIES: usize = 2;
 
 /// How long a change waits for another one to finish, and how often it checks.
@@ -75,6 +77,8 @@ pub enum NotRegistered {
     /// These members have lost their data since the node met them, and the cluster did not notice
     /// it. So the node may have the only copy of the data.
     MembersEmptied(Vec<NodeId>),
+    /// The cluster has as many replicas as it may have.
+    TooManyReplicas,
     /// The membership could not be read or changed.
     Request(RequestError),
 }
@@ -138,7 +142,8 @@ impl<S> Membership<S> {
             if self.list().iter().any(|member| member.peer_addr == *address) {
                 return Err(Error::PeerUrlsExist);
             }
-            let staying = config.learners.len() - config.promoting.len();
+            let staying =
+                config.learners.len() - config.promoting.len() - config.replicas().count();
             if role == TargetRole::Learner && staying >= LEARNERS_MAX {
                 return Err(Error::TooManyLearners);
             }
@@ -176,6 +181,37 @@ impl<S> Membership<S> {
         address: &HostPort,
         replaces: Option<NodeId>,
     ) -> Result<Registered, NotRegistered> {
+        let changes = |config: &Configuration| {
+            // If the member to replace was removed already, the new one is only added.
+            let replaces = replaces.filter(|replaced| !config.was_removed(*replaced));
+            let (address, role) = (address.to_string(), TargetRole::Voter { replaces });
+            Ok(vec![Change::Add { id, address, role }])
+        };
+        self.register_by(id, address, changes).await
+    }
+
+    /// Like [`register`](Self::register), for a replica. A member keeps the role that it has.
+    pub(crate) async fn register_replica(
+        &self,
+        id: NodeId,
+        address: &HostPort,
+    ) -> Result<Registered, NotRegistered> {
+        let changes = |config: &Configuration| {
+            // A leader of an earlier release does not count them.
+            if config.replicas().count() >= REPLICAS_MAX {
+                return Err(NotRegistered::TooManyReplicas);
+            }
+            Ok(Change::add_replica(id, address.to_string()))
+        };
+        self.register_by(id, address, changes).await
+    }
+
+    async fn register_by(
+        &self,
+        id: NodeId,
+        address: &HostPort,
+        changes: impl Fn(&Configuration) -> Result<Vec<Change>, NotRegistered>,
+    ) -> Result<Registered, NotRegistered> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -186,13 +222,9 @@ impl<S> Membership<S> {
                 }
                 return Err(NotRegistered::IdInUse { id, address: member.peer_addr });
             }
-            // If the member to replace was removed already, the new one is only added.
-            let config = self.handle.membership();
-            let replaces = replaces.filter(|replaced| !config.was_removed(*replaced));
-            let (address, role) = (address.to_string(), TargetRole::Voter { replaces });
-            let change = Change::Add { id, address, role };
-            match self.change_when_ready(change).await {
-                Err(RequestError::Change(ChangeError::Exists)) if tries < REGISTER_TRIES => {}
+            match self.change_when_ready(changes(&self.handle.membership())?).await {
+                Err(RequestError::Change(ChangeError::Exists | ChangeError::TooMany))
+                    if tries < REGISTER_TRIES => {}
                 Err(error) => return Err(error.into()),
                 Ok(()) => return Ok(Registered::Added),
             }
@@ -240,7 +272,7 @@ impl<S> Membership<S> {
         if !emptied.is_empty() {
             return Err(NotRegistered::MembersEmptied(emptied));
         }
-        self.change_when_ready(Change::Rejoin { id, directory }).await?;
+        self.change_when_ready(vec![Change::Rejoin { id, directory }]).await?;
         self.handle.conditions().rejoining_peers.remove(&id.get());
         // This member has applied the change, so its term is not lower than that of the entry.
         let configuration = self.handle.membership();
@@ -254,10 +286,10 @@ impl<S> Membership<S> {
     /// Makes a change once other changes in progress are finished. A member publishes its name when
     /// it starts, and a new leader has to finish the change of its predecessor. Clients need not
     /// know about that.
-    async fn change_when_ready(&self, change: Change) -> Result<(), RequestError> {
+    async fn change_when_ready(&self, changes: Vec<Change>) -> Result<(), RequestError> {
         let asked = Instant::now();
         loop {
-            match self.handle.change_membership(vec![change.clone()]).await {
+            match self.handle.change_membership(changes.clone()).await {
                 Err(RequestError::Change(
                     ChangeError::InProgress | ChangeError::LeaderNotReady,
                 )) if asked.elapsed() < CHANGE_WAIT_MAX => {
@@ -269,7 +301,7 @@ impl<S> Membership<S> {
     }
 
     async fn change(&self, change: Change) -> Result<(), Error> {
-        match (self.change_when_ready(change.clone()).await, &change) {
+        match (self.change_when_ready(vec![change.clone()]).await, &change) {
             (Err(RequestError::Change(ChangeError::Exists)), Change::UpdateAddress { .. }) => {
                 Err(Error::PeerUrlsExist)
             }

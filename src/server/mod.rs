@@ -70,6 +70,10 @@ const TOKEN_TTL: Duration = Duration::from_mins(5);
 /// The shortest time to live of a lease in seconds. It is etcd's at its default election timeout.
 pub const LEASE_TTL_MIN_S: i64 = 2;
 
+/// The text of [`Error::ReplicaStale`].
+pub(crate) const REPLICA_STALE: &str =
+    "etcdserver: replica is further behind than RAFT_REPLICA_MAX_LAG";
+
 /// The operations of one node. Clones share the state.
 #[derive(Clone)]
 pub struct Server {
@@ -186,6 +190,7 @@ impl Server {
     pub fn watch(&self, requires_leader: bool) -> Result<WatchStream, Error> {
         self.refuse_when_halted()?;
         self.refuse_without_data()?;
+        self.refuse_when_stale()?;
         if requires_leader {
             self.require_leader()?;
         }
@@ -211,7 +216,10 @@ impl Server {
         self.wait_for_root().await?;
         self.refuse_when_halted()?;
         match consistency {
-            Consistency::Serializable => self.refuse_without_data()?,
+            Consistency::Serializable => {
+                self.refuse_without_data()?;
+                self.refuse_when_stale()?;
+            }
             Consistency::Linearizable => self.handle.read_index().await?,
         }
         // After a restart, the alarm may be among the entries that were waited for.
@@ -233,9 +241,16 @@ impl Server {
         if self.handle.status().lacks_data { Err(RequestError::NoLeader.into()) } else { Ok(()) }
     }
 
-    /// Rejects a request that learners do not serve, if this member is a learner.
+    /// Rejects a request that is answered from the store of this replica alone, if that may be
+    /// older than `RAFT_REPLICA_MAX_LAG`.
+    pub(crate) fn refuse_when_stale(&self) -> Result<(), Error> {
+        if self.handle.is_stale() { Err(Error::ReplicaStale) } else { Ok(()) }
+    }
+
+    /// Rejects a request that learners do not serve, if this member is a learner and no replica.
     pub fn refuse_at_learner(&self) -> Result<(), Error> {
-        if self.handle.status().learner { Err(Error::Learner) } else { Ok(()) }
+        let status = self.handle.status();
+        if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
     }
 
     /// Rejects a request that requires a leader, if this member knows none.

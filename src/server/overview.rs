@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use crate::node::space::{Quota, Raiser};
+use crate::node::status::freshness::ReplicaLag;
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::{Index, NodeId};
 use crate::sync::MutexExt;
@@ -84,6 +85,7 @@ pub struct MemberView {
     pub has_stopped: bool,
     /// Whether it takes seconds to apply what is committed.
     pub lags: bool,
+    pub(crate) replica_lag: Option<ReplicaLag>,
 }
 
 /// The status of the cluster at one time.
@@ -138,6 +140,7 @@ impl Lag {
 #[derive(Debug, Default)]
 struct Heard {
     report: Option<Arc<MemberReport>>,
+    reported_at: Option<Instant>,
     load: LoadHistory,
     failed: Option<Failure>,
     outages: VecDeque<Outage>,
@@ -163,7 +166,7 @@ impl Heard {
         let known = self.report.iter().flat_map(|known| &known.events);
         report.events.splice(..0, known.take_while(|event| event.at_ms < first_ms).cloned());
         report.events.drain(..report.events.len().saturating_sub(PAST_MAX));
-        self.report = Some(Arc::new(report));
+        (self.report, self.reported_at) = (Some(Arc::new(report)), Some(Instant::now()));
         if let Some(Failure { since, is_outage: true, is_stop, .. }) = self.failed.take() {
             if self.outages.len() == PAST_MAX {
                 self.outages.pop_front();
@@ -224,6 +227,27 @@ impl Overview {
         self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
     }
 
+    /// How far `member` is behind, if it is a replica that has reported. One that has fallen silent
+    /// counts as getting nothing since.
+    pub(crate) fn replica_lag(&self, member: &Member) -> Option<ReplicaLag> {
+        let handle = &self.0.handle;
+        if member.id == handle.status().node_id {
+            return handle.replica_lag();
+        }
+        let heard = self.heard();
+        let known = heard.get(&member.id).filter(|_| member.replica)?;
+        let report = known.report.as_ref()?;
+        let lag = report.conditions.replica_lag?;
+        let Some(reported_at) = known.reported_at.filter(|_| known.failed.is_some()) else {
+            return Some(lag);
+        };
+        let missed = handle.figures().revision().saturating_sub(report.revision);
+        Some(ReplicaLag {
+            revisions: lag.revisions.max(u64::try_from(missed).unwrap_or(0)),
+            ms: lag.ms.map(|ms| ms.saturating_add(reported_at.elapsed().as_millis() as u64)),
+        })
+    }
+
     /// Whether `member` can clear an alarm that it has raised.
     pub(super) fn raiser(&self, member: NodeId) -> Raiser {
         let is_lost = self.contacts().iter().any(|peer| peer.id == member && !peer.reached);
@@ -275,6 +299,8 @@ impl Overview {
         let answering = heard.values().filter(|known| known.failed.is_none());
         let reports = answering.filter_map(|known| known.report.as_ref());
         let committed = reports.map(|report| report.commit_index).fold(own.commit, Index::max);
+        let revisions = heard.values().filter_map(|known| Some(known.report.as_ref()?.revision));
+        self.0.handle.freshness().note_newest(revisions.max().unwrap_or(0));
         heard.entry(own.node_id).or_default().lag.observe(own.applied, committed, now);
         for Heard { report, lag, .. } in heard.values_mut().filter(|known| !known.called) {
             if let Some(report) = report {
@@ -330,14 +356,22 @@ impl Overview {
 
     fn view(&self) -> ClusterView {
         let by = self.0.handle.status().node_id;
-        let heard = self.heard();
         let view = |member: Member| {
+            let (replica_lag, heard) = (self.replica_lag(&member), self.heard());
             let known = heard.get(&member.id);
             let lags = known.is_some_and(|known| known.lag.is_long);
             if member.id == by {
                 let report = Some(Arc::new(self.0.handle.report()));
                 let load = self.0.handle.load().clone();
-                return MemberView { member, report, load, silent: None, has_stopped: false, lags };
+                return MemberView {
+                    member,
+                    report,
+                    load,
+                    silent: None,
+                    has_stopped: false,
+                    lags,
+                    replica_lag,
+                };
             }
             let failed = known.and_then(|known| known.failed.as_ref());
             MemberView {
@@ -347,6 +381,7 @@ impl Overview {
                 silent: failed.map(|failed| (failed.since.elapsed(), failed.why.clone())),
                 has_stopped: failed.is_some_and(|failed| failed.is_stop),
                 lags,
+                replica_lag,
             }
         };
         ClusterView { by, members: self.0.handle.members().into_iter().map(view).collect() }
@@ -397,6 +432,7 @@ mod tests {
             peer_addr: format!("node{id}:5001"),
             client_addrs: vec![],
             learner: false,
+            replica: false,
         };
         Handle::for_tests(Arc::default(), [1, 2, 3].map(member).to_vec()).0
     }

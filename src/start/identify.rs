@@ -73,7 +73,7 @@ pub(crate) async fn identify(
     Ok(known_members::recall(config, identity))
 }
 
-async fn without_import(config: &Config, security: &Security) -> Identity {
+async fn without_import(config: &FullConfig, security: &Security) -> Identity {
     let initial: Vec<_> = config.peers.iter().map(|peer| peer.id).collect();
     let facts = Facts {
         is_auto: config.node_id_is_auto,
@@ -85,6 +85,8 @@ async fn without_import(config: &Config, security: &Security) -> Identity {
         Decision::Configured => Identity::configured(config),
         Decision::Initial(id) => Identity::initial(config, id),
         Decision::Added(id) => Identity::added(config, id),
+        // No `member add` has chosen an id for a replica, so it takes the one of its name.
+        Decision::LookUp if config.role.joins_as_replica => Identity::added(config, config.node_id),
         Decision::LookUp => Identity::added(config, look_up(config, &security.client).await),
     }
 }

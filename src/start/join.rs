@@ -16,10 +16,11 @@ use std::time::Duration;
 use tonic::{Code, Extensions, Request, Status};
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, FullConfig};
 use crate::net::address::HostPort;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
+use crate::proto::raft::replicas_client::ReplicasClient;
 use crate::raft::{DirectoryId, NodeId, Term};
 use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
 use crate::transport::Callee;
@@ -35,6 +36,18 @@ use super::wipe::Lost;
 
 /// How long a member that was accepted before asks for the present members.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(3);
+
+const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \
+                       release 0.3.0 or later in RAFT_JOIN";
+
+/// What a node asks to be accepted as.
+#[derive(Clone, Copy, Debug)]
+enum Applicant<'a> {
+    Voter,
+    Replica,
+    /// A member that has lost its directory. It keeps its role.
+    Returning(&'a NewDirectory),
+}
 
 /// A request, and the response that accepts it. Zero stands for a field that the response lacks.
 #[derive(Clone, Copy, Debug)]
@@ -90,14 +103,16 @@ impl NewDirectory {
 
 /// Joins as a new member.
 pub(super) async fn join(
-    config: &Config,
+    config: &FullConfig,
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
     awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
     check_port(config)?;
-    let bootstrap = enter(config, identity, security, &identity.join, None, awaited).await?;
+    let applicant =
+        if config.role.joins_as_replica { Applicant::Replica } else { Applicant::Voter };
+    let bootstrap = enter(config, identity, security, &identity.join, applicant, awaited).await?;
     // The directory may have been made before the cluster got another id. The members then tell
     // this one that it has to begin again.
     let made_for = storage::identity(disk)?.map(|owner| owner.cluster_id);
@@ -124,7 +139,7 @@ pub(crate) async fn rejoin(
     // Recently seen addresses come first: the configured ones may be gone.
     let configured = identity.others.iter().filter(|other| !lost.contacts.contains(other));
     let others: Vec<_> = lost.contacts.iter().chain(configured).cloned().collect();
-    enter(config, identity, security, &others, Some(&new_directory), awaited).await
+    enter(config, identity, security, &others, Applicant::Returning(&new_directory), awaited).await
 }
 
 /// Asks again with a directory that was accepted, to learn the present members. `None` if nobody
@@ -140,7 +155,14 @@ pub(super) async fn repeat_rejoin(
     check_port(config)?;
     let own = PeerDirectories::open(disk, DirectoryId::new(0, rand::random()))?.own();
     let new_directory = NewDirectory::without_data(own);
-    let asked = enter(config, identity, security, &identity.others, Some(&new_directory), awaited);
+    let asked = enter(
+        config,
+        identity,
+        security,
+        &identity.others,
+        Applicant::Returning(&new_directory),
+        awaited,
+    );
     tokio::time::timeout(REPEAT_TIMEOUT, asked).await.ok().transpose()
 }
 
@@ -155,9 +177,13 @@ async fn enter(
     identity: &Identity,
     security: &Security,
     addrs: &[HostPort],
-    new_directory: Option<&NewDirectory>,
+    applicant: Applicant<'_>,
     awaited: &Awaited,
 ) -> Result<Bootstrap, StartError> {
+    let new_directory = match applicant {
+        Applicant::Returning(new_directory) => Some(new_directory),
+        Applicant::Voter | Applicant::Replica => None,
+    };
     let request = request(config, identity, new_directory);
     let contacts = new_directory.map(|new| &new.contacts[..]);
     // A cluster id is better evidence than a token. And etcd ignores the token of a member that
@@ -171,12 +197,16 @@ async fn enter(
         let (sponsors, mut failures) =
             sponsors::find(&security.client, identity, token, addrs).await;
         for addr in sponsors {
-            match send(security, addr, &request).await {
+            match send(security, addr, applicant, &request).await {
                 Err(status) if !is_final(&status, addr, contacts) => {
                     failures.insert(0, (addr, status.message().to_owned()));
                 }
                 answer => break 'answered (addr, answer),
             }
+        }
+        // An address that has not answered may still lead to a later release.
+        if failures.iter().filter(|(_, why)| why == TOO_OLD).count() == addrs.len().max(1) {
+            break (&addrs[0], Err(Status::unimplemented(TOO_OLD)));
         }
         let reasons: Vec<_> = failures.iter().map(|(addr, why)| format!("{addr}: {why}")).collect();
         awaited.set(format!("waits for its cluster to {goal} it ({})", reasons.join("; ")));
@@ -240,11 +270,20 @@ fn request(
 async fn send(
     security: &Security,
     addr: &HostPort,
+    applicant: Applicant<'_>,
     request: &wire::JoinRequest,
 ) -> Result<wire::JoinReply, Status> {
     let call = async |channel, metadata| {
         let request = Request::from_parts(metadata, Extensions::new(), request.clone());
-        Ok(MembershipClient::new(channel).join(request).await?.into_inner())
+        if !matches!(applicant, Applicant::Replica) {
+            return Ok(MembershipClient::new(channel).join(request).await?.into_inner());
+        }
+        match ReplicasClient::new(channel).join(request).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(Status::unimplemented(TOO_OLD))
+            }
+            reply => Ok(reply?.into_inner()),
+        }
     };
     security.client.call_peer(Callee::Address(addr), ask::TIMEOUTS, call).await
 }

@@ -86,6 +86,12 @@ pub(crate) fn open(
         drop(replayed);
         replayed = read()?;
     }
+    if replayed.restored.membership().is_replica(identity.node_id()) {
+        match storage::ReplicaProgress::read(disk, replayed.wal.last().index) {
+            Some(progress) => tracing::info!("this replica has {progress}"),
+            None => tracing::info!("this replica has no record of how recent its data are"),
+        }
+    }
     if force::begin(config, identity, security, bootstrap.cluster_id, disk, &mut replayed)? {
         drop(replayed);
         replayed = read()?;

@@ -214,6 +214,7 @@ fn is_data(name: &str) -> bool {
         || segment::parse_spare_name(name).is_some()
         || snapshot::is_snapshot(name)
         || TEXTS.contains(&name)
+        || name == super::meta::replica_progress::FILE
         || [fence::FILE, fence::WITNESS_FILE].contains(&name)
         || [numbers::ORIGIN, numbers::FAMILY, numbers::FORCE_REFUSALS]
             .iter()

@@ -17,6 +17,7 @@ use super::identity::Identity;
 use super::meta::fence::Fence;
 use super::meta::new_cluster::{self, NewCluster};
 use super::meta::peer_directories::{self, DirectoriesFile};
+use super::meta::replica_progress::ReplicaProgress;
 use super::meta::{identity_file, restart_count, restored};
 use super::snapshot::{self, SnapshotReader};
 use super::wal::record::LogRecord;
@@ -115,6 +116,8 @@ pub struct DirectoryReport {
     pub directories: Option<DirectoriesFile>,
     /// The log, if its newest segment can be read.
     pub log: Option<LogReport>,
+    /// How far the data reach, if the member is a replica and has recorded that.
+    pub replica_progress: Option<ReplicaProgress>,
     /// The segments, oldest first.
     pub segments: Vec<SegmentReport>,
     /// The snapshots, oldest first.
@@ -304,6 +307,8 @@ pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     }
     report.segments.sort_unstable_by_key(|segment| segment.number);
     report.log = log(&report.segments);
+    let last = report.log.as_ref().map(|log| log.last.index);
+    report.replica_progress = last.and_then(|last| ReplicaProgress::read(disk, last));
     report.find_needed();
     report.damages.extend(contradictions(disk, &report));
     Ok(report)

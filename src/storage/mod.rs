@@ -46,6 +46,7 @@ pub use meta::numbers::{FAMILY, FORCE_REFUSALS, NumberFile, ORIGIN, REMOVED, SER
 pub use meta::peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,
 };
+pub use meta::replica_progress::ReplicaProgress;
 pub use meta::restored::{read as restored_from, write as restore_from};
 pub use snapshot::{CHUNK_BYTES, SnapshotInfo, SnapshotReader, SnapshotStore, SnapshotWriter};
 pub use wal::Wal;

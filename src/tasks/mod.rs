@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod backups;
 pub(crate) mod conditions;
+pub(crate) mod freshness;
 pub(crate) mod load;
 pub(crate) mod memory;
 pub(crate) mod memory_guard;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::net::backoff::Backoff;
 use crate::node::{Handle, RequestError};
@@ -17,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Publishes `attributes`. Ends when the cluster has accepted them, or when the member stops.
-pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
+pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_replica: bool) {
     let mut status = handle.watch_status();
     let id = handle.status().node_id;
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -31,11 +31,15 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        let change = Change::Publish { id, attributes: attributes.clone() };
+        let is_replica = handle.status().replica;
+        // A leader of an earlier release would not keep the mark by itself.
+        let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };
+        let change = Change::Publish { id, attributes: marked };
         match handle.change_membership(vec![change]).await {
             Ok(()) => {
                 let Attributes { name, client_addr } = &attributes;
                 detail!(name, client_addr, "published");
+                warn_of_other_role(is_replica, joins_as_replica);
                 return;
             }
             Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
@@ -43,4 +47,19 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes) {
         }
         tokio::time::sleep(backoff.wait()).await;
     }
+}
+
+/// Only a member that has caught up knows its role: it may have been promoted while it was away.
+fn warn_of_other_role(is_replica: bool, joins_as_replica: bool) {
+    let why = match (is_replica, joins_as_replica) {
+        (true, false) => {
+            "the log says that this member is a replica. `member promote` changes that"
+        }
+        (false, true) => {
+            "the log says that this member is no replica. A machine becomes a replica when it \
+             joins: with an id that was never used (RAFT_NODE_ID) and an empty data directory"
+        }
+        (true, true) | (false, false) => return,
+    };
+    warn!(variable = "RAFT_ROLE", why, "a variable has no effect");
 }

@@ -61,7 +61,9 @@ async fn members_times(
 ) -> Vec<MemberTimes> {
     let own = handle.status().node_id;
     let (handle, peer_calls, entries) = (&handle, peer_calls.get(), &entries);
-    let times = handle.members().into_iter().map(|member| async move {
+    // No write waits for another replica, so neither does its trace.
+    let members = handle.members().into_iter().filter(|one| !one.replica || one.id == own);
+    let times = members.map(|member| async move {
         let entries = match peer_calls {
             _ if member.id == own => handle.entry_times().of(entries),
             Some(calls) => peer_times(calls, member.id, entries.clone()).await,

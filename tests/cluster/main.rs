@@ -19,6 +19,7 @@ mod leases;
 mod membership;
 mod page;
 mod preferred_leader;
+mod replicas;
 mod storage;
 mod telemetry;
 mod tls;

@@ -1,10 +1,11 @@
 //! `RAFT_PREFERRED_LEADER`: the member takes leadership after its start and after an absence, and
-//! leaves it where an operator has moved it.
+//! leaves it where an operator has moved it. `RAFT_LEADER_PRIORITY` ranks several members.
 
 use std::time::Duration;
 
 use harness::cluster::Lead;
 use harness::{Cluster, Options, eventually};
+use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::raft::leadership_client::LeadershipClient;
 use raft_node::proto::raft::{Route, TransferRequest};
 use tonic::Code;
@@ -74,4 +75,54 @@ async fn leads_again_after_a_pause() {
     let meanwhile = cluster.replaced(first).await;
     cluster.member(1).thaw();
     led_after(&mut cluster, meanwhile.term).await;
+}
+
+async fn until_led_by(cluster: &Cluster, id: u64, term_min: u64) -> Lead {
+    eventually(&format!("member {id} to lead"), async || match cluster.lead_by(id).await? {
+        lead if lead.id == id && lead.term >= term_min => Ok(lead),
+        lead => Err(format!("{lead:?}")),
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn highest_ready_voter_leads_and_priority_zero_hands_over() {
+    let mut cluster = Cluster::prepare(Options::default()).await;
+    for (id, priority) in [(1, "0"), (2, "5"), (3, "9")] {
+        cluster.member(id).set("RAFT_LEADER_PRIORITY", priority);
+    }
+    for id in [1, 2] {
+        cluster.restart(id);
+    }
+    let first = until_led_by(&cluster, 2, 0).await;
+    cluster.restart(3);
+    let second = until_led_by(&cluster, 3, first.term).await;
+    cluster.kill(3);
+    until_led_by(&cluster, 2, second.term).await;
+
+    // After an operator's move, member 2 does not ask.
+    let client = cluster.client(2).clone();
+    let before = eventually("member 1 to take over", async || {
+        let lead = until_led_by(&cluster, 2, 0).await;
+        let request = pb::MoveLeaderRequest { target_id: 1 };
+        let moved = client.timely(client.maintenance().move_leader(request)).await;
+        moved.map(|_| lead).map_err(|status| status.to_string())
+    })
+    .await;
+    until_led_by(&cluster, 2, before.term + 2).await;
+    cluster.member(1).logged("has priority 0, and hands leadership over").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn equal_priority_takes_nothing() {
+    let options = Options::default().patient().env("RAFT_LEADER_PRIORITY", "7");
+    let mut cluster = Cluster::start(options).await;
+    let first = cluster.settled().await;
+    for id in cluster.ids() {
+        eventually(&format!("member {id} to expect no transfer"), async || {
+            cluster.client(id).serves(SERVICE).await.then_some(()).ok_or_else(String::new)
+        })
+        .await;
+    }
+    assert_eq!(cluster.settled().await, first);
 }

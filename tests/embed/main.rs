@@ -217,3 +217,21 @@ async fn own_addressing_works_without_isolation() {
     let cluster = Cluster::builder(2).member_env(0, "RAFT_NODE_ID", "1").start().unwrap();
     assert!(matches!(cluster.isolate(0), Err(Error::NotIsolable)));
 }
+
+#[tokio::test]
+async fn replica_serves_and_never_leads() {
+    let _alone = ALONE.lock().await;
+    let mut cluster = Cluster::builder(1).replicas(2).start().unwrap();
+    let endpoints = cluster.endpoints();
+    client(endpoints[1].clone()).put(put(vec![1])).await.unwrap();
+    assert!(matches!(cluster.transfer_leadership(2), Err(Error::Refused { .. })));
+    cluster.isolate(1).unwrap();
+    cluster.member(2).kill().unwrap();
+    client(endpoints[0].clone()).put(put(vec![2])).await.unwrap();
+    cluster.heal(1);
+    cluster.member(2).wipe().unwrap();
+    assert_eq!(cluster.leader().unwrap(), 0);
+    for endpoint in endpoints {
+        assert_eq!(get(endpoint).await, [2]);
+    }
+}

@@ -177,6 +177,22 @@ impl Cluster {
         self.members.push(member);
     }
 
+    /// Starts a replica that joins through member 1, and waits until it is ready.
+    pub async fn join_replica(&mut self, id: u64, more: &[(&str, &str)]) {
+        self.join(id, &[1], &[&[("RAFT_ROLE", "replica")], more].concat());
+        eventually(&format!("replica {id} to be ready"), async || {
+            self.member(id).assert_runs();
+            self.client(id).serves("ready").await.then_some(()).ok_or_else(String::new)
+        })
+        .await;
+    }
+
+    /// The member's `/status`.
+    pub async fn status_page(&mut self, id: u64) -> serde_json::Value {
+        let answer = super::http::get(&self.member(id).client_addr, "/status").await;
+        serde_json::from_str(&answer.body).expect("JSON")
+    }
+
     /// Waits until member `by` lists exactly `ids`, all as voters.
     pub async fn voters(&mut self, ids: &[u64], by: u64) {
         let client = self.client(by).clone();

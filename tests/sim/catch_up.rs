@@ -1,14 +1,15 @@
 //! A follower that needs a snapshot while clients write as fast as they can, and the leader's log
-//! in memory is small. Three replicas with instant disks; only the way to member 3 is slow.
+//! in memory is small. Three voters with instant disks; only the way to member 3 is slow. Where the
+//! cluster has the replicas 4 and 5, the ways to them are slow instead.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use libtest_mimic::{Failed, Trial};
 use raft_node::kv::{Command, PutRequest};
 use raft_node::node::{Effect, Event, LessorConfig, Replica, ReplicaConfig};
 use raft_node::raft::{
-    self, Body, Configuration, DirectoryId, EntryId, HardState, Index, LogCacheLimits, Message,
-    NodeId, Notice, Restored, SnapshotMeta,
+    self, Attributes, Body, Configuration, DirectoryId, EntryId, HardState, Index, LogCacheLimits,
+    Message, NodeId, Notice, Restored, SnapshotMeta,
 };
 
 /// In ticks of 10 ms.
@@ -27,10 +28,14 @@ pub fn trials() -> Vec<Trial> {
         Trial::test("stuck_laggard_releases_writers", stuck_laggard),
         Trial::test("dead_laggard_releases_writers", dead_laggard),
         Trial::test("hopeless_laggard_releases_writers", hopeless_laggard),
+        Trial::test("replicas_catch_up_in_turns_and_slow_no_writer", replicas_take_turns),
+        Trial::test("hopeless_replicas_cost_ever_fewer_snapshots", hopeless_replicas),
+        Trial::test("stuck_replicas_hold_no_log", stuck_replicas),
+        Trial::test("replica_confirms_no_read", replica_confirms_no_read),
     ]
 }
 
-/// What reaches member 3.
+/// What reaches the slow members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
     Everything,
@@ -45,7 +50,10 @@ struct World {
     now: u64,
     link: Link,
     transfer_ticks: u64,
-    sending: Option<(u64, SnapshotMeta)>,
+    config: Configuration,
+    slow: Vec<NodeId>,
+    sending: BTreeMap<NodeId, (u64, SnapshotMeta)>,
+    reads_ready: usize,
     snapshots_sent: usize,
     warnings: usize,
     /// Members 1 and 2 have one client each, which begins at most one write in a tick.
@@ -61,7 +69,7 @@ fn voters() -> Configuration {
     Configuration::of_voters([1, 2, 3].map(id))
 }
 
-fn replica(member: u64) -> Replica<u32> {
+fn replica(member: u64, members: &Configuration) -> Replica<u32> {
     // Member 1 is the first to campaign, and the others never do.
     let election_ticks_min = if member == 1 { 30 } else { 100_000 };
     let config = ReplicaConfig {
@@ -98,7 +106,7 @@ fn replica(member: u64) -> Replica<u32> {
     };
     let restored = Restored {
         hard_state: HardState::default(),
-        base: SnapshotMeta { last: EntryId::default(), config: voters() },
+        base: SnapshotMeta { last: EntryId::default(), config: members.clone() },
         entries: Vec::new(),
         applied: Index(0),
         rejoined_in: None,
@@ -110,13 +118,28 @@ impl World {
     /// Member 3 was away for longer than the log reaches, and returns. Unpaced writers fill the log
     /// in 1.2 s.
     fn with_transfers_of(transfer_ticks: u64) -> Self {
+        Self::returning(voters(), vec![id(3)], transfer_ticks)
+    }
+
+    /// The same for two replicas.
+    fn with_replicas(transfer_ticks: u64) -> Self {
+        let replicas = [id(4), id(5)];
+        let attributes = replicas.map(|id| (id, Attributes::default().of_replica())).into();
+        let config = Configuration { learners: replicas.into(), attributes, ..voters() };
+        Self::returning(config, replicas.into(), transfer_ticks)
+    }
+
+    fn returning(config: Configuration, slow: Vec<NodeId>, transfer_ticks: u64) -> Self {
         let mut world = Self {
-            members: [1, 2, 3].map(replica).into(),
+            members: config.members().iter().map(|id| replica(id.get(), &config)).collect(),
+            config,
+            slow,
+            reads_ready: 0,
             network: VecDeque::new(),
             now: 0,
             link: Link::Nothing,
             transfer_ticks,
-            sending: None,
+            sending: BTreeMap::new(),
             snapshots_sent: 0,
             warnings: 0,
             is_writing: [false; 2],
@@ -146,14 +169,18 @@ impl World {
                 member.handle(Event::Propose { data, reply: 0 });
             }
         }
-        if let Some((_, meta)) = self.sending.take_if(|(at, _)| *at <= self.now) {
+        for to in self.slow.clone() {
+            if self.sending.get(&to).is_none_or(|(at, _)| *at > self.now) {
+                continue;
+            }
+            let (_, meta) = self.sending.remove(&to).expect("just seen");
             let (upto, term, ok) = (meta.last.index, meta.last.term, self.link != Link::Nothing);
             let body = Body::InstallSnapshot { meta: Box::new(meta) };
-            self.network.push_back(Message { from: id(1), to: id(3), term, body });
-            self.members[0].handle(Event::SnapshotSent { to: id(3), upto, ok });
+            self.network.push_back(Message { from: id(1), to, term, body });
+            self.members[0].handle(Event::SnapshotSent { to, upto, ok });
             self.snapshots_sent += 1;
         }
-        for at in 0..3 {
+        for at in 0..self.members.len() {
             self.members[at].handle(Event::Tick);
             self.perform(at);
         }
@@ -165,15 +192,18 @@ impl World {
                 }
                 Link::Nothing => true,
             };
-            if !is_lost || message.to != id(3) {
+            if !is_lost || !self.slow.contains(&message.to) {
                 let at = message.to.get() as usize - 1;
                 self.members[at].handle(Event::Message(message));
                 self.perform(at);
             }
         }
+        let has_replicas = !self.config.learners.is_empty();
+        let bytes_max = if has_replicas { LOG_BYTES_MAX / 8 } else { LOG_BYTES_MAX };
         let leader = self.members[0].raft();
-        let entries = leader.last_index().next().0 - leader.first_index().0;
-        assert!(entries as usize * VALUE_BYTES <= LOG_BYTES_MAX, "{entries} entries in memory");
+        let entries = leader.applied_index().next().0 - leader.first_index().0;
+        assert!(entries as usize * VALUE_BYTES <= bytes_max, "{entries} entries in memory");
+        assert!(self.sending.len() <= 1, "two snapshots are sent at once");
     }
 
     fn perform(&mut self, at: usize) {
@@ -198,11 +228,12 @@ impl World {
                             }
                         }
                     }
-                    Effect::SendSnapshot { .. } if self.sending.is_none() => {
+                    Effect::SendSnapshot { to } if !self.sending.contains_key(&to) => {
                         let last = EntryId { index: member.applied(), term: member.seen().term };
-                        let meta = SnapshotMeta { last, config: voters() };
-                        self.sending = Some((self.now + self.transfer_ticks, meta));
+                        let meta = SnapshotMeta { last, config: self.config.clone() };
+                        self.sending.insert(to, (self.now + self.transfer_ticks, meta));
                     }
+                    Effect::ReadReady(reads) => self.reads_ready += reads.len(),
                     Effect::Notice(Notice::SnapshotRepeated { .. }) => self.warnings += 1,
                     Effect::Fail(_, why) => panic!("a write failed at tick {}: {why}", self.now),
                     _ => {}
@@ -269,7 +300,7 @@ pub fn silent_laggard() -> Result<(), Failed> {
     world.pass(2 * SECOND);
     // It returns a second time, after it had caught up: that is no snapshot in a row.
     (world.link, world.transfer_ticks, world.snapshots_sent) = (Link::Everything, SECOND, 0);
-    while world.sending.is_none() {
+    while world.sending.is_empty() {
         world.tick();
     }
     world.link = Link::Nothing;
@@ -313,4 +344,48 @@ fn hopeless_laggard() -> Result<(), Failed> {
     world.pass_until_sent(2);
     world.pass(SECOND);
     (0..5).try_for_each(|_| world.expect_full_speed())
+}
+
+/// The log cache outlasts a transfer, but not two.
+pub fn replicas_take_turns() -> Result<(), Failed> {
+    let mut world = World::with_replicas(SECOND / 10);
+    (0..3).try_for_each(|_| world.expect_full_speed())?;
+    let applied: Vec<Index> = world.members.iter().map(Replica::applied).collect();
+    let is_done = applied.iter().all(|index| *index == applied[0]) && world.snapshots_sent == 2;
+    is_done.then_some(()).ok_or_else(|| format!("{applied:?}, {}", world.snapshots_sent).into())
+}
+
+/// A voter with such transfers has the writers paced. Once those pause, the replicas catch up.
+pub fn hopeless_replicas() -> Result<(), Failed> {
+    let mut world = World::with_replicas(2 * SECOND);
+    (0..120).try_for_each(|_| world.expect_full_speed())?;
+    if world.snapshots_sent > 20 {
+        return Err(format!("{} snapshots in two minutes", world.snapshots_sent).into());
+    }
+    world.is_writing = [true; 2];
+    world.pass(60 * SECOND);
+    let is_done = world.members.iter().all(|one| one.applied() == world.members[0].applied());
+    is_done.then_some(()).ok_or_else(|| "a replica is still behind".into())
+}
+
+/// They answer heartbeats, for which the leader would keep a voter's log. Each tick checks its size.
+pub fn stuck_replicas() -> Result<(), Failed> {
+    let mut world = World::with_replicas(SECOND / 10);
+    world.pass(2 * SECOND);
+    world.link = Link::NoEntries;
+    (0..5).try_for_each(|_| world.expect_full_speed())
+}
+
+/// A leader that only a replica hears may have been replaced. With a voter it answers at once.
+pub fn replica_confirms_no_read() -> Result<(), Failed> {
+    let mut world = World::with_replicas(SECOND / 10);
+    world.pass(2 * SECOND);
+    world.is_writing = [true; 2];
+    let answered = [vec![id(3)], vec![id(2), id(3)]].map(|unheard| {
+        (world.slow, world.link, world.reads_ready) = (unheard, Link::Nothing, 0);
+        world.members[3].handle(Event::Read { reply: 0 });
+        world.pass(SECOND / 10);
+        world.reads_ready
+    });
+    (answered == [1, 0]).then_some(()).ok_or_else(|| format!("{answered:?} reads").into())
 }

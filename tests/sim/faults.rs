@@ -107,6 +107,8 @@ pub enum MembershipRequest {
     Grow,
     /// One more learner.
     Learn,
+    /// One more replica.
+    AddReplica,
     /// Promotes a learner.
     Promote,
     /// Removes a member.

@@ -10,6 +10,7 @@ use crate::faults::{Decision, Fault, Whom};
 use crate::plan::{Cut, Length, Links, Plan};
 use crate::rng::Rng;
 use crate::simulator::Simulator;
+use crate::sites::Sites;
 
 /// The first leader has long been elected.
 const BEGIN_US: u64 = 5_000_000;
@@ -34,6 +35,7 @@ pub fn plan(seed: u64) -> Plan {
         members: 3,
         joiners: 0,
         voters_min: 3,
+        sites: Sites::default(),
         faulty_us: LOADED_US,
         decisions: Vec::new(),
         tick_us: 5000,

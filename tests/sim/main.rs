@@ -58,6 +58,7 @@ mod rng;
 mod run;
 mod runner;
 mod simulator;
+mod sites;
 mod space;
 mod starts;
 mod versions;

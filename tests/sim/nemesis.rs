@@ -14,7 +14,6 @@ use raft_node::storage::testing::Fault as DiskFault;
 use crate::faults::{Fault, Whom};
 use crate::member::processes::Termination;
 use crate::simulator::{Damage, SimEvent, Simulator};
-use crate::workloads::clients::What;
 
 /// What ends a fault.
 #[derive(Clone, Debug)]
@@ -337,9 +336,7 @@ impl Simulator {
             return;
         }
         self.stats.transfers_asked += 1;
-        let call_id = self.open(at, What::Transfer);
-        let to = to.map(|to| self.members[to].id);
-        self.give(at, Event::Transfer { to, reply: call_id });
+        self.transfer(at, to.map(|to| self.members[to].id), false);
     }
 
     fn ask_vote(&mut self, at: usize, candidate: usize, terms_ahead: u64) {

@@ -9,6 +9,7 @@ use raft_node::storage::Options;
 
 use crate::faults::{self, Decision, FaultProfile};
 use crate::rng::Rng;
+use crate::sites::Sites;
 use crate::workloads::leases::Keeping;
 use crate::workloads::users::Administering;
 use crate::workloads::watches::Watching;
@@ -33,6 +34,8 @@ pub mod stream {
     pub const WATCHES: u64 = 9;
     /// Users and their administrators: three streams.
     pub const USERS: u64 = 11;
+    /// Replicas and priorities.
+    pub const SITES: u64 = 14;
     /// The disks: one stream each.
     pub const DISK: u64 = 100;
 }
@@ -48,6 +51,8 @@ pub struct Plan {
     pub joiners: usize,
     /// No member is removed on purpose at this number of voters.
     pub voters_min: usize,
+    /// Replicas, which count among the joiners, and priorities.
+    pub sites: Sites,
     /// How long faults go on.
     pub faulty_us: u64,
     /// The planned faults.
@@ -188,7 +193,8 @@ impl Plan {
         let mut membership = Rng::new(seed, stream::MEMBERSHIP);
         let changing = membership.one_in(2).then(|| Changing::draw(&mut membership, length));
         let members = changing.as_ref().map_or(fixed, |changing| changing.members);
-        let joiners = changing.as_ref().map_or(0, |changing| changing.joiners);
+        let sites = Sites::draw(seed);
+        let joiners = changing.as_ref().map_or(0, |changing| changing.joiners) + sites.replicas;
         let places = (members + joiners) as u64;
         let faulty_us = match length {
             Length::Short => rng.between(30, 60) * 1_000_000,
@@ -221,13 +227,15 @@ impl Plan {
         if let Some(changing) = &changing {
             let every_us = changing.every_us;
             decisions.extend(faults::changes(&mut membership, places, faulty_us, every_us));
-            decisions.sort_by_key(|decision| decision.at_us);
         }
+        decisions.extend(sites.additions());
+        decisions.sort_by_key(|decision| decision.at_us);
         let plan = Self {
             seed,
             members,
             joiners,
             voters_min: changing.map_or(members, |changing| changing.voters_min),
+            sites,
             faulty_us,
             decisions,
             tick_us: heartbeat_us / u64::from(heartbeat_ticks),

@@ -93,6 +93,7 @@ fn live(simulator: &mut Simulator) {
     let patience_us = 60 * election_us + 30_000_000;
     simulator.disks_are_rebuilt(simulator.now_us + patience_us);
     simulator.work_again(patience_us);
+    simulator.priorities_settle(simulator.now_us + patience_us);
     simulator.agree(simulator.now_us + patience_us);
     simulator.watches_catch_up(simulator.now_us + patience_us);
     simulator.leases_run_out();

@@ -280,8 +280,7 @@ impl Simulator {
 
     fn begin(&mut self) {
         for at in 0..self.plan.members {
-            let at_us = self.rng.below(100_000);
-            self.queue.push(at_us, SimEvent::Start { at, life: 0 });
+            self.queue.push(self.rng.below(100_000), SimEvent::Start { at, life: 0 });
         }
         for client in 0..self.clients.len() {
             let at_us = self.workload_rng.around(self.plan.workload.pause_us);
@@ -343,10 +342,8 @@ impl Simulator {
 
     /// The running members.
     pub fn up(&self) -> impl Iterator<Item = (usize, &Process)> {
-        self.members
-            .iter()
-            .enumerate()
-            .filter_map(|(at, member)| member.process.as_ref().map(|process| (at, process)))
+        let members = self.members.iter().enumerate();
+        members.filter_map(|(at, member)| member.process.as_ref().map(|process| (at, process)))
     }
 
     /// The running leader in the highest term, if there is one.
@@ -514,6 +511,9 @@ impl Simulator {
         if self.process(at).tick() {
             self.act(at);
             self.tick_log(at, life);
+        }
+        if self.lives(at, life) {
+            self.follow_priority(at);
         }
     }
 

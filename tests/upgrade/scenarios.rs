@@ -60,7 +60,7 @@ pub fn release(variable: &str) -> PathBuf {
 
 /// A cluster whose members all run the earlier release, and the path of the current binary. The
 /// members compare their data continuously: if the releases hashed it differently, one would exit.
-async fn of_the_earlier_release(binary: &PathBuf, options: Options) -> (Cluster, PathBuf) {
+pub async fn of_the_earlier_release(binary: &PathBuf, options: Options) -> (Cluster, PathBuf) {
     let options =
         options.env("RAFT_BCRYPT_COST", "4").env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
     let mut cluster = Cluster::prepare(options).await;

@@ -194,6 +194,18 @@ pub(super) const LAGGING: Card = Card {
     manual: "docs/runbooks.md#raftmemberlags",
 };
 
+pub(super) const REPLICA: Card = Card {
+    kind: "replica",
+    severity: Severity::Warning,
+    title: "A replica is away, behind or nearly full",
+    effect: "Only the clients of that replica: they get old data or errors. The voters do not \
+             depend on it.",
+    remedy: "Start that replica, repair the network to it, or give it as much memory as the voters \
+             have. It catches up by itself. If its machine is lost, remove it.",
+    command: "etcdctl member list -w table",
+    manual: "docs/runbooks.md#raftreplicabehind",
+};
+
 pub(super) const DISK_SLOW: Card = Card {
     kind: "disk-slow",
     severity: Severity::Warning,

@@ -25,6 +25,7 @@ const SPARE_BYTES: u64 = 256 << 20;
 const SLOW_SYNC_US: u64 = 100_000;
 /// A disk is judged by the samples of this time.
 const SYNC_WINDOW_MS: u64 = 60_000;
+const REPLICA_LAG_MS: u64 = 5000;
 /// Clients can raise a thousand alarms.
 const FINDINGS_MAX: usize = 16;
 
@@ -69,6 +70,9 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
     }
     advisor.quorum();
     advisor.alarms();
+    for view in facts.view.members.iter().filter(|view| view.member.replica) {
+        advisor.replica(view);
+    }
     for (view, report) in facts.reports() {
         advisor.progress(view, report);
         advisor.disk(view, report);
@@ -142,9 +146,8 @@ impl Advisor<'_> {
                 self.find(&cards::FENCED, id, "came up with the data of another history");
             } else if facts.view.awaits_rebuild(view) {
                 self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
-            } else if !facts
-                .alarms
-                .contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
+            } else if !view.member.replica
+                && !facts.alarms.contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
             {
                 let seconds = view.silent.as_ref().map_or(0, |(time, _)| time.as_secs());
                 let time = humantime::format_duration(Duration::from_secs(seconds));
@@ -165,6 +168,32 @@ impl Advisor<'_> {
                 own,
                 &format!("reaches {present} of {all} voters, and a quorum is {needed}"),
             );
+        }
+    }
+
+    fn replica(&mut self, view: &MemberView) {
+        let (id, is_away) = (view.member.id.get(), self.facts.is_away(view));
+        let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
+        if let Some((silence, _)) = view.silent.as_ref().filter(|_| is_away) {
+            let silence = seconds(silence.as_millis() as u64);
+            self.find(&cards::REPLICA, id, &format!("has not answered for {silence}"));
+        }
+        // A replica that has no data yet gets the advice for a rebuild.
+        let report = view.report.as_ref().filter(|report| !report.conditions.is_empty());
+        let Some((report, lag)) = report.zip(view.replica_lag) else { return };
+        let age = match lag.ms {
+            Some(..=REPLICA_LAG_MS) => None,
+            Some(ms) => Some(format!("up to {} old", seconds(ms))),
+            None => Some("of unknown age".to_owned()),
+        };
+        if let Some(age) = age {
+            let predicate =
+                format!("has data {age}, and lacks {} or more revisions", lag.revisions);
+            self.find(&cards::REPLICA, id, &predicate);
+        }
+        if !is_away && percent(report.data_bytes, report.quota_bytes) >= QUOTA_PERCENT {
+            let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
+            self.find(&cards::REPLICA, id, &format!("holds {data}, and its quota is {quota}"));
         }
     }
 
@@ -195,7 +224,7 @@ impl Advisor<'_> {
     /// Names the fullest member. Quotas may differ, and the raiser of an alarm may be away.
     fn quota(&mut self, raisers: &[u64]) {
         let facts = self.facts;
-        let members = facts.view.members.iter();
+        let members = facts.view.members.iter().filter(|view| !view.member.replica);
         let members =
             members.filter(|view| !facts.is_away(view) || raisers.contains(&view.member.id.get()));
         let reports = members.filter_map(|view| Some((view.member.id, view.report.as_deref()?)));
@@ -233,7 +262,7 @@ impl Advisor<'_> {
         if let Some(index) = report.conditions.halted_before {
             return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
         }
-        let card = match (report.conditions.is_empty(), view.lags) {
+        let card = match (report.conditions.is_empty(), view.lags && !view.member.replica) {
             (true, _) => &cards::REBUILDING,
             (false, true) => &cards::LAGGING,
             (false, false) => return,

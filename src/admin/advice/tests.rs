@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::{Alarm, AlarmKind};
+use crate::node::status::freshness::ReplicaLag;
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::server::{ClusterView, MemberView};
@@ -35,6 +36,7 @@ fn advice(
             peer_addr: String::new(),
             client_addrs: Vec::new(),
             learner: false,
+            replica: false,
         },
         report: Some(Arc::new(MemberReport {
             leader_confirmed: number == 1,
@@ -47,6 +49,7 @@ fn advice(
         silent: None,
         has_stopped: false,
         lags: false,
+        replica_lag: None,
     };
     let mut view = ClusterView { by: id(1), members: [1, 2, 3].map(member).to_vec() };
     change(&mut view.members);
@@ -175,4 +178,22 @@ fn full_store_names_the_small_member_and_a_command_that_works() {
         assert_eq!(card.findings.len(), findings, "{card:?}");
         assert!(card.findings.iter().all(|one| one.text.starts_with("member 3")), "{card:?}");
     }
+}
+
+#[test]
+fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
+    let of_replica = |reached: &[u64], ms, change: fn(&mut MemberView)| {
+        kinds(reached, |members| {
+            let replica = &mut members[2];
+            (replica.member.learner, replica.member.replica) = (true, true);
+            replica.replica_lag = Some(ReplicaLag { revisions: 0, ms });
+            change(replica);
+        })
+    };
+    let lags = [Some(5000), Some(5001), None];
+    assert_eq!(lags.map(|ms| of_replica(&[2, 3], ms, |_| ())), ["", "replica", "replica"]);
+    let away = |view: &mut MemberView| view.silent = Some((Duration::ZERO, String::new()));
+    assert_eq!(of_replica(&[2], Some(0), away), "replica");
+    let full = |view: &mut MemberView| Arc::make_mut(view.report.as_mut().unwrap()).data_bytes = 99;
+    assert_eq!(of_replica(&[2, 3], Some(0), full), "replica");
 }

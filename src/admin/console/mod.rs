@@ -141,6 +141,7 @@ mod tests {
             peer_addr: String::new(),
             client_addrs: vec![addr.to_owned()],
             learner: false,
+            replica: false,
         };
         let members = ["node1:2379", "[::1]:2379", "https:", "x; script-src *"].map(member);
         let policy = policy(&members);

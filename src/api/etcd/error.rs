@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use crate::kv;
 use crate::node::RequestError;
 use crate::raft::ChangeError;
-use crate::server::Error;
+use crate::server::{self, Error};
 
 /// The status for `error`.
 pub(crate) fn to_status(error: impl Into<Error>) -> Status {
@@ -57,6 +57,7 @@ const fn row(error: Error) -> (Code, &'static str) {
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         Error::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner"),
+        Error::ReplicaStale => (Code::Unavailable, server::REPLICA_STALE),
         Error::AuthDisabled => {
             (Code::FailedPrecondition, "etcdserver: authentication is not enabled")
         }

@@ -53,7 +53,7 @@ impl Leadership for LeadershipService {
         confirmed.map_err(|why| {
             Status::permission_denied(format!("node {from} is not confirmed as {role}: {why}"))
         })?;
-        self.handle.transfer_leadership(Some(target)).await.map_err(to_status)?;
+        self.handle.hand_over(Some(target), chosen.is_none()).await.map_err(to_status)?;
         Ok(Response::new(wire::TransferReply {}))
     }
 }

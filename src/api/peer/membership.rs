@@ -1,4 +1,5 @@
-//! `raft.v1.Membership.Join`, and the checks that it shares with `NodeRegistration.RegisterNode`.
+//! `raft.v1.Membership.Join` and `raft.v1.Replicas.Join`, and the checks that they share with
+//! `NodeRegistration.RegisterNode`.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::net::tls::PeerConnection;
 use crate::node::{Handle, NoStore, RequestError};
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
-use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, Term};
+use crate::proto::raft::replicas_server::{Replicas, ReplicasServer};
+use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REPLICAS_MAX, Term};
 use crate::server::{self, LostDirectory, NotRegistered};
 
 /// Limits the callers that wait for DNS lookups.
@@ -44,6 +46,12 @@ pub(crate) fn refusal(error: NotRegistered) -> Status {
                  of this node may hold the only copy. Copy the directory if its data may be \
                  needed, and empty it: then the node is accepted",
                 ids.join(", ")
+            ));
+        }
+        NotRegistered::TooManyReplicas => {
+            return Status::failed_precondition(format!(
+                "a cluster has at most {REPLICAS_MAX} replicas: remove one with `etcdctl member \
+                 remove`"
             ));
         }
         NotRegistered::Request(RequestError::Change(why)) => why,
@@ -171,17 +179,42 @@ impl Membership for MembershipService {
             let rejoined = self.membership.rejoin(id, &address, directory, &lost).await;
             rejoined.map_err(refusal_to_rejoin)?
         };
-        let members = self.membership.list().into_iter();
-        let members = members
-            .map(|member| wire::Address { id: member.id.get(), address: member.peer_addr })
-            .collect();
-        Ok(Response::new(wire::JoinReply {
-            cluster: self.membership.handle().status().cluster_id,
-            members,
-            term: term.0,
-            directory_id: directory.0,
-        }))
+        let reply = acceptance(&self.membership);
+        Ok(Response::new(wire::JoinReply { term: term.0, directory_id: directory.0, ..reply }))
     }
+}
+
+/// The implementation of `raft.v1.Replicas`.
+pub(crate) struct ReplicasService(server::Membership<NoStore>);
+
+impl ReplicasService {
+    pub(crate) fn server(membership: server::Membership<NoStore>) -> ReplicasServer<Self> {
+        ReplicasServer::new(Self(membership))
+    }
+}
+
+#[tonic::async_trait]
+impl Replicas for ReplicasService {
+    async fn join(
+        &self,
+        request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinReply>, Status> {
+        let (_, extensions, wire::JoinRequest { id, address, .. }) = request.into_parts();
+        check_caller(&extensions, id, || Some(address.clone()))?;
+        let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+        self.0.register_replica(id, &parse_address(&address)?).await.map_err(refusal)?;
+        Ok(Response::new(acceptance(&self.0)))
+    }
+}
+
+/// The reply to a new member.
+fn acceptance(membership: &server::Membership<NoStore>) -> wire::JoinReply {
+    let members = membership.list().into_iter();
+    let members = members
+        .map(|member| wire::Address { id: member.id.get(), address: member.peer_addr })
+        .collect();
+    let cluster = membership.handle().status().cluster_id;
+    wire::JoinReply { cluster, members, ..wire::JoinReply::default() }
 }
 
 /// Refuses a caller whose certificate is not that of the member `id`, at its peer `address`.
@@ -234,6 +267,7 @@ mod tests {
             peer_addr: ADDRESS.to_owned(),
             client_addrs: Vec::new(),
             learner: false,
+            replica: false,
         };
         let machine = Arc::new(RwLock::new(kv::Machine::new()));
         let (handle, ends) = Handle::for_tests(machine, vec![member]);

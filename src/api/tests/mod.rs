@@ -83,6 +83,7 @@ async fn member(leads: bool) -> TestServer {
         peer_addr: "node1:5001".to_owned(),
         client_addrs: vec!["node1:2379".to_owned()],
         learner: false,
+        replica: false,
     }];
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), members);
     let TestEnds { requests, status, watchdog } = ends;

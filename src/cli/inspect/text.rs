@@ -45,6 +45,11 @@ fn directory(out: &mut String, view: &DirectoryView) -> Written {
     let directory_id = or_unknown(view.directory_id.as_ref());
     writeln!(out, "  directory id   {directory_id}")?;
     writeln!(out, "  starts         {}", view.starts)?;
+    if let Some(replica) = &view.replica {
+        let (revision, time) = (replica.revision, replica.current_at.as_ref());
+        writeln!(out, "  replica        has revision {} or later", or_unknown(revision))?;
+        writeln!(out, "                 and every write up to {}", or_unknown(time))?;
+    }
     match &view.log {
         Some(view) => log(out, view)?,
         None => writeln!(out, "  log            not readable")?,

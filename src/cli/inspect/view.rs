@@ -51,7 +51,8 @@ impl EntryView {
 #[derive(Debug, Serialize)]
 pub(super) struct MemberView {
     pub(super) id: u64,
-    /// `voter`, `learner`, or `outgoing`: it votes until the change of the membership is complete.
+    /// `voter`, `learner`, `replica`, or `outgoing`: it votes until the change of the membership
+    /// is complete.
     pub(super) role: &'static str,
     pub(super) name: String,
     pub(super) peer_addr: String,
@@ -60,10 +61,11 @@ pub(super) struct MemberView {
 
 fn members(configuration: &Configuration) -> Vec<MemberView> {
     let member = |id: NodeId| {
-        let attributes = configuration.attributes.get(&id).cloned().unwrap_or_default();
+        let attributes = configuration.published(id).unwrap_or_default();
         let role = match () {
             () if configuration.voters.contains(&id) => "voter",
             () if configuration.outgoing.contains(&id) => "outgoing",
+            () if configuration.is_replica(id) => "replica",
             () => "learner",
         };
         MemberView {
@@ -192,12 +194,32 @@ pub(super) struct DirectoryView {
     #[serde(rename = "peer_instances")]
     pub(super) peer_directories: BTreeMap<u64, String>,
     pub(super) log: Option<LogView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) replica: Option<ReplicaView>,
     pub(super) segments: Vec<SegmentView>,
     pub(super) snapshots: Vec<SnapshotView>,
     /// How many empty files are kept for the log.
     pub(super) spare_files: usize,
     pub(super) spare_bytes: u64,
     pub(super) damages: Vec<DamageView>,
+}
+
+/// The least that a replica has. Both are null if it has not recorded that.
+#[derive(Debug, Serialize)]
+pub(super) struct ReplicaView {
+    pub(super) revision: Option<i64>,
+    /// It has every write that was acknowledged before this time.
+    pub(super) current_at: Option<String>,
+}
+
+impl ReplicaView {
+    fn of(report: &DirectoryReport) -> Option<Self> {
+        let is_replica = report.log.as_ref()?.configuration.is_replica(report.identity?.node_id);
+        is_replica.then(|| Self {
+            revision: report.replica_progress.map(|progress| progress.revision),
+            current_at: report.replica_progress.map(storage::ReplicaProgress::current_at),
+        })
+    }
 }
 
 fn hex(number: u64) -> String {
@@ -223,6 +245,7 @@ impl DirectoryView {
             rejoined_in_term: rejoined.map(|rejoined| rejoined.term.0),
             peer_directories: peers.map(|(id, directory)| (id.get(), hex(directory.0))).collect(),
             log: report.log.as_ref().map(LogView::of),
+            replica: ReplicaView::of(report),
             segments: report.segments.iter().map(SegmentView::of).collect(),
             snapshots: report.snapshots.iter().map(SnapshotView::of).collect(),
             spare_files: report.spares.0,

@@ -155,6 +155,11 @@ impl Store {
         self.alarms.is_corrupt(member)
     }
 
+    /// The hash on which a majority agrees in the hash check `check`, if that is the latest.
+    pub(crate) fn agreed_hash(&self, check: u64) -> Option<u32> {
+        self.hash_check.as_ref().filter(|latest| latest.id == check)?.agreed()
+    }
+
     /// The reason why the alarms forbid `command`. None if they allow it.
     pub fn refusal(&self, command: &Command) -> Option<Error> {
         self.alarms.refusal(command)

@@ -15,6 +15,10 @@ use crate::telemetry::log_detail::detail;
 const RESERVE: u64 = 150;
 /// The part of the reserve for incoming connections of peers.
 const PEERS: u64 = 64;
+/// From this limit on, the reserve is [`AMPLE_FACTOR`] times as large. Every member opens four
+/// connections to every other, and a cluster with all its replicas has more than twenty.
+const AMPLE_LIMIT: u64 = 4096;
+const AMPLE_FACTOR: u64 = 3;
 
 /// The highest descriptor up to which the table is grown in advance.
 const PREPARED_MAX: i32 = 65_535;
@@ -42,7 +46,8 @@ impl ConnectionLimits {
 
     /// The limits for a given limit of file descriptors. If it is low, clients get half of it.
     fn of(limit: u64) -> Self {
-        let reserve = RESERVE.min(limit / 2);
+        let reserve =
+            if limit >= AMPLE_LIMIT { AMPLE_FACTOR * RESERVE } else { RESERVE.min(limit / 2) };
         let peers = (reserve * PEERS / RESERVE).max(1);
         let clients = (limit - reserve).max(1);
         Self { clients: clients as usize, peers: peers as usize }
@@ -94,6 +99,7 @@ mod tests {
 
     #[test]
     fn client_port_gets_the_remaining_descriptors() {
+        assert_eq!(ConnectionLimits::of(4096), ConnectionLimits { clients: 3646, peers: 192 });
         assert_eq!(ConnectionLimits::of(1024), ConnectionLimits { clients: 874, peers: 64 });
         assert_eq!(ConnectionLimits::of(256), ConnectionLimits { clients: 128, peers: 54 });
         assert_eq!(ConnectionLimits::of(0), ConnectionLimits { clients: 1, peers: 1 });

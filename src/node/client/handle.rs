@@ -11,10 +11,12 @@ use crate::kv;
 use crate::node::clock::Watchdog;
 use crate::node::error::RequestError;
 use crate::node::event::{Event, LeaseRequest};
+use crate::node::priority::Priority;
 use crate::node::replica::lessor::LeaseTime;
 use crate::node::space::{Claim, Quota, Replicated, Space};
 use crate::node::status::conditions::Conditions;
 use crate::node::status::entry_times::EntryTimes;
+use crate::node::status::freshness::{Freshness, ReplicaLag};
 use crate::node::status::load::LoadHistory;
 use crate::node::status::members::{Member, Members};
 use crate::node::status::timeline::Timeline;
@@ -71,6 +73,7 @@ pub struct Handle<S = SharedStore> {
     conditions: Arc<Mutex<Conditions>>,
     entry_times: EntryTimes,
     leadership: Arc<Leadership>,
+    freshness: Arc<Freshness>,
     created: Instant,
 }
 
@@ -111,6 +114,7 @@ impl Handle {
             conditions: Arc::default(),
             entry_times: EntryTimes::default(),
             leadership: Arc::default(),
+            freshness: Arc::default(),
             created: Instant::now(),
         }
     }
@@ -145,9 +149,13 @@ impl Handle {
         self
     }
 
-    /// Sets whether this member is a preferred leader.
-    pub(crate) fn with_preference(self, is_preferred: bool) -> Self {
-        Self { leadership: Arc::new(Leadership::new(is_preferred)), ..self }
+    pub(crate) fn with_priority(self, priority: Priority) -> Self {
+        Self { leadership: Arc::new(Leadership::new(priority)), ..self }
+    }
+
+    /// Sets how old the data of this member may be while it is a replica.
+    pub(crate) fn with_lag_max(self, lag_max: Option<Duration>) -> Self {
+        Self { freshness: Arc::new(Freshness::new(lag_max)), ..self }
     }
 
     /// Sends reads through the [`read_batcher::run`] behind `reads`.
@@ -257,6 +265,7 @@ impl<S> Handle<S> {
             conditions: Arc::clone(&self.conditions),
             entry_times: self.entry_times.clone(),
             leadership: Arc::clone(&self.leadership),
+            freshness: Arc::clone(&self.freshness),
             created: self.created,
         }
     }
@@ -274,6 +283,22 @@ impl<S> Handle<S> {
     /// The state that decides when this member requests leadership.
     pub(crate) fn leadership(&self) -> &Leadership {
         &self.leadership
+    }
+
+    pub(crate) fn freshness(&self) -> &Freshness {
+        &self.freshness
+    }
+
+    /// How far this member is behind, if it is a replica.
+    pub(crate) fn replica_lag(&self) -> Option<ReplicaLag> {
+        let is_replica = self.status.borrow().replica;
+        is_replica.then(|| self.freshness.lag(self.figures.revision(), Instant::now()))
+    }
+
+    /// Whether this member is a replica whose data may be older than its operator allows.
+    pub(crate) fn is_stale(&self) -> bool {
+        let is_replica = self.status.borrow().replica;
+        is_replica && self.freshness.is_stale(Instant::now())
     }
 
     /// Wakes when the revision of the store changes, or the store is replaced.
@@ -314,7 +339,12 @@ impl<S> Handle<S> {
     pub fn status(&self) -> Arc<Status> {
         let status = Arc::clone(&self.status.borrow());
         if !status.alive || self.watchdog.is_fresh() {
-            return status;
+            let is_stale = status.replica && status.ready && self.is_stale();
+            return if is_stale {
+                Arc::new(Status { ready: false, ..(*status).clone() })
+            } else {
+                status
+            };
         }
         // The driver hangs, so this is out of date.
         Arc::new(Status {
@@ -362,6 +392,8 @@ impl<S> Handle<S> {
                 lacks_data: status.lacks_data,
                 is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
+                replica_lag: self.replica_lag(),
+                standing: self.leadership.standing(),
                 ..self.conditions().clone()
             },
         }
@@ -419,13 +451,22 @@ impl<S> Handle<S> {
     ///
     /// [`RequestError::NotLeader`], [`RequestError::BadTransferee`], or a timeout.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
+        self.hand_over(to, false).await
+    }
+
+    /// The same. `is_outranked`: `to` has asked for its priority, and no operator.
+    pub(crate) async fn hand_over(
+        &self,
+        to: Option<NodeId>,
+        is_outranked: bool,
+    ) -> Result<(), RequestError> {
         let transfer = async {
             let (reply, outcome) = oneshot::channel();
             self.request(Event::Transfer { to, reply })?;
             outcome.await.unwrap_or(Err(RequestError::Stopped))
         };
         let stays = to == Some(self.status().node_id);
-        if stays { transfer.await } else { self.leadership.count(transfer).await }
+        if stays { transfer.await } else { self.leadership.count(is_outranked, transfer).await }
     }
 
     /// Changes the membership, in one step. Resolves once that is committed and known here.

@@ -3,23 +3,38 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use crate::node::priority::{Priority, Standing};
 use crate::raft::NodeId;
 use crate::sync::MutexExt;
 
-/// Whether this member is a preferred leader, and the state that decides when it requests
-/// leadership.
+/// The priority of this member, and the state that decides when it requests leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
-    is_preferred: bool,
+    standing: Mutex<Standing>,
     is_awaited: AtomicBool,
+    was_outranked: AtomicBool,
     transfers: AtomicU64,
     forwarded: Mutex<Weak<NodeId>>,
 }
 
 impl Leadership {
     /// The state of a member that has just started.
-    pub(crate) fn new(is_preferred: bool) -> Self {
-        Self { is_preferred, is_awaited: is_preferred.into(), ..Self::default() }
+    pub(crate) fn new(priority: Priority) -> Self {
+        let standing = Standing { priority, ..Standing::default() }.into();
+        Self { standing, is_awaited: priority.asks().into(), ..Self::default() }
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        *self.standing.locked()
+    }
+
+    pub(crate) fn set_standing(&self, standing: Standing) {
+        *self.standing.locked() = standing;
+    }
+
+    /// Whether the last transfer was requested by a voter for its priority.
+    pub(crate) fn was_outranked(&self) -> bool {
+        self.was_outranked.load(Ordering::SeqCst)
     }
 
     /// Records that an operator has asked for a transfer to `target`, until the result is dropped.
@@ -34,9 +49,9 @@ impl Leadership {
         self.forwarded.locked().upgrade().map(|target| *target)
     }
 
-    /// Whether a transfer to this member is to be expected soon. None unless it is preferred.
+    /// Whether a transfer to this member is to be expected soon. None if it never asks.
     pub(crate) fn is_awaited(&self) -> Option<bool> {
-        self.is_preferred.then(|| self.is_awaited.load(Ordering::Relaxed))
+        self.standing().priority.asks().then(|| self.is_awaited.load(Ordering::Relaxed))
     }
 
     pub(crate) fn set_awaited(&self, is_awaited: bool) {
@@ -51,8 +66,10 @@ impl Leadership {
     /// Counts `transfer` before it begins, so that its effect is never seen without it.
     pub(crate) async fn count<E>(
         &self,
+        is_outranked: bool,
         transfer: impl Future<Output = Result<(), E>>,
     ) -> Result<(), E> {
+        self.was_outranked.store(is_outranked, Ordering::SeqCst);
         self.transfers.fetch_add(1, Ordering::SeqCst);
         transfer.await.inspect_err(|_| {
             self.transfers.fetch_sub(1, Ordering::SeqCst);

@@ -4,6 +4,9 @@
 //! in memory, it needs another snapshot, and under a steady load it never catches up. So the leader
 //! keeps those entries, and once they fill half of the limit, it paces writers so that the other
 //! half lasts. A follower that makes no progress slows nobody (`docs/adr/0004`).
+//!
+//! A replica never slows a writer, and has to make do with the ordinary log cache. Replicas get
+//! their snapshots in turns, so that together they cost the leader no more than one (ADR 51).
 
 use crate::node::client::reply::Replies;
 use crate::node::event::Effect;
@@ -20,6 +23,10 @@ const PACES: [Option<u32>; 8] = [Some(2), Some(8), None, None, None, None, None,
 
 /// A follower is stuck after this fraction of a request timeout without progress.
 const STUCK_PART: u32 = 2;
+
+/// Maximum number of doublings of a replica's wait between snapshots in a row, which starts from an
+/// election timeout.
+const REST_DOUBLINGS_MAX: usize = 7;
 
 /// A follower that needed a snapshot, and has not caught up since.
 #[derive(Debug, Default)]
@@ -53,6 +60,46 @@ impl<T: Replies> Replica<T> {
         let laggard = self.laggards.get(&peer);
         laggard
             .is_some_and(|one| one.transfer == Transfer::Pending && self.log_continues(one.holds))
+    }
+
+    /// Whether any snapshot is on its way to `peer`.
+    pub(super) fn is_being_sent_snapshot(&self, peer: NodeId) -> bool {
+        self.laggards.get(&peer).is_some_and(|one| one.transfer == Transfer::Pending)
+    }
+
+    /// Sends a snapshot to the first replica that waits for one, unless another is receiving one.
+    /// A replica that has fallen silent holds up no other.
+    pub(super) fn serve_next_replica(&mut self) {
+        self.snapshot_turns.retain(|id| self.raft.awaits_snapshot(*id));
+        let is_receiving = |(id, laggard): (&NodeId, &Laggard)| {
+            laggard.transfer == Transfer::Pending
+                && self.is_replica(*id)
+                && self.raft.is_in_touch(*id)
+        };
+        let is_taken = self.laggards.iter().any(is_receiving);
+        mutate!(ReplicasCatchUpTogether => let is_taken = false);
+        let has_rested = |id: &NodeId| {
+            let repeated = self.laggards.get(id).filter(|laggard| laggard.snapshots > 1);
+            repeated.is_none_or(|laggard| {
+                let doublings = (laggard.snapshots - 1).min(REST_DOUBLINGS_MAX);
+                let rest = Tick::from(self.config.raft.election_ticks_max) << doublings;
+                self.now >= laggard.progressed_at + rest
+            })
+        };
+        let next = self.snapshot_turns.iter().position(has_rested).filter(|_| !is_taken);
+        if let Some(at) = next {
+            let replica = self.snapshot_turns.remove(at);
+            self.send_snapshot(replica);
+        }
+    }
+
+    /// Whether a replica is on its way from a snapshot to the end of the log.
+    pub(super) fn has_replica_catching_up(&self) -> bool {
+        self.progressing().any(|(id, _)| self.is_replica(id) && self.raft.is_in_touch(id))
+    }
+
+    pub(super) fn is_replica(&self, id: NodeId) -> bool {
+        self.raft.membership().is_replica(id)
     }
 
     /// Whether the log in memory has every entry after `index`.
@@ -122,11 +169,14 @@ impl<T: Replies> Replica<T> {
     /// Within how many ticks writers may add half of the log's limit. None if they are not paced.
     pub(super) fn pace_ticks(&mut self) -> Option<u64> {
         mutate!(WritersUnpaced => return None);
+        mutate!(WriterWaitsForReplica if self.has_replica_catching_up()
+            => return Some(u64::from(self.config.request_ticks)));
         if self.raft.log_bytes() <= self.config.log_cache_limits.lagging_bytes_max / 2 {
             return None;
         }
         let paces = self.progressing().filter_map(|(id, laggard)| {
-            let is_helped = !laggard.has_failed && self.log_continues(laggard.holds);
+            let is_helped =
+                !laggard.has_failed && self.log_continues(laggard.holds) && !self.is_replica(id);
             let timeouts = PACES[laggard.attempt % PACES.len()]?;
             (is_helped && self.raft.is_in_touch(id)).then_some((timeouts, id))
         });

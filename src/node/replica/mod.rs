@@ -127,6 +127,8 @@ pub struct Replica<T: Replies> {
     transfers: Pending<(), T::Done>,
     snapshots: SnapshotWork,
     laggards: BTreeMap<NodeId, Laggard>,
+    /// The replicas that wait for a snapshot, in order of arrival.
+    snapshot_turns: Vec<NodeId>,
     pacer: Pacer,
     membership: MembershipWork<T::Done>,
     /// See `rebuild`.
@@ -177,6 +179,7 @@ impl<T: Replies> Replica<T> {
                 ..SnapshotWork::default()
             },
             laggards: BTreeMap::new(),
+            snapshot_turns: Vec::new(),
             pacer: Pacer::default(),
             membership: MembershipWork::new(),
             raft,

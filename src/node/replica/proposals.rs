@@ -113,7 +113,12 @@ impl<T: Replies> Replica<T> {
         }
         let config = self.raft.membership();
         let members = config.voters.len() + config.outgoing.len() + config.learners.len();
-        let window_bytes = self.config.raft.uncommitted_bytes_max / members.max(1);
+        // Replicas do not shrink the share of a voter.
+        let shares = match config.replicas().count() {
+            _ if config.is_replica(self.raft.id()) => 2 * members,
+            replicas => members - replicas,
+        };
+        let window_bytes = self.config.raft.uncommitted_bytes_max / shares.max(1);
         // The messages carry the core's term. That of `seen` may be older.
         let term = self.raft.term();
         mutate!(SubmitStale => let term = self.seen.term);

@@ -67,9 +67,20 @@ impl<T: Replies> Replica<T> {
         self.snapshots.log_bytes
     }
 
-    /// The follower gets the applied state, and then the log after it.
+    /// A replica waits for its turn, unless the core only repeats its request.
     pub(super) fn snapshot_wanted(&mut self, peer: NodeId) {
         mark(Mark::SnapshotAwaited);
+        if !self.is_replica(peer) || self.is_being_sent_snapshot(peer) {
+            return self.send_snapshot(peer);
+        }
+        if !self.snapshot_turns.contains(&peer) {
+            self.snapshot_turns.push(peer);
+        }
+        self.serve_next_replica();
+    }
+
+    /// The follower gets the applied state, and then the log after it.
+    pub(super) fn send_snapshot(&mut self, peer: NodeId) {
         // A new leader may still be loading a snapshot itself. The core repeats a failed request.
         if self.applied == Index(0) || !self.log_continues(self.applied) || !self.knows_members() {
             self.raft.snapshot_sent(peer, false, Index(0));
@@ -118,7 +129,7 @@ impl<T: Replies> Replica<T> {
         let enough_bytes = usize::try_from(self.enough_log_bytes()).unwrap_or(usize::MAX);
         let LogCacheLimits { bytes_max, lagging_bytes_max } = self.config.log_cache_limits;
         let mut bytes_max = bytes_max.min(enough_bytes);
-        if !self.raft.has_absent_follower() {
+        if !self.raft.has_absent_follower() && !self.has_replica_catching_up() {
             bytes_max =
                 bytes_max.min((enough_bytes / UNNEEDED_PART).max(self.config.raft.ready_bytes_max));
         }
@@ -153,6 +164,7 @@ impl<T: Replies> Replica<T> {
 
     /// Repeats snapshots that failed or were postponed.
     pub(super) fn tick_snapshots(&mut self) {
+        self.serve_next_replica();
         self.shrink_log();
         let due = self.snapshots.log_bytes > self.enough_log_bytes();
         if self.snapshots.is_retrying() && due {

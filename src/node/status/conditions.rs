@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::node::priority::Standing;
 use crate::node::space::Quota;
 use crate::telemetry::metrics::ArchiveReport;
+
+use super::freshness::ReplicaLag;
 
 /// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
 /// and its default means that nothing is wrong.
@@ -36,6 +39,9 @@ pub struct Conditions {
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
+    /// None unless it is a replica.
+    pub(crate) replica_lag: Option<ReplicaLag>,
+    pub(crate) standing: Standing,
 }
 
 impl Conditions {

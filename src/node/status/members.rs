@@ -24,6 +24,8 @@ pub struct Member {
     pub client_addrs: Vec<String>,
     /// Whether it is a learner.
     pub learner: bool,
+    /// Whether it is a learner that serves clients.
+    pub replica: bool,
 }
 
 /// Maximum number of members in no configuration whose attributes are kept: attributes can arrive
@@ -73,6 +75,10 @@ impl Members {
         named.map_or_else(|| format!("member {id}"), |one| one.name.escape_debug().to_string())
     }
 
+    pub(crate) fn is_replica(&self, id: NodeId) -> bool {
+        self.registry.read_locked().configuration.is_replica(id)
+    }
+
     /// The configuration in force here.
     pub fn configuration(&self) -> Configuration {
         self.registry.read_locked().configuration.clone()
@@ -93,16 +99,18 @@ impl Members {
                     peer_addr: String::new(),
                     client_addrs: client_addr.as_deref().map(client_addrs).unwrap_or_default(),
                     learner: false,
+                    replica: false,
                 }
             });
             if let Some(address) = config.addresses.get(&id) {
                 member.peer_addr.clone_from(address);
             }
-            if let Some(Attributes { name, client_addr }) = config.attributes.get(&id) {
-                member.name.clone_from(name);
-                member.client_addrs = client_addrs(client_addr);
+            if let Some(Attributes { name, client_addr }) = config.published(id) {
+                member.name = name;
+                member.client_addrs = client_addrs(&client_addr);
             }
             member.learner = !config.is_voter(id);
+            member.replica = config.is_replica(id);
             next.push(member);
         }
         registry.members = next;
@@ -113,7 +121,7 @@ impl Members {
     /// Sets the name and the client address that a member gave itself, unless the log has them.
     pub fn introduce(&self, id: NodeId, name: String, client_addr: String) {
         let mut registry = self.registry.write_locked();
-        if registry.configuration.attributes.contains_key(&id) {
+        if registry.configuration.published(id).is_some() {
             return;
         }
         if let Some(member) = registry.members.iter_mut().find(|member| member.id == id) {

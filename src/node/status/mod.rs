@@ -2,6 +2,7 @@
 
 pub(crate) mod conditions;
 pub mod entry_times;
+pub(crate) mod freshness;
 pub mod load;
 pub mod members;
 pub(crate) mod report;
@@ -50,8 +51,8 @@ pub struct Status {
     pub proposals_pending: usize,
     /// Its event loop and its disk make progress.
     pub alive: bool,
-    /// It is a voter, knows a leader, has applied all entries committed before it started, and is
-    /// neither halted nor stopping.
+    /// It is a voter or a replica, knows a leader, has applied all entries committed before it
+    /// started, and is neither halted, stopping nor too far behind.
     pub ready: bool,
     /// It leads, and has heard from a quorum within an election timeout.
     pub leader_confirmed: bool,
@@ -70,6 +71,8 @@ pub struct Status {
     pub shutting_down: bool,
     /// It is a learner, or has no configuration yet.
     pub learner: bool,
+    /// It is a learner that serves clients.
+    pub replica: bool,
     /// It was removed from the cluster.
     pub removed: bool,
 }
@@ -132,8 +135,8 @@ impl Status {
         let urgent = |status: &Self| {
             let Self { role, term, leader, leader_confirmed, learner, removed, .. } = *status;
             let Self { alive, ready, applied_at_start, disk_stalled, .. } = *status;
-            let Self { halted_before, shutting_down, lacks_data, .. } = *status;
-            let raft = (role, term, leader, leader_confirmed, learner, removed);
+            let Self { halted_before, shutting_down, lacks_data, replica, .. } = *status;
+            let raft = (role, term, leader, leader_confirmed, learner, replica, removed);
             let process = (alive, ready, applied_at_start, disk_stalled);
             (raft, process, halted_before, shutting_down, lacks_data)
         };
@@ -178,6 +181,7 @@ impl Status {
             halted_before: None,
             shutting_down: false,
             learner: false,
+            replica: false,
             removed: false,
         }
     }

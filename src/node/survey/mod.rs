@@ -236,6 +236,7 @@ impl Survey {
         };
         let ids = config.members().into_iter().chain(config.removed.iter().copied());
         let ids = ids.chain(log.peers.keys().copied()).filter(|id| *id != settings.id);
+        let has_run = |id: &NodeId| config.published(*id).is_some();
         let mut members = log.members.clone();
         members.extend(self.own_addresses(log).next().map(|own| (settings.id, own.clone())));
         Report {
@@ -262,7 +263,7 @@ impl Survey {
             addresses: self.addresses(log),
             members,
             directories: ids.filter_map(known).collect(),
-            started: config.attributes.keys().copied().collect(),
+            started: config.attributes.keys().copied().filter(has_run).collect(),
             removed: config.removed.clone(),
             acknowledged: log.acknowledged.clone(),
             answers: self.clones.answers().clone(),

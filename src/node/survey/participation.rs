@@ -29,10 +29,12 @@ impl Survey {
             Participation::Replicating
         } else if log.has_history() && log.config.learners.contains(&self.settings.id) {
             let is_awaited = !log.has_leader && self.peers.have_starting_voter(log);
-            let campaigns = is_awaited && self.peers.are_behind(log);
+            let is_replica = log.config.is_replica(self.settings.id);
+            let end = if is_replica { log.committed } else { log.last };
+            let campaigns = is_awaited && self.peers.are_behind(log, end);
             if campaigns { Participation::Campaigning } else { Participation::Full }
         } else if log.has_history() || self.settings.initial.is_empty() {
-            let is_newest = self.led_ms.is_none() && self.peers.are_behind(log);
+            let is_newest = self.led_ms.is_none() && self.peers.are_behind(log, log.last);
             self.full(log, is_newest)
         } else if self.cluster_exists {
             Participation::Following

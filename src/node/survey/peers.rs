@@ -6,7 +6,9 @@
 //! it can reach. Withholding a vote is always safe.
 //!
 //! The newest log may be that of a learner, which then campaigns and hands over; or that of a
-//! *newcomer*, which joined after the other logs end and is known only by its calls.
+//! *newcomer*, which joined after the other logs end and is known only by its calls. Nobody
+//! waits for a replica, and only its committed entries count: voters lack those only after a
+//! rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,7 +112,12 @@ impl Peers {
         // The members that a forced cluster has left behind have no data of it.
         let directories = &log.config.directories;
         let is_vacant = |id: &NodeId| directories.get(id).is_some_and(|one| one.is_vacant());
-        let mut others = log.peers.keys().filter(|id| log.config.is_member(**id) && !is_vacant(id));
+        let is_awaited = |id: &&NodeId| {
+            let is_replica = log.config.is_replica(**id);
+            mutate!(ReplicaAwaitedAtStart => let is_replica = false);
+            log.config.is_member(**id) && !is_vacant(id) && !is_replica
+        };
+        let mut others = log.peers.keys().filter(is_awaited);
         let is_listening = now_ms < LISTEN_MS;
         mutate!(NewcomerUnheard => let is_listening = false);
         others.any(|id| is_listening || (now_ms < ASSEMBLY_MS && self.get(*id).is_none()))
@@ -125,14 +132,16 @@ impl Peers {
         }
         mutate!(NewestLogIgnored => return EntryId::default());
         let insists = now_ms < UNCOMMITTED_MS && !self.have_leader();
-        let end = |peer: &Report| if insists { peer.last } else { peer.committed };
+        let end = |peer: &Report| {
+            if insists && !log.config.is_replica(peer.id) { peer.last } else { peer.committed }
+        };
         self.candidates(log).map(end).max().unwrap_or_default()
     }
 
-    /// Whether this member's log is newer than that of every voter that answers.
-    pub(super) fn are_behind(&self, log: &LogView) -> bool {
+    /// Whether the entry `end` of this member is beyond the log of every voter that answers.
+    pub(super) fn are_behind(&self, log: &LogView, end: EntryId) -> bool {
         let newest = self.voters(log).map(|peer| peer.last).max();
-        !self.have_leader() && newest.is_some_and(|newest| newest < log.last)
+        !self.have_leader() && newest.is_some_and(|newest| newest < end)
     }
 
     /// Whether a voter has just started, and so waits for the newest log.

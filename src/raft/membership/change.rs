@@ -14,6 +14,9 @@ use crate::testpoints::mutate;
 /// Maximum number of members, learners included. Each costs the leader a stream.
 pub const MEMBERS_MAX: usize = 64;
 
+/// Maximum number of replicas. The leader sends every entry to each of them.
+pub const REPLICAS_MAX: usize = 16;
+
 /// Maximum number of changes in one request.
 pub const CHANGES_MAX: usize = 16;
 
@@ -123,7 +126,7 @@ pub enum ChangeError {
     /// The data directory that was reported lost is still in use.
     #[error("the member is in touch: its data directory is not lost")]
     InTouch,
-    /// There are [`MEMBERS_MAX`] members already.
+    /// There are [`MEMBERS_MAX`] members already, or as many replicas as a cluster may have.
     #[error("a cluster has at most {MEMBERS_MAX} members")]
     TooMany,
     /// The change would have no effect.
@@ -175,8 +178,7 @@ impl Configuration {
                 if !self.is_member(*id) {
                     return Err(ChangeError::Unknown);
                 }
-                self.attributes.insert(*id, attributes.clone());
-                Ok(())
+                self.publish(*id, attributes)
             }
         }
     }
@@ -213,6 +215,7 @@ impl Configuration {
             });
         }
         self.voters.insert(id);
+        self.unmark(id);
         match self.promoting.remove(&id).flatten() {
             // Another change may have removed it meanwhile.
             Some(replaced) if self.is_member(replaced) => self.remove(replaced),
@@ -260,6 +263,7 @@ impl Configuration {
         alone.learners.remove(&id);
         alone.promoting.remove(&id);
         alone.removed.remove(&id);
+        alone.unmark(id);
         for other in &alone.learners {
             let lost = alone.directories.get(other).copied().unwrap_or_default().lost();
             // No directory has this number.

@@ -8,6 +8,7 @@ pub(crate) mod change;
 pub(crate) mod joint_consensus;
 pub(crate) mod reconfigure;
 pub(crate) mod rejoin;
+pub(crate) mod replicas;
 
 use std::collections::VecDeque;
 

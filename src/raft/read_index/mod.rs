@@ -72,6 +72,8 @@ impl RaftNode {
         let agrees = |voter| voter == self.config.id || voter == follower;
         let is_quorum = quorum::is_quorum(self.membership.current(), agrees);
         mutate!(ReadConfirmedByMinority => let is_quorum = true);
+        mutate!(ReplicaConfirmsRead if self.membership.current().is_replica(follower)
+            => let is_quorum = true);
         serves && is_quorum && self.has_own_commit()
     }
 

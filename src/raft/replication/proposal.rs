@@ -50,7 +50,9 @@ impl RaftNode {
             return;
         }
         let proposals = self.forwards.fresh_proposals(from, proposals);
-        let bytes_max = self.config.uncommitted_bytes_max;
+        // The clients of replicas leave half of the capacity to those of the voters.
+        let part = if self.membership.current().is_replica(from) { 2 } else { 1 };
+        let bytes_max = self.config.uncommitted_bytes_max / part;
         if let Some((ids, why)) = self.append_proposals(proposals, bytes_max)
             && !ids.is_empty()
         {

@@ -132,8 +132,23 @@ impl RaftNode {
     /// Whether this member leads, and a follower is unreachable. It will need entries when it
     /// returns.
     pub fn has_absent_follower(&self) -> bool {
-        let mut followers = self.role.leader().into_iter().flat_map(|leader| leader.peers.values());
-        followers.any(|progress| progress.ticks_since_contact >= self.config.election_ticks_max)
+        let silent_max = self.config.election_ticks_max;
+        self.awaited_followers().any(|(_, progress)| progress.ticks_since_contact >= silent_max)
+    }
+
+    /// The followers for which a leader keeps its log: all but the replicas.
+    fn awaited_followers(&self) -> impl Iterator<Item = (&NodeId, &Progress)> {
+        let followers = self.role.leader().into_iter().flat_map(|leader| &leader.peers);
+        followers.filter(|(id, _)| {
+            mutate!(LogKeptForReplica => return true);
+            !self.membership.current().is_replica(**id)
+        })
+    }
+
+    /// Whether this member leads, and `peer` waits for a snapshot.
+    pub(crate) fn awaits_snapshot(&self, peer: NodeId) -> bool {
+        let state = self.role.progress(peer).map(Progress::state);
+        matches!(state, Some(ProgressState::Snapshot { .. }))
     }
 
     /// Bytes of the log in memory.
@@ -154,7 +169,7 @@ impl RaftNode {
             let need = needs.iter().find(|(id, _)| id == peer).map(|(_, upto)| matched.max(*upto));
             need.or_else(|| self.is_in_touch(*peer).then_some(matched))
         };
-        self.role.leader()?.peers.iter().filter_map(held).min()
+        self.awaited_followers().filter_map(held).min()
     }
 
     /// Discards entries up to `upto`, all of them applied. A follower that lacks one of them will

@@ -135,7 +135,8 @@ impl Server {
             let (credential, auth_revision) = (credential.revision, *auth_revision);
             let subject = TokenSubject { user: name, credential, auth_revision, secret };
             let (me, members) = (self.handle.status().node_id, self.handle.members());
-            let others = members.into_iter().filter(|member| member.id != me);
+            // A replica that does not answer must not delay a login.
+            let others = members.into_iter().filter(|member| member.id != me && !member.replica);
             let others = others.map(|member| member.peer_addr).collect();
             let token = self.tokens.issue(&subject, self.tokens.now(others).await)?;
             let term = self.handle.status().term;

@@ -185,7 +185,9 @@ impl Backups {
 
     fn turns(&self) -> Turns {
         let own = self.server.handle().status().node_id;
-        let members = self.server.handle().members();
+        let mut members = self.server.handle().members();
+        // The voters' backups are spread evenly, whatever the replicas do.
+        members.retain(|member| !member.replica || member.id == own);
         let before = members.iter().filter(|member| member.id < own).count();
         Turns {
             interval_ms: self.settings.interval_ms,

@@ -1,75 +1,162 @@
-//! Asks the leader for leadership on behalf of a preferred leader, when
-//! [`Preference`] says so.
+//! Moves leadership by priority, when [`node::priority`](crate::node::priority) says so.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use tokio::time::timeout;
+use futures_util::future::join_all;
+use tokio::runtime::Runtime;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::node::Handle;
+use crate::net::backoff::Backoff;
+use crate::node::priority::{self, Observation, Preference, Standing, Voter};
+use crate::node::status::conditions::Conditions;
+use crate::node::{Handle, Status};
+use crate::proto::CONDITIONS_KEY;
+use crate::raft::{NodeId, Role};
 use crate::telemetry::log_detail::detail;
 use crate::transport::PeerCalls;
 
 mod fault_count;
-mod preference;
 
 use fault_count::FaultCount;
-use preference::{Observation, Preference};
 
 /// The maximum interval between status checks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The longest wait for the leader's reply.
+/// The longest wait for the reply of a member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The work for the preference in `config`. It ends when the member stops.
-pub(crate) fn run(
+/// The backoff after a hand-over that failed. Each attempt holds writes for an election timeout.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_mins(1);
+
+/// Starts the work that the priority of this member needs, if any.
+pub(crate) fn start(
+    runtime: &Runtime,
     config: &Config,
+    handle: &Handle,
+    calls: &Arc<OnceLock<PeerCalls>>,
+) {
+    let voters = Voters { handle: handle.clone(), calls: Arc::clone(calls) };
+    let priority = handle.leadership().standing().priority;
+    if priority.hands_over() {
+        runtime.spawn(hand_over(voters, Duration::from_millis(config.election_timeout_min_ms)));
+    } else if priority.asks() {
+        let faults = FaultCount::open(&config.data_dir);
+        let election_timeout_max = Duration::from_millis(config.election_timeout_max_ms);
+        let preference = Preference::new(election_timeout_max, faults.get());
+        runtime.spawn(ask(voters, preference, faults));
+    }
+}
+
+/// The way to the other voters.
+struct Voters {
     handle: Handle,
     calls: Arc<OnceLock<PeerCalls>>,
-) -> impl Future<Output = ()> + use<> {
-    let mut faults = FaultCount::open(&config.data_dir);
-    let election_timeout_max = Duration::from_millis(config.election_timeout_max_ms);
-    let mut preference = Preference::new(election_timeout_max, faults.get());
-    async move {
-        let mut changes = handle.watch_status();
-        let mut looked = Instant::now();
-        loop {
-            let (status, now) = (handle.status(), Instant::now());
-            if status.shutting_down || status.removed {
-                return faults.clear();
-            }
-            let observation = Observation {
-                elapsed: now - std::mem::replace(&mut looked, now),
-                term: status.term,
-                leads: status.leader_confirmed,
-                is_ready: status.ready && status.alive && !status.disk_stalled,
-                transfers: handle.leadership().transfers(),
-            };
-            let asks = preference.observe(observation);
-            handle.leadership().set_awaited(preference.is_waiting());
-            faults.set(preference.faults_after_crash()).await;
-            if let (true, Some(leader), Some(calls)) = (asks, status.leader, calls.get()) {
-                info!("this member is the preferred leader, and asks for leadership");
-                let outcome = timeout(REQUEST_TIMEOUT, calls.request_leadership(leader)).await;
-                let leader = leader.get();
-                match outcome {
-                    Ok(Ok(())) => {
-                        detail!(leader, "the leader handed over to this preferred leader");
-                    }
-                    Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
-                    Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
+}
+
+impl Voters {
+    /// Asks those that were heard within `silence_max`, so that a dead one delays nothing.
+    async fn poll(&self, silence_max: Duration) -> Vec<Voter> {
+        let Some(calls) = self.calls.get() else { return Vec::new() };
+        let voters = self.handle.membership().voters;
+        let heard = calls.counts().into_iter().filter(|peer| {
+            let is_heard = peer.last_contact.is_some_and(|silence| silence < silence_max);
+            voters.contains(&peer.id) && peer.reached && is_heard
+        });
+        let polls = heard.map(async |peer| {
+            let report = timeout(REQUEST_TIMEOUT, calls.report_with_metadata(peer.id, u64::MAX));
+            let (metadata, report, _) = report.await.ok()?.ok()?.into_parts();
+            let json = metadata.get_bin(CONDITIONS_KEY).and_then(|json| json.to_bytes().ok());
+            let conditions = json.and_then(|json| serde_json::from_slice::<Conditions>(&json).ok());
+            let standing = conditions.unwrap_or_default().standing;
+            Some(Voter { id: peer.id, is_ready: report.ready && report.alive, standing })
+        });
+        join_all(polls).await.into_iter().flatten().collect()
+    }
+
+    async fn request_leadership(&self, leader: NodeId) {
+        let Some(calls) = self.calls.get() else { return };
+        info!("this member is the preferred leader, and asks for leadership");
+        let outcome = timeout(REQUEST_TIMEOUT, calls.request_leadership(leader)).await;
+        let leader = leader.get();
+        match outcome {
+            Ok(Ok(())) => detail!(leader, "the leader handed over to this preferred leader"),
+            Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
+            Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
+        }
+    }
+}
+
+/// Gives leadership away whenever this member has it.
+async fn hand_over(voters: Voters, election_timeout_min: Duration) {
+    let (handle, mut changes) = (&voters.handle, voters.handle.watch_status());
+    let leads = |status: &Arc<Status>| status.role == Role::Leader && !status.shutting_down;
+    while changes.wait_for(leads).await.is_ok() {
+        let (mut backoff, mut pause) = (Backoff::new(RETRY_MIN, RETRY_MAX), Duration::ZERO);
+        while leads(&handle.status()) {
+            // A voter that returns has to be found soon, and asking for it holds no write.
+            pause = (2 * pause).clamp(LOOK_INTERVAL, RETRY_MIN);
+            if let Some(to) = priority::successor(&voters.poll(election_timeout_min).await) {
+                info!(to = to.get(), "this member has priority 0, and hands leadership over");
+                if let Err(why) = handle.transfer_leadership(Some(to)).await {
+                    warn!(to = to.get(), %why, "leadership was not handed over");
+                    pause = backoff.wait();
                 }
-                // The wait for the reply must not count as a pause of the process.
-                looked = Instant::now();
             }
-            if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await
-                && !handle.status().shutting_down
-            {
-                return;
+            tokio::select! {
+                () = sleep(pause) => {}
+                ended = changes.wait_for(|status| !leads(status)) => if ended.is_err() { return },
             }
+        }
+    }
+}
+
+/// Asks for leadership when that is due. Ends when the member stops.
+async fn ask(voters: Voters, mut preference: Preference, mut faults: FaultCount) {
+    let (handle, leadership) = (&voters.handle, voters.handle.leadership());
+    let priority = leadership.standing().priority;
+    let mut changes = handle.watch_status();
+    let mut looked = Instant::now();
+    loop {
+        let (status, now) = (handle.status(), Instant::now());
+        if status.shutting_down || status.removed {
+            return faults.clear();
+        }
+        let is_due = preference.observe(Observation {
+            elapsed: now - std::mem::replace(&mut looked, now),
+            term: status.term,
+            leads: status.leader_confirmed,
+            is_ready: status.ready && status.alive && !status.disk_stalled && !status.learner,
+            transfers: leadership.transfers(),
+            was_outranked: leadership.was_outranked(),
+        });
+        let mut asked = None;
+        if let Some(leader) = status.leader.filter(|_| is_due) {
+            let others = voters.poll(Duration::MAX).await;
+            if priority::may_ask(status.node_id, priority, leader, &others) {
+                asked = Some(leader);
+            } else {
+                preference.defer();
+            }
+        }
+        leadership.set_awaited(preference.is_waiting() && !status.replica);
+        let (is_backing_off, has_yielded) = (preference.is_backing_off(), preference.has_yielded());
+        leadership.set_standing(Standing { priority, is_backing_off, has_yielded });
+        faults.set(preference.faults_after_crash()).await;
+        if let Some(leader) = asked {
+            voters.request_leadership(leader).await;
+        }
+        if is_due {
+            // The wait for replies must not count as a pause of the process.
+            looked = Instant::now();
+        }
+        if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await
+            && !handle.status().shutting_down
+        {
+            return;
         }
     }
 }

@@ -1,4 +1,7 @@
-//! Conditions that need an operator: alarms, and certificates that expire. As of the scrape.
+//! Conditions that need an operator: alarms, certificates that expire, and replicas that lag. As of
+//! the scrape.
+
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -11,6 +14,8 @@ use super::Labels;
 pub struct ConditionMetrics {
     alarms: Family<Labels, Gauge>,
     certificates: Family<Labels, Gauge>,
+    lag_revisions: Family<Labels, Gauge>,
+    lag_seconds: Family<Labels, Gauge<f64, AtomicU64>>,
 }
 
 impl ConditionMetrics {
@@ -21,6 +26,28 @@ impl ConditionMetrics {
             "When the certificate of the port expires, in seconds since 1970",
             self.certificates.clone(),
         );
+        registry.register(
+            "raft_node_replica_lag_revisions",
+            "How many revisions the replica is known to lack",
+            self.lag_revisions.clone(),
+        );
+        registry.register(
+            "raft_node_replica_lag_seconds",
+            "How old the data of the replica may be",
+            self.lag_seconds.clone(),
+        );
+    }
+
+    /// Replaces the lags: of each replica its id, the revisions, and the milliseconds if known.
+    pub(crate) fn set_replica_lags(&self, lags: impl Iterator<Item = (u64, u64, Option<u64>)>) {
+        self.lag_revisions.clear();
+        self.lag_seconds.clear();
+        for (id, revisions, ms) in lags {
+            let labels = vec![("replica", format!("{id:x}"))];
+            self.lag_revisions.get_or_create(&labels).set(revisions.cast_signed());
+            let seconds = ms.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0);
+            self.lag_seconds.get_or_create(&labels).set(seconds);
+        }
     }
 
     /// Sets the number of raised alarms of the kind `alarm`.

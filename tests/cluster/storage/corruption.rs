@@ -82,3 +82,29 @@ async fn divergence_is_detected_while_a_learner_is_down() {
     let end = cluster.member(2).exit(PATIENCE).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
+
+/// A sole voter is its own majority: the replica that agrees goes on, and the other raises nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_replica_exits_without_an_alarm() {
+    let mut cluster = harness::Cluster::start(Options::single()).await;
+    cluster.client(1).surely_put("before", "it").await;
+    for id in [2, 3] {
+        cluster.join_replica(id, &[]).await;
+    }
+    cluster.client(2).surely_put("later", "it").await;
+    let header = cluster.client(1).status().await.expect("a status").header.expect("a header");
+    cluster.kill(2);
+    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
+    Directory::open(&cluster.member(2).data_dir, header.cluster_id, 2)
+        .save_altered(Command::Put(put));
+    cluster.kill(1);
+    cluster.member(1).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
+    for id in [1, 2] {
+        cluster.restart(id);
+    }
+    let end = cluster.member(2).exit(PATIENCE).await;
+    assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
+    assert!(cluster.member(2).log().contains("differs from the majority"));
+    cluster.client(3).surely_put("after", "v").await;
+    assert_eq!(cluster.status_page(1).await["alarms"], serde_json::json!([]));
+}

@@ -8,7 +8,7 @@ pub mod histories;
 pub mod inspections;
 mod joins;
 pub mod lost_disks;
-mod lost_majority;
+pub mod lost_majority;
 mod outsiders;
 pub mod snapshots;
 pub mod versions;

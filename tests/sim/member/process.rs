@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::member::service::Service;
 use crate::member::workers::{LogWriter, StateOwner};
+use crate::sites::Seat;
 
 /// Identifies a call: an index into the simulator's list of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,6 +99,8 @@ pub struct Process {
     pub turning: bool,
     /// The number of upcoming ticks that have no effect, according to the replica.
     pub idle_ticks: u32,
+    /// The state of its priority as a leader.
+    pub seat: Seat,
 }
 
 impl Process {
@@ -191,6 +194,7 @@ impl Process {
             open: BTreeSet::new(),
             turning: false,
             idle_ticks: 0,
+            seat: Seat::default(),
         }
     }
 

@@ -97,6 +97,11 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::WritersUnpaced, catch_up::one_snapshot),
     (Mutant::LaggardLogDropped, catch_up::silent_laggard),
     (Mutant::StuckLaggardAwaited, catch_up::stuck_laggard),
+    (Mutant::ReplicaConfirmsRead, catch_up::replica_confirms_no_read),
+    (Mutant::WriterWaitsForReplica, catch_up::hopeless_replicas),
+    (Mutant::LogKeptForReplica, catch_up::stuck_replicas),
+    (Mutant::ReplicasCatchUpTogether, catch_up::replicas_take_turns),
+    (Mutant::ReplicaAwaitedAtStart, snapshots::absent_replica_delays_no_start),
 ];
 
 /// How the trial for `mutant` fails with it. None if there is no such trial, or if it passes.

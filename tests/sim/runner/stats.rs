@@ -38,6 +38,10 @@ counts! {
     writes,
     /// Reads answered.
     reads,
+    /// Of the writes and reads, those that a replica answered.
+    replica_answers,
+    /// Transfers of leadership that a priority asked for.
+    priority_transfers,
     /// Leases granted.
     leases_granted,
     /// Keep-alives answered.

@@ -113,6 +113,9 @@ fn whole_sweep() -> Result<(), Failed> {
     if [stats.written_at_once, stats.applied_at_once].contains(&0) {
         return Err(format!("every driver hands over all it has: {stats:?}").into());
     }
+    if [stats.replica_answers, stats.priority_transfers].contains(&0) {
+        return Err(format!("no replica answers, or no priority moves a leader: {stats:?}").into());
+    }
     let missed = found.missed();
     if !missed.is_empty() {
         return Err(format!("no simulator met {missed:?}").into());

@@ -98,6 +98,7 @@ impl Cluster {
             peer_addr: String::new(),
             client_addrs: Vec::new(),
             learner: false,
+            replica: false,
         };
         let node = |(at, &quota_bytes)| {
             let (machine, watchdog) = (Arc::<RwLock<Machine>>::default(), Watchdog::new());

@@ -2,8 +2,11 @@
 //! elect.
 
 use libtest_mimic::Failed;
-use raft_node::raft::{Change, Role, TargetRole};
+use raft_node::node::Event;
+use raft_node::raft::{Change, NodeId, Role, TargetRole};
 use raft_node::storage::testing::SimDisk;
+
+use crate::member::process::CallId;
 
 use super::process::LATEST;
 use super::random::{assert_recovers, with_seeds};
@@ -12,12 +15,20 @@ use super::world::World;
 
 /// Adds a learner that is never promoted, and waits until it has caught up.
 fn add_learner(world: &mut World, members: &[usize]) -> Result<usize, Failed> {
+    add(world, members, |id, address| vec![Change::Add { id, address, role: TargetRole::Learner }])
+}
+
+fn add(
+    world: &mut World,
+    members: &[usize],
+    changes: fn(NodeId, String) -> Vec<Change>,
+) -> Result<usize, Failed> {
     let learner = world.join(members, None);
     let (id, address) = (world.hosts[learner].id, world.hosts[learner].listens.clone());
     world.kill(learner);
     world.until("the learner", |world| {
-        let (address, role) = (address.clone(), TargetRole::Learner);
-        world.change(members[0], Change::Add { id, address, role });
+        let change = Event::Change { changes: changes(id, address.clone()), reply: CallId(0) };
+        world.process_mut(members[0]).replica.handle(change);
         world.process(members[0]).replica.view(LATEST).committed_config.learners.contains(&id)
     })?;
     world.start(learner);
@@ -104,5 +115,56 @@ pub fn member_that_joined_between_snapshots_is_elected() -> Result<(), Failed> {
         let lead_ms = world.rng.below(1000);
         roll_back(&mut world, older, joined, lead_ms);
         assert_whole(&mut world, &voters)
+    })
+}
+
+pub fn replica_hands_committed_entries_over() -> Result<(), Failed> {
+    with_seeds(2 * SEEDS, |seed| {
+        let voters: Vec<usize> = (0..[1, 3][seed as usize % 2]).collect();
+        let mut world = World::formed(seed, voters.len())?;
+        let replica = add(&mut world, &voters, Change::add_replica)?;
+        ensure(world.rebuilds(replica) == 0, "a new replica is taken for an emptied one")?;
+        let older = copies(&world, &voters);
+        let lead_ms = world.rng.below(1000);
+        roll_back(&mut world, older, replica, lead_ms);
+        assert_whole(&mut world, &voters)
+    })
+}
+
+/// For a learner that is away, the voters wait three seconds.
+pub fn absent_replica_delays_no_start() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
+        let replica = add(&mut world, &voters, Change::add_replica)?;
+        world.kill(replica);
+        for at in voters {
+            world.kill(at);
+            world.start(at);
+        }
+        world.run_ms(2500);
+        ensure(world.leader().is_some(), "the voters wait")
+    })
+}
+
+/// The voters go on, and the replica is rebuilt as a replica.
+pub fn emptied_or_rolled_back_replica_stops_nobody() -> Result<(), Failed> {
+    with_seeds(2 * SEEDS, |seed| {
+        let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
+        let replica = add(&mut world, &voters, Change::add_replica)?;
+        let older = world.copy(replica);
+        world.run_ms(1000);
+        if seed % 2 == 0 {
+            world.wipe(replica);
+        } else {
+            world.put_back(replica, older);
+        }
+        world.until("the rebuild", |world| {
+            let runs = world.hosts[replica].process.is_some();
+            runs && world.rebuilds(replica) == 1 && !world.process(replica).replica.lacks_data()
+        })?;
+        let config = world.process(replica).replica.view(LATEST).config;
+        ensure(config.is_replica(world.hosts[replica].id), "it is no replica any more")?;
+        ensure(voters.iter().all(|at| world.rebuilds(*at) == 0), "a voter was rebuilt")?;
+        assert_recovers(&mut world, &voters)
     })
 }

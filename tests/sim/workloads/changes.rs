@@ -1,7 +1,6 @@
 //! Membership changes: the requests of operators, the connections between members, and the checks
 //! at the end.
 //!
-//! Only so many disks are damaged that the voters with good disks remain a quorum. A disk may be
 //! Disks are damaged only as long as the voters with good disks remain a quorum. A disk may be
 //! damaged while no change is in progress. While the cluster does not know of a damaged disk yet,
 //! only single changes that leave a good quorum are requested. Once a member has been silent for
@@ -111,6 +110,10 @@ impl Simulator {
             | MembershipRequest::Remove
             | MembershipRequest::RemoveLeader => vec![joining(&waiting, one, VOTER)],
             MembershipRequest::Learn => vec![joining(&waiting, one, TargetRole::Learner)],
+            MembershipRequest::AddReplica => {
+                let id = of(&waiting, one);
+                Change::add_replica(id, address(Self::place(id), 0))
+            }
             MembershipRequest::Replace => {
                 let replaces = Some(of(&members, other));
                 vec![joining(&waiting, one, TargetRole::Voter { replaces })]
@@ -300,7 +303,10 @@ impl Simulator {
                         && standing.removed.contains(id)
                 }
                 Change::Publish { id, .. } => {
-                    standing.attributes.contains_key(id) || standing.removed.contains(id)
+                    // The promotion of a replica that never published removes its mark.
+                    standing.attributes.contains_key(id)
+                        || standing.removed.contains(id)
+                        || (changes.len() > 1 && standing.is_voter(*id))
                 }
                 Change::Rejoin { id, .. } => {
                     standing.directories.contains_key(id) || standing.removed.contains(id)

@@ -211,6 +211,7 @@ impl Simulator {
     /// Delivers a response, if the client still waits for it.
     pub fn told(&mut self, at: usize, call_id: CallId, answer: Answer) {
         if let What::Operation { client, operation, waits: true } = self.requests[call_id.0].what {
+            self.count_answer_of_replica(at);
             let request = &self.history.operations[operation.0].request;
             self.stats.reads += u64::from(!matches!(request, Asked::Write(_)));
             self.take_answer(client, operation, answer);
@@ -263,7 +264,8 @@ impl Simulator {
                 let request = *request;
                 self.lease_unanswered(request);
             }
-            What::Operation { .. } | What::Transfer | What::Rejoin { .. } | What::Relayed => {}
+            What::Transfer => self.transfer_failed(at),
+            What::Operation { .. } | What::Rejoin { .. } | What::Relayed => {}
         }
         self.settle_failed(at, call_id);
     }

@@ -39,6 +39,18 @@ const isHarmless = ({ gap, cause }) =>
   cause === "handover" && gap !== undefined && gap.to - gap.from < HARMLESS_MS;
 
 /**
+ * A replica measures its lag four times a second, so less than a second is no news.
+ * @param {Member} replica
+ */
+function replicaLag({ lag }) {
+  if (!lag) return "–";
+  const revisions = counted(lag.revisions, "revision");
+  if (lag.seconds === null) return `${revisions} or more, age unknown`;
+  if (lag.seconds >= 1) return `${revisions} or more, ${duration(lag.seconds * 1000)}`;
+  return lag.revisions > 0 ? `${revisions}, under 1 s` : "under 1 s";
+}
+
+/**
  * @param {Cluster} cluster
  * @param {Member} member
  */
@@ -58,8 +70,8 @@ function card(cluster, member) {
       h("span.state", { class: tone }, state)),
     facts([
       ["Revision", report ? grouped(BigInt(report.revision)) : "–"],
-      ["Lag", leader === member ? "none" : lag === null ? "–"
-        : lag > 0 ? counted(lag, "entry", "entries") : "none"],
+      ["Lag", member.replica ? replicaLag(member) : leader === member ? "none"
+        : lag === null ? "–" : lag > 0 ? counted(lag, "entry", "entries") : "none"],
       ["Data", report ? size(report.data_bytes) : "–"],
       ["Disk sync", sync ? millis(sync.p99_us / 1000) : "–"],
     ]),
@@ -79,6 +91,7 @@ function card(cluster, member) {
           ["Running for", report.uptime_ms > 0 ? duration(report.uptime_ms) : "–"],
           ["Version", report.version],
         ]) : [],
+        !!report && !member.learner && ["Leader priority", grouped(report.leader_priority ?? 1)],
         !!load && ["Connections", grouped(load.connections)],
         !!load && ["Watchers", grouped(load.watches)],
         !!load && ["Leases", grouped(load.leases)],

@@ -33,6 +33,7 @@ import { duration } from "./format.js";
  * @property {boolean} ready
  * @property {boolean} leader_confirmed
  * @property {boolean} shutting_down
+ * @property {number} [leader_priority]
  * @property {{at_ms: number, term: number, text: string}[]} events
  * @property {{restorable_from_ms: number | null, restorable_to_ms: number | null} | null} archive
  */
@@ -42,6 +43,8 @@ import { duration } from "./format.js";
  * @property {string} name
  * @property {string[]} client_addrs
  * @property {boolean} learner
+ * @property {boolean} [replica]
+ * @property {{revisions: number, seconds: number | null} | null} [lag] of a replica
  * @property {number | null} silent_ms
  * @property {string | null} silent_why
  * @property {boolean} [awaits_rebuild]
@@ -131,6 +134,7 @@ export function stateOf(member, leads) {
   if (!report) return ["connecting", "warn"];
   if (!report.alive) return ["stalled", "bad"];
   if (report.shutting_down) return ["stopping", "warn"];
+  if (member.replica) return report.ready ? ["replica", "calm"] : ["replica, not ready", "warn"];
   if (learner) return ["learner", "calm"];
   if (!report.ready) return ["not ready", "warn"];
   return [report.role, leads ? "good" : "calm"];

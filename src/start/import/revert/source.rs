@@ -255,7 +255,7 @@ fn cluster(config: &Config, id: u64, members: &Configuration) -> Result<Cluster,
             let why = "has no recorded peer URL. List all members in --initial-cluster";
             Error::refused(format!("member {:x} {why}", id.get()))
         })?;
-        let name = members.attributes.get(id).map(|one| one.name.clone()).unwrap_or_default();
+        let name = members.published(*id).map(|one| one.name).unwrap_or_default();
         Ok(Peer { id: id.get(), name, address, is_learner: !members.voters.contains(id) })
     };
     let peers = members.voters.union(&members.learners).map(peer).collect::<Result<_, Error>>()?;

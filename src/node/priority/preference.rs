@@ -1,4 +1,4 @@
-//! When a preferred leader asks for leadership. Pure: time is an argument.
+//! When a voter with a raised priority asks for leadership. Pure: time is an argument.
 //!
 //! It asks after its start, after it has lost contact, and after it has lost leadership without
 //! being asked to transfer it. It does not ask after an operator has moved leadership elsewhere. It
@@ -31,16 +31,19 @@ const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 /// The state of the member at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Observation {
+pub struct Observation {
     /// The time since the previous observation. A long time means that the process was paused.
-    pub(super) elapsed: Duration,
-    pub(super) term: Term,
+    pub elapsed: Duration,
+    /// Its term.
+    pub term: Term,
     /// It leads, as a quorum confirms.
-    pub(super) leads: bool,
+    pub leads: bool,
     /// It could serve as the leader.
-    pub(super) is_ready: bool,
+    pub is_ready: bool,
     /// How many transfers of its own leadership were requested and have not failed.
-    pub(super) transfers: u64,
+    pub transfers: u64,
+    /// The last of those was requested by a voter of a higher priority, and not by an operator.
+    pub was_outranked: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +59,7 @@ enum State {
 
 /// The preference of one member.
 #[derive(Clone, Debug)]
-pub(super) struct Preference {
+pub struct Preference {
     /// The time without contact after which a member counts as absent.
     absence_max: Duration,
     state: State,
@@ -69,11 +72,13 @@ pub(super) struct Preference {
     led_in: Option<Term>,
     /// How often it has lost leadership without being asked to transfer it.
     faults: u32,
+    /// The last request that was due was not sent.
+    is_deferring: bool,
 }
 
 impl Preference {
     /// The preference of a member that has just started, with the `faults` of its earlier runs.
-    pub(super) fn new(election_timeout_max: Duration, faults: u32) -> Self {
+    pub fn new(election_timeout_max: Duration, faults: u32) -> Self {
         Self {
             absence_max: (2 * election_timeout_max).max(ABSENCE_MIN),
             state: State::Wanting { requests: 0 },
@@ -83,11 +88,12 @@ impl Preference {
             stable: Duration::ZERO,
             led_in: None,
             faults,
+            is_deferring: false,
         }
     }
 
     /// Whether to ask for leadership now.
-    pub(super) fn observe(&mut self, seen: Observation) -> bool {
+    pub fn observe(&mut self, seen: Observation) -> bool {
         let is_present = seen.is_ready && seen.elapsed < self.absence_max;
         let is_same_term = std::mem::replace(&mut self.term, seen.term) == seen.term;
         self.absent = if is_present { Duration::ZERO } else { self.absent + seen.elapsed };
@@ -95,6 +101,10 @@ impl Preference {
             if is_present && is_same_term { self.stable + seen.elapsed } else { Duration::ZERO };
         self.state = match self.state {
             _ if seen.leads => State::Leading,
+            _ if seen.transfers > self.transfers && seen.was_outranked => {
+                self.led_in = None;
+                State::Wanting { requests: 0 }
+            }
             _ if seen.transfers > self.transfers => State::Yielded,
             _ if self.absent >= self.absence_max => State::Wanting { requests: 0 },
             State::Leading => State::Wanting { requests: 0 },
@@ -104,13 +114,35 @@ impl Preference {
             self.transfers = seen.transfers;
         }
         self.count_faults(seen.term);
+        self.is_deferring &= !seen.leads && self.absent < self.absence_max;
         let State::Wanting { requests } = self.state else { return false };
         let is_due = self.stable >= STABLE * (1 << self.doublings(requests));
         if is_due {
             self.state = State::Wanting { requests: requests.saturating_add(1) };
-            self.stable = Duration::ZERO;
+            (self.stable, self.is_deferring) = (Duration::ZERO, false);
         }
         is_due
+    }
+
+    /// The request that was just due is not sent, because of the other voters' priorities. It does
+    /// not count for the backoff.
+    pub fn defer(&mut self) {
+        if let State::Wanting { requests } = &mut self.state {
+            *requests = requests.saturating_sub(1);
+        }
+        self.is_deferring = true;
+    }
+
+    /// Whether an operator has moved leadership away from this member.
+    pub fn has_yielded(&self) -> bool {
+        self.state == State::Yielded
+    }
+
+    /// Whether its next request is far off. True from the third request on: the leader's version
+    /// may not support these requests.
+    pub fn is_backing_off(&self) -> bool {
+        let State::Wanting { requests } = self.state else { return false };
+        requests > SOON_DOUBLINGS || self.doublings(0) > SOON_DOUBLINGS
     }
 
     fn count_faults(&mut self, term: Term) {
@@ -138,16 +170,14 @@ impl Preference {
 
     /// The count of faults with which the next run begins, if this process crashes now. A request
     /// counts like leadership, which may be what crashes the member.
-    pub(super) fn faults_after_crash(&self) -> u32 {
+    pub fn faults_after_crash(&self) -> u32 {
         let has_asked = matches!(self.state, State::Wanting { requests: 1.. });
         self.faults.saturating_add(u32::from(has_asked || self.led_in.is_some()))
     }
 
-    /// Whether a transfer to this member is expected soon. False from the third request on: the
-    /// leader's version may not support these requests.
-    pub(super) fn is_waiting(&self) -> bool {
-        let State::Wanting { requests } = self.state else { return false };
-        requests <= SOON_DOUBLINGS && self.doublings(0) <= SOON_DOUBLINGS
+    /// Whether a transfer to this member is expected soon.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.state, State::Wanting { .. }) && !self.is_backing_off() && !self.is_deferring
     }
 }
 
@@ -156,8 +186,14 @@ mod tests {
     use super::*;
 
     const STEP: Duration = Duration::from_millis(100);
-    const FOLLOWS: Observation =
-        Observation { elapsed: STEP, term: Term(1), leads: false, is_ready: true, transfers: 0 };
+    const FOLLOWS: Observation = Observation {
+        elapsed: STEP,
+        term: Term(1),
+        leads: false,
+        is_ready: true,
+        transfers: 0,
+        was_outranked: false,
+    };
     const LEADS: Observation = Observation { leads: true, ..FOLLOWS };
     const UNREADY: Observation = Observation { is_ready: false, ..FOLLOWS };
     const MOVED: Observation = Observation { term: Term(2), transfers: 1, ..FOLLOWS };
@@ -205,6 +241,18 @@ mod tests {
             assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
             preference.observe(Observation { term: Term(term), ..FOLLOWS });
         }
+    }
+
+    #[test]
+    fn outranked_member_keeps_its_wish_without_backoff_or_fault() {
+        let (mut preference, outranked) = (leading(), Observation { was_outranked: true, ..MOVED });
+        preference.observe(outranked);
+        for _ in 0..10 {
+            assert_eq!(requests(&mut preference, outranked, 20), [19]);
+            preference.defer();
+            assert!(!preference.is_waiting() && !preference.is_backing_off());
+        }
+        assert_eq!((preference.faults_after_crash(), preference.has_yielded()), (0, false));
     }
 
     #[test]

@@ -1,0 +1,88 @@
+//! How far a replica is behind its cluster.
+//!
+//! A replica is *current as of* a moment if it has every write that was acknowledged before then.
+//! A completed linearizable read proves that for the moment at which the read began. Heartbeats
+//! prove nothing: after a pause, old ones still wait in the socket.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::sync::MutexExt;
+
+/// The distance of a replica from its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaLag {
+    /// A lower bound: the observer may not know the newest revision.
+    pub(crate) revisions: u64,
+    /// An upper bound. None if the replica is not known to have ever been current.
+    pub(crate) ms: Option<u64>,
+}
+
+/// What a replica knows about the age of its data.
+#[derive(Debug, Default)]
+pub(crate) struct Freshness {
+    /// `RAFT_REPLICA_MAX_LAG`.
+    lag_max: Option<Duration>,
+    known: Mutex<Known>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Known {
+    /// A moment, and the age of the data then.
+    age: Option<(Instant, Duration)>,
+    newest_revision: i64,
+}
+
+impl Freshness {
+    pub(crate) fn new(lag_max: Option<Duration>) -> Self {
+        Self { lag_max, known: Mutex::default() }
+    }
+
+    /// The data were `age` old at the moment `at`.
+    pub(crate) fn note_age(&self, at: Instant, age: Duration) {
+        self.known.locked().age = Some((at, age));
+    }
+
+    /// Another member has reported `revision`.
+    pub(crate) fn note_newest(&self, revision: i64) {
+        self.known.locked().newest_revision = revision;
+    }
+
+    /// The lag of this member, whose store has `revision`.
+    pub(crate) fn lag(&self, revision: i64, now: Instant) -> ReplicaLag {
+        let newest = self.known.locked().newest_revision;
+        ReplicaLag {
+            revisions: u64::try_from(newest.saturating_sub(revision)).unwrap_or(0),
+            ms: self.age(now).map(|age| age.as_millis() as u64),
+        }
+    }
+
+    /// Whether the data may be older than the operator allows.
+    pub(crate) fn is_stale(&self, now: Instant) -> bool {
+        self.lag_max.is_some_and(|lag_max| self.age(now).is_none_or(|age| age > lag_max))
+    }
+
+    fn age(&self, now: Instant) -> Option<Duration> {
+        let (at, age) = self.known.locked().age?;
+        Some(age + now.saturating_duration_since(at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_are_stale_beyond_the_limit_and_while_their_age_is_unknown() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let (limited, unlimited) = (Freshness::new(Some(ms(1000))), Freshness::new(None));
+        assert!(limited.is_stale(start) && !unlimited.is_stale(start));
+        assert_eq!(limited.lag(5, start), ReplicaLag { revisions: 0, ms: None });
+        limited.note_age(start, ms(400));
+        limited.note_newest(8);
+        assert!(!limited.is_stale(start + ms(600)) && limited.is_stale(start + ms(601)));
+        assert_eq!(limited.lag(5, start + ms(100)), ReplicaLag { revisions: 3, ms: Some(500) });
+    }
+}

@@ -1,0 +1,86 @@
+//! The file that says how far the data of a replica reach. The log has no times, so after the loss
+//! of the voters only this file tells which writes may be missing.
+
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::raft::Index;
+use crate::storage::disk::Disk;
+use crate::storage::error::Error;
+
+use super::small_file;
+
+pub(crate) const FILE: &str = "replica-progress";
+const FILE_BYTES_MAX: usize = 256;
+/// The end of the year 9999, beyond which a time cannot be printed.
+const TIME_MS_MAX: u64 = 253_402_300_799_999;
+
+/// The least that a replica has. Its log may reach further.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaProgress {
+    /// It has every write that was acknowledged before this time, in milliseconds since 1970.
+    pub(crate) current_at_ms: u64,
+    pub(crate) revision: i64,
+    /// The entry with that revision, or a later one.
+    pub(crate) index: Index,
+}
+
+impl ReplicaProgress {
+    /// The record, if it is readable and the log that ends at `last` bears it out. An entry is
+    /// applied before it is durable here, so a power failure can leave the record ahead.
+    pub(crate) fn read<D: Disk>(disk: &D, last: Index) -> Option<Self> {
+        let text = String::from_utf8(small_file::read(disk, FILE, FILE_BYTES_MAX).ok()??).ok()?;
+        let mut words = text.split_whitespace();
+        let progress = Self {
+            current_at_ms: words.next()?.parse().ok().filter(|ms| *ms <= TIME_MS_MAX)?,
+            revision: words.next()?.parse().ok()?,
+            index: Index(words.next()?.parse().ok()?),
+        };
+        (text == progress.render() && progress.index <= last).then_some(progress)
+    }
+
+    pub(crate) fn write<D: Disk>(self, disk: &D) -> Result<(), Error> {
+        small_file::replace(disk, FILE, &self.render())
+    }
+
+    /// Removes the record, if that is possible. It stays true, and is only of no more use.
+    pub(crate) fn remove<D: Disk>(disk: &D) {
+        drop(disk.remove(FILE));
+    }
+
+    /// The time, as RFC 3339 in UTC.
+    pub(crate) fn current_at(self) -> String {
+        let time = UNIX_EPOCH + Duration::from_millis(self.current_at_ms);
+        humantime::format_rfc3339_millis(time).to_string()
+    }
+
+    fn render(self) -> String {
+        let Self { current_at_ms, revision, index } = self;
+        small_file::with_checksum(&format!("{current_at_ms} {revision} {index}\n"))
+    }
+}
+
+impl fmt::Display for ReplicaProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (revision, time) = (self.revision, self.current_at());
+        write!(f, "revision {revision} or later, with every write up to {time}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::testing::SimDisk;
+
+    #[test]
+    fn record_counts_only_if_it_is_whole_and_the_log_reaches_it() {
+        let disk = SimDisk::new(1);
+        let progress = ReplicaProgress { current_at_ms: 1500, revision: 7, index: Index(9) };
+        assert_eq!(ReplicaProgress::read(&disk, Index(9)), None);
+        progress.write(&disk).expect("writes");
+        assert_eq!(ReplicaProgress::read(&disk, Index(9)), Some(progress));
+        assert_eq!(ReplicaProgress::read(&disk, Index(8)), None);
+        disk.flip_bit(FILE, 0);
+        assert_eq!(ReplicaProgress::read(&disk, Index(9)), None);
+    }
+}

@@ -1,0 +1,95 @@
+//! While this member is a replica: measures the age of its data, and records how far they reach.
+
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep_until;
+use tracing::{info, warn};
+
+use crate::config::Config;
+use crate::node::{Event, Handle, clock};
+use crate::raft::Index;
+use crate::storage::{RealDisk, ReplicaProgress};
+
+/// The time between two measurements. Each costs the leader a round of heartbeats.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The time between two records while the replica keeps up. Each costs two syncs.
+const RECORD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A replica that was not current for this long says so. An election is shorter.
+const QUIET_MAX: Duration = Duration::from_secs(3);
+
+/// `last` is the end of the log that the member starts with.
+pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, last: Index) {
+    let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
+    let recorded = ReplicaProgress::read(&disk, last);
+    // Time runs on while no process does, so only the wall clock can tell the age.
+    let age_ms = recorded.and_then(|one| clock::unix_ms().checked_sub(one.current_at_ms));
+    if let Some(age_ms) = age_ms {
+        handle.freshness().note_age(Instant::now(), Duration::from_millis(age_ms));
+    }
+    let handle = handle.clone();
+    runtime.spawn(async move {
+        let mut changes = handle.watch_status();
+        let knows_role = changes.wait_for(|status| status.replica || status.ready).await.is_ok();
+        if knows_role {
+            measure(&handle, &disk, recorded).await;
+            drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
+        }
+    });
+}
+
+/// Returns when the member is no replica.
+async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaProgress>) {
+    let (mut latest, mut current_at, mut is_behind) = (recorded, Instant::now(), false);
+    while handle.status().replica {
+        let (began, current_at_ms) = (Instant::now(), clock::unix_ms());
+        let is_current = catch_up(handle).await;
+        if is_current {
+            handle.freshness().note_age(began, Duration::ZERO);
+            let (revision, index) = position(handle);
+            (latest, current_at) =
+                (Some(ReplicaProgress { current_at_ms, revision, index }), began);
+            if std::mem::take(&mut is_behind) {
+                info!("this replica is current again");
+            }
+        } else if let Some(progress) = latest.as_mut().filter(|_| !handle.status().lacks_data) {
+            let (revision, index) = position(handle);
+            if revision > progress.revision {
+                (progress.revision, progress.index) = (revision, index);
+            }
+            if current_at.elapsed() > QUIET_MAX && !std::mem::replace(&mut is_behind, true) {
+                warn!("this replica is cut off or too slow. It has {progress}");
+            }
+        }
+        let is_due = |progress: &ReplicaProgress| {
+            let since_ms = recorded.map(|old| old.current_at_ms.abs_diff(progress.current_at_ms));
+            let is_old = since_ms.is_none_or(|ms| Duration::from_millis(ms) >= RECORD_INTERVAL);
+            latest != recorded && (is_old || !is_current)
+        };
+        if let Some(progress) = latest.filter(is_due) {
+            let disk = disk.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || progress.write(&disk)).await {
+                warn!(%error, "cannot record how far the data of this replica reach");
+            }
+            recorded = latest;
+        }
+        sleep_until((began + INTERVAL).into()).await;
+    }
+}
+
+/// The revision of the store, and an entry that includes it.
+fn position(handle: &Handle) -> (i64, Index) {
+    let revision = handle.figures().revision();
+    (revision, handle.applied_index())
+}
+
+/// Not `Handle::read_index`: background work would give way to this read, as to a client's.
+async fn catch_up(handle: &Handle) -> bool {
+    let (reply, outcome) = oneshot::channel();
+    handle.requests().send(Event::Read { reply }).await.is_ok()
+        && matches!(outcome.await, Ok(Ok(())))
+}

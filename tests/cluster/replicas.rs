@@ -1,0 +1,166 @@
+//! `RAFT_ROLE=replica`: the wiring of the join, of what a replica serves, and of its lag. The
+//! simulator has the rules.
+
+use std::fs;
+
+use harness::steps::inspections::inspected;
+use harness::steps::kv::refused;
+use harness::steps::leases::{grant, keep_alive};
+use harness::steps::users::{PUT, done, login, with_users};
+use harness::steps::watches;
+use harness::{Cluster, Load, Options, PATIENCE, eventually, free_port, http};
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::raft::JoinRequest;
+use raft_node::proto::raft::replicas_client::ReplicasClient;
+use tonic::Code;
+
+use crate::storage::lost_majority::confirmation;
+
+const STALE: &str = "etcdserver: replica is further behind than RAFT_REPLICA_MAX_LAG";
+
+async fn probe(cluster: &mut Cluster, id: u64, path: &str) -> u16 {
+    http::get(&cluster.member(id).client_addr, path).await.status
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn serves_like_a_follower_across_a_restart_and_a_lost_disk() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.join_replica(4, &[]).await;
+    let replica = cluster.client(4).clone();
+    let mut watch = watches::open(&replica, watches::everything(1)).await.expect("a watch");
+    replica.surely_put("key", "value").await;
+    while watch.message().await.expect("a response").expect("open").events.is_empty() {}
+    assert_eq!(keep_alive(&replica, grant(&replica, 60).await).await, Some(60));
+    assert!(replica.status().await.expect("a status").is_learner, "to etcd's tools");
+    assert_eq!(probe(&mut cluster, 4, "/readyz").await, 200);
+
+    let traffic = Load::start(cluster.clients());
+    for loses_disk in [false, true] {
+        cluster.kill(4);
+        if loses_disk {
+            fs::remove_dir_all(&cluster.member(4).data_dir).expect("removed");
+        }
+        cluster.member(4).unset("RAFT_ROLE");
+        cluster.restart(4);
+        cluster.settled().await;
+        let listed = cluster.status_page(1).await["members"][3].clone();
+        assert_eq!((&listed["replica"], &listed["name"]), (&true.into(), &"node4".into()));
+        traffic.acknowledged(20).await;
+    }
+    cluster.member(4).logged("the log says that this member is a replica").await;
+    traffic.stop().await.judge(&mut cluster).await;
+    cluster.remove(4, 4).await;
+    cluster.ended_as_removed(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logs_users_in() {
+    let (mut cluster, _) = with_users(Options::single()).await;
+    cluster.join_replica(2, &[]).await;
+    let token = login(&mut cluster, 2, "ann").await;
+    for id in [2, 1] {
+        done(&mut cluster, id, "kv/put", &token, PUT).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promoted_replica_votes_whatever_its_variable_says() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join_replica(2, &[]).await;
+    let client = cluster.client(1).clone();
+    eventually("the promotion", async || {
+        let request = pb::MemberPromoteRequest { id: 2 };
+        client.timely(client.members().member_promote(request)).await.map_err(|why| why.to_string())
+    })
+    .await;
+    cluster.stop(2).await;
+    cluster.restart(2);
+    cluster.member(2).logged("the log says that this member is no replica").await;
+    cluster.lead_with(2, &[1, 2]).await;
+    assert!(cluster.status_page(2).await["lag"].is_null());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seventeenth_replica_is_refused_and_a_learner_is_not() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let client = cluster.client(1).clone();
+    let address = || format!("127.0.0.1:{}", free_port());
+    for id in 2..=17 {
+        let request = JoinRequest { id, address: address(), ..JoinRequest::default() };
+        let mut replicas = ReplicasClient::new(client.peer_channel());
+        client.timely(replicas.join(request)).await.expect("room for it");
+    }
+    cluster.join(18, &[1], &[("RAFT_ROLE", "replica")]);
+    assert_eq!(cluster.member(18).exit(PATIENCE).await.code(), Some(78));
+    cluster.member(18).logged("a cluster has at most 16 replicas").await;
+    let add_learner = async || {
+        let peer_ur_ls = vec![format!("http://{}", address())];
+        let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+        client.timely(client.members().member_add(request)).await
+    };
+    add_learner().await.expect("replicas do not count");
+    refused(
+        add_learner().await,
+        Code::FailedPrecondition,
+        "etcdserver: too many learner members in cluster",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join_replica(2, &[]).await;
+    cluster.join_replica(3, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
+    let revision = cluster.client(2).put("key", "value").await.expect("written");
+    cluster.kill(1);
+    eventually("replica 3 to refuse", async || match cluster.client(3).get_local("key").await {
+        Err(status) if (status.code(), status.message()) == (Code::Unavailable, STALE) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    cluster.member(2).logged("this replica is cut off").await;
+    assert_eq!(cluster.client(2).get_local("key").await.expect("no limit").count, 1);
+    refused(cluster.client(2).get("key").await, Code::Unavailable, "etcdserver: no leader");
+    for (path, expected) in [
+        ("/readyz", [503, 503]),
+        ("/readyz?exclude=linearizable_read", [200, 503]),
+        ("/livez", [200, 200]),
+        ("/health?serializable=true", [200, 200]),
+    ] {
+        let found = [probe(&mut cluster, 2, path).await, probe(&mut cluster, 3, path).await];
+        assert_eq!(found, expected, "{path}");
+    }
+    assert!(cluster.status_page(2).await["lag"]["seconds"].as_f64().expect("known") > 1.0);
+    let metrics = http::get(&cluster.member(2).client_addr, "/metrics").await.body;
+    assert!(metrics.contains(r#"raft_node_replica_lag_seconds{replica="2"}"#), "{metrics}");
+
+    cluster.stop(2).await;
+    let (_, found) = inspected(&cluster.member(2).data_dir.display().to_string());
+    assert_eq!(found["replica"]["revision"], revision);
+    let value = confirmation(&mut cluster, 2).await;
+    let time = found["replica"]["current_at"].as_str().expect("a time");
+    cluster.member(2).logged(&format!("with every write up to {time}")).await;
+    cluster.member(2).set("RAFT_FORCE_NEW_CLUSTER", &value);
+    cluster.restart(2);
+    assert_eq!(cluster.client(2).sure_value("key").await, Some(b"value".to_vec()));
+    cluster.client(2).surely_put("after", "the loss").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_tells_the_lag_of_a_replica_that_is_away() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join_replica(2, &[]).await;
+    // Asking for advice makes the voter fetch a report.
+    let addr = cluster.member(1).client_addr.clone();
+    http::get(&addr, "/advice").await;
+    cluster.kill(2);
+    for _ in 0..3 {
+        cluster.client(1).put("key", "value").await.expect("written");
+    }
+    eventually("advice about the replica", async || {
+        let advice = http::get(&addr, "/advice").await.body;
+        if advice.contains(r#""kind":"replica""#) { Ok(()) } else { Err(advice) }
+    })
+    .await;
+    assert_eq!(cluster.status_page(1).await["members"][1]["lag"]["revisions"], 3);
+}

@@ -1,0 +1,186 @@
+//! Replicas and priorities of leaders, in the runs with all faults.
+//!
+//! A replica is added like any machine, and clients, watchers and the nemesis then treat it like
+//! any member. Each voter runs the rules of `node::priority`; its calls to the others take no time,
+//! and fail where a link is cut.
+
+use std::time::Duration;
+
+use raft_node::node::Event;
+use raft_node::node::priority::{self, Observation, Preference, Priority, Standing, Voter};
+use raft_node::raft::{NodeId, Role};
+
+use crate::faults::{Decision, Fault, MembershipRequest, Whom};
+use crate::plan::stream;
+use crate::rng::Rng;
+use crate::simulator::Simulator;
+use crate::workloads::clients::What;
+
+/// How long a leader of priority 0 waits after a hand-over that failed, at first.
+const RETRY_US: u64 = 1_000_000;
+
+/// The replicas and priorities of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Sites {
+    /// How many replicas are added.
+    pub replicas: usize,
+    /// Repeated over the machines. Empty if all have the default.
+    priorities: Vec<Priority>,
+}
+
+impl Sites {
+    pub fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, stream::SITES);
+        let replicas = rng.pick(&[0, 0, 0, 0, 1, 2, 3]);
+        let count = if rng.one_in(3) { 5 } else { 0 };
+        let priorities = (0..count).map(|_| Priority(rng.pick(&[0, 0, 1, 5, 5, 9]))).collect();
+        Self { replicas, priorities }
+    }
+
+    /// The requests that add the replicas, early in the run.
+    pub fn additions(&self) -> impl Iterator<Item = Decision> {
+        (0..self.replicas).map(|one| {
+            let (via, wanted) = (Whom::Leader(0), MembershipRequest::AddReplica);
+            let fault = Fault::Change { via, wanted, one, other: 0, starts_us: Some(100_000) };
+            Decision { at_us: 1_000_000 * (one as u64 + 1), fault }
+        })
+    }
+
+    fn priority(&self, at: usize) -> Priority {
+        self.priorities.get(at % self.priorities.len().max(1)).copied().unwrap_or_default()
+    }
+}
+
+/// What the task for priorities keeps in one process.
+pub struct Seat {
+    preference: Preference,
+    looked_us: u64,
+    transfers: u64,
+    was_outranked: bool,
+    /// When a leader of priority 0 tries again, and how often it has tried.
+    retry: (u64, u32),
+}
+
+impl Default for Seat {
+    fn default() -> Self {
+        let preference = Preference::new(Duration::ZERO, 0);
+        Self { preference, looked_us: 0, transfers: 0, was_outranked: false, retry: (0, 0) }
+    }
+}
+
+impl Simulator {
+    /// Asks the leader `at` for a transfer.
+    pub fn transfer(&mut self, at: usize, to: Option<NodeId>, is_outranked: bool) {
+        if to != Some(Self::id(at)) {
+            let seat = &mut self.process(at).seat;
+            (seat.transfers, seat.was_outranked) = (seat.transfers + 1, is_outranked);
+        }
+        let call_id = self.open(at, What::Transfer);
+        self.give(at, Event::Transfer { to, reply: call_id });
+    }
+
+    pub fn transfer_failed(&mut self, at: usize) {
+        let seat = &mut self.process(at).seat;
+        seat.transfers = seat.transfers.saturating_sub(1);
+    }
+
+    /// One look of the task for priorities at the member `at`, which runs.
+    pub fn follow_priority(&mut self, at: usize) {
+        let (priority, now_us) = (self.plan.sites.priority(at), self.now_us);
+        if priority == Priority::default() {
+            return;
+        }
+        let is_ready = self.voter(at).is_some_and(|voter| voter.is_ready);
+        let process = self.process(at);
+        let (seen, seat) = (process.replica.seen(), &mut process.seat);
+        let leads = seen.role == Role::Leader;
+        if priority.hands_over() {
+            return self.hand_over(at, leads);
+        }
+        let is_due = seat.preference.observe(Observation {
+            elapsed: Duration::from_micros(now_us - std::mem::replace(&mut seat.looked_us, now_us)),
+            term: seen.term,
+            leads,
+            is_ready,
+            transfers: seat.transfers,
+            was_outranked: seat.was_outranked,
+        });
+        let Some(leader) = seen.leader.filter(|_| is_due) else { return };
+        if !priority::may_ask(Self::id(at), priority, leader, &self.poll(at)) {
+            return self.process(at).seat.preference.defer();
+        }
+        let theirs = self.plan.sites.priority(Self::place(leader));
+        assert!(theirs < priority, "member {at} with {priority:?} deposes one with {theirs:?}");
+        self.stats.priority_transfers += 1;
+        self.transfer(Self::place(leader), Some(Self::id(at)), true);
+    }
+
+    fn hand_over(&mut self, at: usize, leads: bool) {
+        let (due_us, tries) = self.process(at).seat.retry;
+        if !leads {
+            self.process(at).seat.retry = (0, 0);
+        } else if self.now_us >= due_us
+            && let Some(to) = priority::successor(&self.poll(at))
+        {
+            let pause_us = 2 * self.plan.election_us() + (RETRY_US << tries.min(4));
+            self.process(at).seat.retry = (self.now_us + pause_us, tries + 1);
+            self.stats.priority_transfers += 1;
+            self.transfer(at, Some(to), false);
+        }
+    }
+
+    /// The other voters that answer `at`.
+    fn poll(&self, at: usize) -> Vec<Voter> {
+        let process = self.members[at].process.as_ref().expect("it looks");
+        let places = process.replica.raft().membership().voters.iter().map(|id| Self::place(*id));
+        let answers = |to: &usize| {
+            *to != at
+                && self.network.passes(at, *to)
+                && self.network.passes(*to, at)
+                && !self.network.refuses(at, *to)
+        };
+        places.filter(answers).filter_map(|to| self.voter(to)).collect()
+    }
+
+    /// What the member `at` reports, unless it is down or paused.
+    fn voter(&self, at: usize) -> Option<Voter> {
+        let member = &self.members[at];
+        let process = member.process.as_ref().filter(|_| member.paused_until_us.is_none())?;
+        let (replica, preference) = (&process.replica, &process.seat.preference);
+        let is_ready = replica.seen().leader.is_some()
+            && replica.caught_up()
+            && !(replica.lacks_data() || replica.stopping() || replica.disk_stalled())
+            && replica.raft().membership().is_voter(member.id);
+        let standing = Standing {
+            priority: self.plan.sites.priority(at),
+            is_backing_off: preference.is_backing_off(),
+            has_yielded: preference.has_yielded(),
+        };
+        Some(Voter { id: member.id, is_ready, standing })
+    }
+
+    /// Checks that no ready voter outranks the leader by `deadline_us`, unless it backs off or an
+    /// operator has decided otherwise. From then on priorities move nothing, so that the later
+    /// checks find a cluster at rest.
+    pub fn priorities_settle(&mut self, deadline_us: u64) {
+        while !self.plan.sites.priorities.is_empty() {
+            let leader = self.leader().map(|at| (self.plan.sites.priority(at), self.poll(at)));
+            let is_settled = leader.as_ref().is_some_and(|(own, others)| {
+                let standings = || others.iter().filter(|one| one.is_ready).map(|one| one.standing);
+                let is_chosen = standings().any(|one| one.has_yielded) && !own.hands_over();
+                is_chosen || standings().all(|one| one.priority <= *own || one.is_backing_off)
+            });
+            if is_settled {
+                return self.plan.sites.priorities.clear();
+            }
+            assert!(self.now_us < deadline_us, "liveness: the leader is outranked: {leader:?}");
+            self.run_until(self.now_us + 50_000);
+        }
+    }
+
+    /// Counts a client's answer, if it came from a replica.
+    pub fn count_answer_of_replica(&mut self, at: usize) {
+        let is_replica = self.checker.configurations.standing().is_replica(Self::id(at));
+        self.stats.replica_answers += u64::from(is_replica);
+    }
+}
