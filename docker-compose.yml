@@ -1,7 +1,7 @@
 # Three members on one machine. `docker compose up --build --wait` starts them with node1 as the
 # leader, so `docker stop node1` forces an election. To remove them with their data and their ids:
 #
-#   docker compose --profile grow down --volumes && rm -f .env
+#   docker compose --profile grow --profile replica down --volumes && rm -f .env
 #
 # Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
 # top-level `name`, nor a health check's `start_interval`.
@@ -146,6 +146,22 @@ services:
     ports: ["127.0.0.1:52379:2379", "127.0.0.1:5005:5001"]
     volumes: ["node5:/data"]
 
+  # `docker compose --profile replica up -d replica` adds a member that serves clients and never
+  # votes (docs/sites.md).
+  replica:
+    <<: *node
+    container_name: replica
+    profiles: [replica]
+    environment:
+      <<: *environment
+      RAFT_ROLE: replica
+      RAFT_NODE_ID: ${REPLICA_ID:-100}
+      RAFT_NODE_NAME: replica
+      RAFT_PEER_ADVERTISE: replica.raft_peers:5001
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:62379
+    ports: ["127.0.0.1:62379:2379"]
+    volumes: ["replica:/data"]
+
   # `docker compose --profile lab up lab`: a whole cluster in one container, with faults on demand
   # (docs/lab.md). It takes the client ports of the members above, so stop those first.
   lab:
@@ -175,3 +191,4 @@ volumes:
   node3:
   node4:
   node5:
+  replica:

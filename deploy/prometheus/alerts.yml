@@ -2,14 +2,15 @@
 # alerts_test.yml tests them: promtool test rules alerts_test.yml
 #
 # All members of one cluster have one job, `raft-node`; for several clusters, give each its own job
-# and copy these rules.
+# and copy these rules. Give the targets of replicas the label `role: replica`, or they count as
+# voters here.
 groups:
   - name: raft-node-cluster
     rules:
       - alert: RaftQuorumLost
         expr: >-
-          sum by (job) (up{job="raft-node"})
-          < floor(count by (job) (up{job="raft-node"}) / 2) + 1
+          sum by (job) (up{job="raft-node", role!="replica"})
+          < floor(count by (job) (up{job="raft-node", role!="replica"}) / 2) + 1
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -19,9 +20,9 @@ groups:
       # The next loss stops writes. A cluster of one or two is always there, and says nothing.
       - alert: RaftQuorumAtRisk
         expr: >-
-          (sum by (job) (up{job="raft-node"})
-          == floor(count by (job) (up{job="raft-node"}) / 2) + 1)
-          and count by (job) (up{job="raft-node"}) > 2
+          (sum by (job) (up{job="raft-node", role!="replica"})
+          == floor(count by (job) (up{job="raft-node", role!="replica"}) / 2) + 1)
+          and count by (job) (up{job="raft-node", role!="replica"}) > 2
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -29,7 +30,7 @@ groups:
           summary: "{{ $value }} members answer, just a majority: the next loss stops writes"
 
       - alert: RaftMemberWithoutLeader
-        expr: etcd_server_has_leader{job="raft-node"} == 0
+        expr: etcd_server_has_leader{job="raft-node", role!="replica"} == 0
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -38,7 +39,8 @@ groups:
 
       - alert: RaftLeaderChanges
         expr: >-
-          max by (job) (increase(etcd_server_leader_changes_seen_total{job="raft-node"}[15m])) > 4
+          max by (job) (increase(
+          etcd_server_leader_changes_seen_total{job="raft-node", role!="replica"}[15m])) > 4
         labels: {severity: warning}
         annotations:
           runbook: "docs/runbooks.md#raftleaderchanges"
@@ -49,7 +51,8 @@ groups:
       # What is over by now: RaftMemberWithoutLeader fires while there is no leader.
       - alert: RaftWritesInterrupted
         expr: >-
-          sum by (job) (increase(raft_node_write_gap_seconds_sum{job="raft-node"}[15m])) > 10
+          sum by (job) (increase(
+          raft_node_write_gap_seconds_sum{job="raft-node", role!="replica"}[15m])) > 10
         labels: {severity: warning}
         annotations:
           runbook: "docs/runbooks.md#raftwritesinterrupted"
@@ -65,7 +68,7 @@ groups:
   - name: raft-node-members
     rules:
       - alert: RaftMemberDown
-        expr: up{job="raft-node"} == 0
+        expr: up{job="raft-node", role!="replica"} == 0
         for: 30s
         labels: {severity: warning}
         annotations:
@@ -82,7 +85,8 @@ groups:
       # Everything committed anywhere a minute ago is applied everywhere, or a member lags.
       - alert: RaftMemberLags
         expr: >-
-          etcd_server_proposals_applied_total{job="raft-node"} < on (job) group_left
+          etcd_server_proposals_applied_total{job="raft-node", role!="replica"}
+          < on (job) group_left
           max by (job) (etcd_server_proposals_committed_total{job="raft-node"} offset 1m)
         for: 2m
         labels: {severity: warning}
@@ -90,7 +94,18 @@ groups:
           runbook: "docs/runbooks.md#raftmemberlags"
           summary: "{{ $labels.instance }} is more than a minute behind the cluster"
 
-      # Where the peer is down, RaftMemberDown says so.
+      # Every member reports the lag of every replica, and the lowest is the most recent.
+      - alert: RaftReplicaBehind
+        expr: >-
+          min by (job, replica) (raft_node_replica_lag_seconds{job="raft-node"}) > 60
+          or up{job="raft-node", role="replica"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook: "docs/runbooks.md#raftreplicabehind"
+          summary: "replica {{ $labels.replica }}{{ $labels.instance }} is down or far behind"
+
+      # Where the peer is down, RaftMemberDown or RaftReplicaBehind says so.
       - alert: RaftPeerUnreachable
         expr: >-
           etcd_network_active_peers{job="raft-node"} == 0

@@ -438,3 +438,32 @@ tests:
         values: '0x60'
     alert_rule_test:
       - {eval_time: 50m, alertname: RaftArchiveUnverified}
+
+  - name: replicas count in no quorum, and have an alert of their own
+    interval: 15s
+    input_series:
+      - {series: 'up{job="raft-node", instance="a"}', values: '1x80'}
+      - {series: 'up{job="raft-node", instance="d", role="replica"}', values: '0x80'}
+      - {series: 'up{job="raft-node", instance="e", role="replica"}', values: '1x80'}
+      - series: 'etcd_server_has_leader{job="raft-node", instance="e", role="replica"}'
+        values: '0x80'
+      - series: 'raft_node_replica_lag_seconds{job="raft-node", instance="a", replica="5"}'
+        values: '0+15x80'
+      - series: 'raft_node_replica_lag_seconds{job="raft-node", instance="a", replica="6"}'
+        values: '60x80'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: RaftQuorumLost}
+      - {eval_time: 5m, alertname: RaftQuorumAtRisk}
+      - {eval_time: 5m, alertname: RaftMemberDown}
+      - {eval_time: 5m, alertname: RaftMemberWithoutLeader}
+      - eval_time: 5m
+        alertname: RaftReplicaBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raft-node, replica: "5"}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftreplicabehind"
+              summary: "replica 5 is down or far behind"
+          - exp_labels: {severity: warning, job: raft-node, instance: d, role: replica}
+            exp_annotations:
+              runbook: "docs/runbooks.md#raftreplicabehind"
+              summary: "replica d is down or far behind"

@@ -25,7 +25,7 @@ const QUIET_MAX: Duration = Duration::from_secs(3);
 /// `last` is the end of the log that the member starts with.
 pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, last: Index) {
     let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
-    let recorded = ReplicaProgress::read(&disk, last);
+    let mut recorded = ReplicaProgress::read(&disk, last);
     // Time runs on while no process does, so only the wall clock can tell the age.
     let age_ms = recorded.and_then(|one| clock::unix_ms().checked_sub(one.current_at_ms));
     if let Some(age_ms) = age_ms {
@@ -34,10 +34,13 @@ pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, last: I
     let handle = handle.clone();
     runtime.spawn(async move {
         let mut changes = handle.watch_status();
-        let knows_role = changes.wait_for(|status| status.replica || status.ready).await.is_ok();
-        if knows_role {
-            measure(&handle, &disk, recorded).await;
+        let mut knows_role = changes.wait_for(|now| now.replica || now.ready).await.is_ok();
+        while knows_role {
+            measure(&handle, &disk, recorded.take()).await;
+            let disk = disk.clone();
             drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
+            // A promotion that is not committed may be undone.
+            knows_role = changes.wait_for(|now| now.replica).await.is_ok();
         }
     });
 }

@@ -10,16 +10,20 @@
 //! Without the right to create namespaces, or without `unshare`, `nsenter` and `ip`, the tests are
 //! ignored with the reason; with `--include-ignored` they then fail. They run one at a time, since
 //! they assert that no election happens.
+//!
+//! With the arguments `replica-costs ROUNDS` it runs the benchmark in [`costs`] instead.
 
 #![allow(dead_code, reason = "the network can do more than each test asks of it")]
 #![allow(clippy::print_stdout, reason = "a test tells what it found")]
 
+mod costs;
 mod delays;
 mod dials;
 mod namespaces;
 mod nemesis;
 mod packet;
 mod self_checks;
+mod sites;
 mod wire;
 
 use std::pin::Pin;
@@ -30,7 +34,7 @@ use harness::trials;
 /// A test.
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
-const TESTS: [(&str, Test); 8] = [
+const TESTS: [(&str, Test); 10] = [
     ("injected_delay_and_cut_take_effect", || Box::pin(self_checks::as_told())),
     ("packet_loss_loses_no_write", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
@@ -38,6 +42,10 @@ const TESTS: [(&str, Test); 8] = [
     ("everything_works_at_a_round_trip_of_80_ms", || Box::pin(delays::of_a_continent())),
     ("everything_works_at_a_round_trip_of_200_ms", || Box::pin(delays::of_an_ocean())),
     ("majority_serves_beside_a_member_on_slow_links", || Box::pin(delays::of_one_member())),
+    ("distant_replica_reads_with_one_round_trip_or_none", || {
+        Box::pin(sites::round_trips_of_reads())
+    }),
+    ("watch_at_a_distant_replica_misses_nothing", || Box::pin(sites::watch_misses_nothing())),
     ("combined_faults_lose_no_write_and_crash_no_member", || Box::pin(nemesis::everything())),
 ];
 
@@ -53,6 +61,11 @@ const TRIAL: &str = "ip link set lo up && ip link add v0 type veth peer name v1 
     && unshare --net nsenter --net=/proc/self/ns/net true";
 
 fn main() {
+    let mut words = std::env::args().skip(1);
+    if words.next().as_deref() == Some("replica-costs") {
+        let rounds = words.next().and_then(|rounds| rounds.parse().ok()).filter(|count| *count > 0);
+        return trials::block_on(costs::run(rounds.expect("a positive number of rounds")));
+    }
     let arguments = trials::serial_arguments();
     let inside = std::env::var_os(INSIDE).is_some();
     let mut obstacle = None;

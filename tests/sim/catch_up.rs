@@ -368,7 +368,7 @@ pub fn hopeless_replicas() -> Result<(), Failed> {
     is_done.then_some(()).ok_or_else(|| "a replica is still behind".into())
 }
 
-/// They answer heartbeats, for which the leader would keep a voter's log. Each tick checks its size.
+/// They answer heartbeats, so the leader would keep its log for voters. Each tick checks its size.
 pub fn stuck_replicas() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     world.pass(2 * SECOND);
