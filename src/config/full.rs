@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use super::addresses::{self, Endpoint, Sockets};
 use super::archive::{ArchiveAccess, Archiving};
 use super::pod::Pod;
+use super::role::Role;
 use super::{Config, Faults, Reader, VARIABLES, auth, value};
 
 const NOT_CARRIED: &str = "`Config` cannot hold this value, so no node starts from this `Config`. \
@@ -28,6 +29,7 @@ pub struct FullConfig {
     pub(crate) pod: Option<Pod>,
     /// `RAFT_BOOTSTRAP_SHARED`.
     pub(crate) is_bootstrap_shared: bool,
+    pub(crate) role: Role,
 }
 
 impl FullConfig {
@@ -74,6 +76,9 @@ impl FullConfig {
                 "RAFT_ARCHIVE_METADATA_CREDENTIALS",
                 access.uses_metadata != default_access.uses_metadata,
             ),
+            ("RAFT_ROLE", self.role.joins_as_replica),
+            ("RAFT_REPLICA_MAX_LAG", self.role.lag_max.is_some()),
+            ("RAFT_LEADER_PRIORITY", self.role.priority != defaults.role.priority),
             ("RAFT_POD_VOLUME", self.pod.is_some()),
             ("RAFT_BOOTSTRAP_SHARED", self.is_bootstrap_shared),
         ];
@@ -131,6 +136,7 @@ impl From<Config> for FullConfig {
             plain_http_hosts: None,
         };
         Self {
+            role: Role::voter(config.preferred_leader),
             config,
             client_port,
             more_peer_listen: Vec::new(),
