@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use raft_node::compat::{self, Launch};
-use raft_node::config::FullConfig;
+use raft_node::config::NodeConfig;
 use raft_node::process::{exit, log};
 use raft_node::{app, cli};
 
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     if !arguments.is_empty() {
         return cli::run(&arguments);
     }
-    match FullConfig::from_env() {
+    match NodeConfig::from_env() {
         Ok(config) => run(&config),
         Err(faults) => refuse(exit::CONFIGURATION, &faults.to_string()),
     }
@@ -65,7 +65,7 @@ fn refuse(code: u8, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn run(config: &FullConfig) -> ExitCode {
+fn run(config: &NodeConfig) -> ExitCode {
     let outputs = match log::Outputs::open(config) {
         Ok(outputs) => outputs,
         Err(why) => return refuse(exit::CONFIGURATION, &why),

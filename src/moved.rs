@@ -6,7 +6,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 /// Modules that log: a former path, and the present one. A module may have had several.
 const MOVED: &[(&str, &str)] = &[
     ("api::slow_log", "api::pipeline::slow_log"),
-    ("app::backups", "tasks::backups"),
+    ("app::backups", "tasks::scheduled_backups"),
     ("app::bootstrap", "start::join"),
     ("app::bootstrap::import", "start::import"),
     ("app::bootstrap::new_cluster", "start::force"),
@@ -28,7 +28,7 @@ const MOVED: &[(&str, &str)] = &[
     ("app::scrub", "tasks::scrub"),
     ("app::security", "start::security"),
     ("app::survey", "tasks::survey"),
-    ("app::tasks::backups", "tasks::backups"),
+    ("app::tasks::backups", "tasks::scheduled_backups"),
     ("app::tasks::memory", "tasks::memory"),
     ("app::tasks::metrics_port", "tasks::metrics_port"),
     ("app::tasks::preferred_leader", "tasks::preferred_leader"),
@@ -43,6 +43,7 @@ const MOVED: &[(&str, &str)] = &[
     ("node::snapshotter", "node::workers::snapshotter"),
     ("node::startup", "node::survey"),
     ("node::timeouts", "node::status::timeouts"),
+    ("tasks::backups", "tasks::scheduled_backups"),
     ("trace", "telemetry::trace"),
 ];
 

@@ -17,9 +17,9 @@ use crate::server::Membership;
 use crate::sync::MutexExt;
 use crate::transport::{Delivery, Inbox, LeaseReply, Transport};
 
-use super::advice::Advice;
 use super::host::Host;
 use super::peer_calls;
+use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
 use crate::tasks::survey::{Rejection, SharedDirectories};
 
@@ -30,7 +30,7 @@ pub(crate) struct DriverInbox {
     members: Members,
     directories: SharedDirectories,
     rejections: mpsc::Sender<Rejection>,
-    advice: Arc<Advice>,
+    remedies: Arc<Remedies>,
     host: Host,
     round_trips: Arc<RoundTrips>,
 }
@@ -41,12 +41,12 @@ impl DriverInbox {
         members: Members,
         directories: SharedDirectories,
         rejections: mpsc::Sender<Rejection>,
-        advice: Advice,
+        remedies: Remedies,
         round_trips: RoundTrips,
         host: Host,
     ) -> Self {
-        let (advice, round_trips) = (Arc::new(advice), Arc::new(round_trips));
-        Self { events, members, directories, rejections, advice, host, round_trips }
+        let (remedies, round_trips) = (Arc::new(remedies), Arc::new(round_trips));
+        Self { events, members, directories, rejections, remedies, host, round_trips }
     }
 
     /// The membership for nodes that want to join. It notices members that have lost their data.
@@ -112,7 +112,7 @@ impl Inbox for DriverInbox {
             Ok(check) => check,
             Err(error) if error.is_full() => ClaimCheck::Unrecorded,
             Err(error) => {
-                self.host.fail(exit::of_storage(&error), self.advice.on_storage(&error));
+                self.host.fail(exit::of_storage(&error), self.remedies.on_storage(&error));
                 ClaimCheck::Unrecorded
             }
         }

@@ -75,13 +75,13 @@
 //! clients delays a heartbeat. The driver and the transport share a thread, so that messages do not
 //! have to change threads.
 
-mod advice;
 mod authentication;
 mod bridge;
 mod check;
 mod host;
 mod node;
 mod peer_calls;
+mod remedies;
 mod round_trips;
 mod run;
 mod scrape;

@@ -2,26 +2,29 @@
 //! anything changes. Then the data directory is read, and then the threads are started, beginning
 //! with those for the disk.
 
+use std::net::TcpListener;
 use std::sync::{Arc, RwLock};
 
 use tokio::sync::{mpsc, watch};
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
+use crate::kv::Machine;
 use crate::node::clock::{Ticker, Watchdog};
 use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::priority::Priority;
 use crate::node::survey::Verdict;
 use crate::node::workers::staging::Staging;
-use crate::node::{DiskSpace, EntryTimes, Handle, Members, Replica};
+use crate::node::{DiskSpace, EntryTimes, Event, Handle, Members, Replica, ReplyChannels, Status};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
 use crate::start::capacity::quota;
 use crate::start::listeners::{ClientListeners, listen_for_peers};
 use crate::start::security::Security;
+use crate::storage::RealDisk;
 use crate::telemetry::metrics::Metrics;
 
-use super::advice::Advice;
 use super::host::Host;
+use super::remedies::Remedies;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
@@ -54,10 +57,209 @@ pub struct Node {
     pub(super) host: Host,
 }
 
-impl Node {
+/// The data directory, once it has been read.
+struct Loaded {
+    disk: RealDisk,
+    opened: Opened,
+    /// Reports a start that outgrows the memory limit, until it is dropped.
+    memory_watch: Option<std::sync::mpsc::Sender<()>>,
+}
+
+/// What the [`Handle`] shares with the threads, and the far ends of its channels.
+struct Links {
+    machine: Arc<RwLock<Machine>>,
+    requests: mpsc::Receiver<Event<ReplyChannels>>,
+    status: watch::Sender<Arc<Status>>,
+    revisions: watch::Sender<i64>,
+    watchdog: Watchdog,
+    disk_space: DiskSpace,
+}
+
+/// What all steps of one start use.
+struct Assembly<'a> {
+    config: &'a NodeConfig,
+    identity: &'a Identity,
+    security: &'a Security,
+    host: &'a Host,
+}
+
+/// The sockets of a node, which are bound before its directory is touched.
+struct Ports {
+    peers: Vec<TcpListener>,
+    clients: ClientListeners,
+    /// Answers on the client port until the node does.
+    stand_in: StandIn,
+}
+
+impl Assembly<'_> {
+    /// The disk: locks and reads the data directory, after a restore or a forced start.
+    fn load(&self, bootstrap: Bootstrap) -> Result<Loaded, StartError> {
+        let Self { config, identity, security, host } = *self;
+        let disk = open_disk(&config.data_dir)?;
+        // Embedded members share the memory of their process.
+        let is_process = matches!(host, Host::Process);
+        let memory_watch = is_process.then(|| memory_guard::watch_loading(config)).transpose()?;
+        let log_sizes = host.log_sizes(disk.total_bytes()?);
+        let opened = open(config, identity, security, bootstrap, &disk, log_sizes)?;
+        unused::warn_of(config, identity, opened.replayed.restored.membership());
+        Ok(Loaded { disk, opened, memory_watch })
+    }
+
+    /// The handle: every service reaches the node through it.
+    fn handle(&self, machine: Machine, bootstrap: &Bootstrap) -> (Handle, Links) {
+        let Self { config, identity, .. } = *self;
+        let (revisions, revisions_seen) = watch::channel(machine.store().revision());
+        let machine = Arc::new(RwLock::new(machine));
+        let (to_driver, requests) = mpsc::channel(REQUESTS_MAX);
+        let first = first_status(config, identity.node_id(), bootstrap.cluster_id);
+        let (status, status_seen) = watch::channel(Arc::new(first));
+        let (watchdog, disk_space) = (Watchdog::new(), DiskSpace::default());
+        let handle = Handle::new(
+            to_driver,
+            status_seen,
+            watchdog.clone(),
+            Arc::clone(&machine),
+            members(config, identity, bootstrap),
+            limits(config),
+        )
+        .with_disk_space(disk_space.clone())
+        .with_write_memory(write_memory_bytes(config))
+        .with_quota(quota(config))
+        .with_priority(Priority(config.role.priority))
+        .with_lag_max(config.role.lag_max)
+        .with_revisions(revisions_seen)
+        .with_entry_times(EntryTimes::new(config.traces.is_some()));
+        (handle, Links { machine, requests, status, revisions, watchdog, disk_space })
+    }
+
+    /// The threads: each starts after those to which it sends work.
     #[allow(clippy::too_many_lines, reason = "both ends of each channel are in one place")]
+    fn start(
+        &self,
+        Loaded { disk, opened, memory_watch }: Loaded,
+        Ports { peers, clients, stand_in }: Ports,
+        archive: Option<archive::Prepared>,
+    ) -> Result<Node, StartError> {
+        let Self { config, identity, security, host } = *self;
+        let Opened { replayed, directories, ref bootstrap, left } = opened;
+        let (id, own) = (identity.node_id(), directories.own());
+        let spare_listeners = Some(clients.try_clone()?);
+        let attributes = Attributes {
+            name: config.node_name.clone(),
+            client_addr: config.published_client_addrs(clients.first_port().unwrap_or_default()),
+        };
+        let metrics = Arc::new(new_metrics(config, id));
+        let (survey, verdict) =
+            SurveyParts::new(identity, bootstrap, &disk, own, host.is_private())?;
+
+        // These read the state before the handle takes it.
+        let last_index = replayed.wal.last().index;
+        let leases: Vec<_> = replayed.machine.store().leases().collect();
+        let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
+        let staging_limit = host.staging_limit(quota(config).costly_bytes);
+        let staging = Staging::beside(&replayed.machine, staging_limit);
+        let (handle, links) = self.handle(replayed.machine, bootstrap);
+        name_members(&handle.member_registry(), &attributes, id, replayed.restored.membership());
+
+        // `archive` uploads what the applier feeds it.
+        let source = archive::Source {
+            handle: handle.clone(),
+            machine: Arc::clone(&links.machine),
+            disk: disk.clone(),
+            directory: own,
+        };
+        let archive = archive.zip(feed.clone());
+        let archive = archive.map(|(one, feed)| one.start(feed, source, &metrics)).transpose()?;
+
+        // The workers write the log, apply it and take snapshots, and report to the driver.
+        let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
+        let (replies, callers) = mpsc::unbounded_channel();
+        let (workers, persister, applier) = Workers::start(WorkersParts {
+            wal: replayed.wal,
+            snapshots: replayed.snapshots,
+            applied: replayed.applied,
+            config: replayed.config,
+            machine: links.machine,
+            completions,
+            metrics: Arc::clone(&metrics),
+            remedies: Remedies::new(config, identity),
+            host: host.clone(),
+            disk,
+            disk_space: links.disk_space.clone(),
+            revisions: links.revisions,
+            replies,
+            feed,
+            staging,
+            demand: handle.large_writes().demand().clone(),
+        })?;
+
+        // `consensus` runs the driver and the peer port. The replica waits for the survey.
+        let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
+        let confirm_ticks = settings.raft.election_ticks_max;
+        let replica =
+            Replica::new(settings, replayed.restored, replayed.latest_snapshot, replayed.log_bytes);
+        let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
+        let driver = DriverParts {
+            identity: driver::Identity {
+                node_id: id,
+                cluster_id: bootstrap.cluster_id,
+                name: config.node_name.as_str().into(),
+            },
+            replica: replica.with_leases(leases).waiting(),
+            inboxes: Inboxes { completions: completed, peers: from_peers, clients: links.requests },
+            persister,
+            applier,
+            ticker: Ticker::new(tick(config), confirm_ticks + 1),
+            watchdog: links.watchdog,
+            status: links.status,
+            metrics: Arc::clone(&metrics),
+            disk_space: links.disk_space,
+            timeline: handle.timeline().clone(),
+            entry_times: handle.entry_times().clone(),
+            large_writes: handle.large_writes().clone(),
+            confirm_ticks,
+        };
+        let (peer_calls, host) = (Arc::default(), host.clone());
+        let network = Network {
+            messages,
+            directories,
+            survey,
+            peer_calls: Arc::clone(&peer_calls),
+            left,
+            attributes: attributes.clone(),
+            host: host.clone(),
+        };
+        let consensus =
+            Consensus::start(config, identity, peers, &handle, network, driver, security)?;
+
+        // `clients` takes the client port over from the stand-in.
+        drop((stand_in, memory_watch));
+        let links = ClientLinks {
+            peer_calls,
+            replies: callers,
+            last_index,
+            attributes,
+            host: host.clone(),
+        };
+        let clients =
+            Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
+        Ok(Node {
+            handle,
+            verdict,
+            metrics,
+            clients,
+            spare_listeners,
+            consensus,
+            workers,
+            archive,
+            host,
+        })
+    }
+}
+
+impl Node {
     pub(super) fn assemble(
-        config: &FullConfig,
+        config: &NodeConfig,
         identity: &Identity,
         security: &Security,
         bootstrap: Bootstrap,
@@ -67,141 +269,9 @@ impl Node {
     ) -> Result<Self, StartError> {
         let archive = archive::Prepared::new(config)?;
         let peers = listen_for_peers(config, &config.more_peer_listen)?;
-        let spare_listeners = Some(clients.try_clone()?);
-        let attributes = Attributes {
-            name: config.node_name.clone(),
-            client_addr: config.published_client_addrs(clients.first_port().unwrap_or_default()),
-        };
-        let disk = open_disk(&config.data_dir)?;
-        let loading = matches!(host, Host::Process).then(|| memory_guard::watch_loading(config));
-        let loading = loading.transpose()?;
-        let log_sizes = host.log_sizes(disk.total_bytes()?);
-        let Opened { replayed, directories, ref bootstrap, left } =
-            open(config, identity, security, bootstrap, &disk, log_sizes)?;
-        let (membership, own) = (replayed.restored.membership().clone(), directories.own());
-        unused::warn_of(config, identity, &membership);
-        let last_index = replayed.wal.last().index;
-
-        let (metrics, disk_space) =
-            (Arc::new(new_metrics(config, identity.node_id())), DiskSpace::default());
-        let (watchdog, (replies, callers)) = (Watchdog::new(), mpsc::unbounded_channel());
-        let (revisions, revisions_seen) = watch::channel(replayed.machine.store().revision());
-        let leases: Vec<_> = replayed.machine.store().leases().collect();
-        let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
-        let quota = quota(config);
-        let staging = Staging::beside(&replayed.machine, host.staging_limit(quota.costly_bytes));
-        let machine = Arc::new(RwLock::new(replayed.machine));
-        let (requests, from_clients) = mpsc::channel(REQUESTS_MAX);
-        let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
-        let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
-        let (status, status_seen) = watch::channel(Arc::new(first_status(
-            config,
-            identity.node_id(),
-            bootstrap.cluster_id,
-        )));
-        let (survey, verdict) =
-            SurveyParts::new(identity, bootstrap, &disk, own, host.is_private())?;
-        let handle = Handle::new(
-            requests,
-            status_seen,
-            watchdog.clone(),
-            Arc::clone(&machine),
-            members(config, identity, bootstrap),
-            limits(config),
-        )
-        .with_disk_space(disk_space.clone())
-        .with_write_memory(write_memory_bytes(config))
-        .with_quota(quota)
-        .with_priority(Priority(config.role.priority))
-        .with_lag_max(config.role.lag_max)
-        .with_revisions(revisions_seen)
-        .with_entry_times(EntryTimes::new(config.traces.is_some()));
-        name_members(&handle.member_registry(), &attributes, identity.node_id(), &membership);
-
-        let source = archive::Source {
-            handle: handle.clone(),
-            machine: Arc::clone(&machine),
-            disk: disk.clone(),
-            directory: own,
-        };
-        let archive = archive.zip(feed.clone());
-        let archive = archive.map(|(one, feed)| one.start(feed, source, &metrics)).transpose()?;
-
-        let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
-        let confirm_ticks = settings.raft.election_ticks_max;
-        let (latest, log_bytes) = (replayed.latest_snapshot, replayed.log_bytes);
-        let replica = Replica::new(settings, replayed.restored, latest, log_bytes);
-        let (workers, persister, applier) = Workers::start(WorkersParts {
-            wal: replayed.wal,
-            snapshots: replayed.snapshots,
-            applied: replayed.applied,
-            config: replayed.config.clone(),
-            machine,
-            completions,
-            metrics: Arc::clone(&metrics),
-            advice: Advice::new(config, identity),
-            host: host.clone(),
-            disk,
-            disk_space: disk_space.clone(),
-            revisions,
-            replies,
-            feed,
-            staging,
-            demand: handle.large_writes().demand().clone(),
-        })?;
-        let driver = DriverParts {
-            identity: driver::Identity {
-                node_id: identity.node_id(),
-                cluster_id: bootstrap.cluster_id,
-                name: config.node_name.as_str().into(),
-            },
-            replica: replica.with_leases(leases).waiting(),
-            inboxes: Inboxes { completions: completed, peers: from_peers, clients: from_clients },
-            persister,
-            applier,
-            ticker: Ticker::new(tick(config), confirm_ticks + 1),
-            watchdog,
-            status,
-            metrics: Arc::clone(&metrics),
-            disk_space,
-            timeline: handle.timeline().clone(),
-            entry_times: handle.entry_times().clone(),
-            large_writes: handle.large_writes().clone(),
-            confirm_ticks,
-        };
-        let peer_calls = Arc::default();
-        let links = ClientLinks {
-            peer_calls: Arc::clone(&peer_calls),
-            replies: callers,
-            last_index,
-            attributes: attributes.clone(),
-            host: host.clone(),
-        };
-        let network = Network {
-            messages,
-            directories,
-            survey,
-            peer_calls,
-            left,
-            attributes,
-            host: host.clone(),
-        };
-        let consensus =
-            Consensus::start(config, identity, peers, &handle, network, driver, security)?;
-        drop((stand_in, loading));
-        let clients =
-            Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
-        Ok(Self {
-            handle,
-            verdict,
-            metrics,
-            clients,
-            spare_listeners,
-            consensus,
-            workers,
-            archive,
-            host: host.clone(),
-        })
+        let assembly = Assembly { config, identity, security, host };
+        let loaded = assembly.load(bootstrap)?;
+        assembly.start(loaded, Ports { peers, clients, stand_in }, archive)
     }
 
     /// Waits until this node has to end.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::Members;
 use crate::raft::NodeId;
 use crate::sync::MutexExt;
@@ -59,7 +59,7 @@ impl Seen {
 }
 
 impl RoundTrips {
-    pub(super) fn new(config: &Config, own: NodeId, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(config: &NodeConfig, own: NodeId, metrics: Arc<Metrics>) -> Self {
         let election_timeout_min = Duration::from_millis(config.election_timeout_min_ms);
         Self { own, metrics, election_timeout_min, seen: Mutex::default() }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::{error, info, warn};
 
-use crate::config::{Config, FullConfig};
+use crate::config::{Config, NodeConfig};
 use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
 use crate::process::{exit, log};
@@ -14,16 +14,16 @@ use crate::start::wipe::{self, Lost};
 use crate::start::{Identity, StartError, fence, pod, security};
 use crate::tasks::memory;
 
-use super::advice::Advice;
 use super::host::Host;
 use super::node::Node;
+use super::remedies::Remedies;
 use super::settings::{VERSIONS, write_memory_bytes};
 use super::signals::Signals;
 use super::starter::{Abort, Starter, Wait};
 
 /// Like [`run_full`], unless a variable is set that `Config` does not hold.
 pub fn run(config: &Config) -> ExitCode {
-    match FullConfig::of_view(config) {
+    match NodeConfig::of_view(config) {
         Ok(config) => run_full(&config),
         // Not through the log, which the caller may not have set up.
         Err(why) => {
@@ -34,7 +34,7 @@ pub fn run(config: &Config) -> ExitCode {
 }
 
 /// Runs a node until a signal stops it, or the cluster has removed it.
-pub fn run_full(config: &FullConfig) -> ExitCode {
+pub fn run_full(config: &NodeConfig) -> ExitCode {
     info!(
         version = VERSIONS.node,
         commit = crate::version::commit(),
@@ -120,7 +120,7 @@ fn run_node(
     Ok(None)
 }
 
-fn fatal(config: &Config, identity: &Identity, error: &StartError) -> ! {
+fn fatal(config: &NodeConfig, identity: &Identity, error: &StartError) -> ! {
     let why = match error {
         StartError::Fenced(fence) => fence::explain(config, identity.node_id(), fence),
         StartError::Security(faults) => {
@@ -128,7 +128,7 @@ fn fatal(config: &Config, identity: &Identity, error: &StartError) -> ! {
             others.lines().for_each(|fault| error!("{fault}"));
             last.to_owned()
         }
-        _ => Advice::new(config, identity).on_start(error),
+        _ => Remedies::new(config, identity).on_start(error),
     };
     exit::fatal(error.exit_code(), &why)
 }

@@ -16,7 +16,7 @@ use tracing::{error, info};
 use crate::admin;
 use crate::api;
 use crate::api::ClientConnection;
-use crate::config::{AutoCompaction, ClientPort, Config, Endpoint, FullConfig};
+use crate::config::{AutoCompaction, Endpoint, NodeConfig};
 use crate::gateway;
 use crate::net::dial;
 use crate::net::listener::{
@@ -41,11 +41,11 @@ use crate::telemetry::trace::Tracer;
 use crate::transport;
 use crate::transport::PeerCalls;
 
-use super::advice::Advice;
 use super::authentication;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::host::Host;
 use super::peer_calls::CallsByTransport;
+use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
@@ -53,8 +53,8 @@ use super::snapshots::Transfers;
 use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
-    backups, conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader,
-    publish, readiness, scrub, stale_files, traces,
+    conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader, publish,
+    readiness, scheduled_backups, scrub, stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -91,7 +91,7 @@ pub(super) struct Consensus {
 
 impl Consensus {
     pub(super) fn start(
-        config: &Config,
+        config: &NodeConfig,
         identity: &Identity,
         listeners: Vec<TcpListener>,
         handle: &Handle,
@@ -104,7 +104,7 @@ impl Consensus {
         let transport_config =
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
         let incoming = incoming.with_server_pings(transport_config.keepalive_timeout);
-        let (advice, host) = (Advice::new(config, identity), network.host.clone());
+        let (remedies, host) = (Remedies::new(config, identity), network.host.clone());
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
@@ -129,7 +129,7 @@ impl Consensus {
                     members.clone(),
                     Arc::clone(&directories),
                     rejections,
-                    advice,
+                    remedies,
                     round_trips,
                     host,
                 );
@@ -182,7 +182,7 @@ impl Consensus {
 
 /// The settings of the transport.
 fn transport_config(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     cluster_id: u64,
     network: &Network,
@@ -211,7 +211,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn start(
-        config: &FullConfig,
+        config: &NodeConfig,
         identity: &Identity,
         listeners: ClientListeners,
         handle: &Handle,
@@ -255,7 +255,7 @@ impl Clients {
         start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
         conditions::start(&runtime, config, &operations, metrics, security);
-        backups::start(&runtime, config, &operations, metrics);
+        scheduled_backups::start(&runtime, config, &operations, metrics);
         scrub::start(config, &handle, metrics)?;
         stale_files::start(&runtime, config, identity, &handle);
         let traces = traces::start(&runtime, config, &handle, metrics, &peer_calls);
@@ -333,8 +333,8 @@ impl Clients {
 }
 
 /// The calls in JSON: etcd's, and those of the console.
-pub(super) fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum::Router {
-    if !config.client_port.has_gateway {
+pub(super) fn json_routes(config: &NodeConfig, calls: api::Multiplexer) -> axum::Router {
+    if !config.has_gateway {
         return axum::Router::new();
     }
     let message_bytes_max = calls.message_bytes_max();
@@ -344,7 +344,7 @@ pub(super) fn json_routes(config: &FullConfig, calls: api::Multiplexer) -> axum:
 /// The connections to the client port.
 pub(super) fn client_port(
     runtime: &Runtime,
-    config: &Config,
+    config: &NodeConfig,
     sockets: Vec<(Socket, Encryption)>,
     metrics: &Metrics,
     security: &Security,
@@ -369,7 +369,7 @@ pub(super) fn client_port(
 
 /// An embedded member has no guard, since the memory of the process is not its own.
 fn guard_memory(
-    config: &Config,
+    config: &NodeConfig,
     port: &Incoming<ClientConnection>,
     operations: &server::Server,
     host: &Host,
@@ -378,7 +378,12 @@ fn guard_memory(
     memory_guard::start(config.memory_limit, port.connections(), operations.clone())
 }
 
-fn start_server_tasks(runtime: &Runtime, config: &Config, operations: &server::Server, host: Host) {
+fn start_server_tasks(
+    runtime: &Runtime,
+    config: &NodeConfig,
+    operations: &server::Server,
+    host: Host,
+) {
     runtime.spawn(memory::give_back());
     runtime.spawn(operations.leases().clone().run());
     runtime.spawn(operations.watches().clone().run());
@@ -409,7 +414,7 @@ fn start_batchers(
 }
 
 /// Creates the memory limit for large responses, and starts the thread that sorts and frees them.
-fn response_memory(config: &Config) -> Result<server::ResponseMemory, SystemError> {
+fn response_memory(config: &NodeConfig) -> Result<server::ResponseMemory, SystemError> {
     let (work, to_do) = thread_channel::sync_channel::<server::Work>(RESPONSE_WORK_MAX);
     // It ends with the services, which have the other end of the channel.
     start_thread("responses", move || {
@@ -448,7 +453,7 @@ impl Addresses {
         }
     }
 
-    fn log(&self, config: &Config, identity: &Identity) {
+    fn log(&self, config: &NodeConfig, identity: &Identity) {
         for (address, tls) in &self.clients[1..] {
             info!(%address, tls, "also listening for clients");
         }
@@ -484,7 +489,7 @@ async fn compare_data(operations: server::Server, interval_ms: u64, host: Host) 
 }
 
 /// How much history automatic compaction keeps, if the operator has turned it on.
-fn retention(config: &Config) -> Option<server::Retention> {
+fn retention(config: &NodeConfig) -> Option<server::Retention> {
     match config.auto_compaction {
         AutoCompaction::Off => None,
         AutoCompaction::Period(period) => Some(server::Retention::Period(period)),
@@ -494,12 +499,12 @@ fn retention(config: &Config) -> Option<server::Retention> {
 
 /// The shortest time to live of a lease, in seconds. As in etcd, a lease must last longer than an
 /// election.
-fn lease_ttl_min_s(config: &Config) -> i64 {
+fn lease_ttl_min_s(config: &NodeConfig) -> i64 {
     let outlives_ms = config.election_timeout_max_ms.saturating_mul(3).div_ceil(2);
     i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(server::LEASE_TTL_MIN_S)
 }
 
-pub(super) fn schemes(config: &Config) -> api::Schemes {
+pub(super) fn schemes(config: &NodeConfig) -> api::Schemes {
     api::Schemes {
         peers: api::Scheme::of(config.peer_tls.is_some()),
         clients: api::Scheme::of(config.client_tls.is_some()),
@@ -508,8 +513,8 @@ pub(super) fn schemes(config: &Config) -> api::Schemes {
 
 /// The host names by which browsers may call this member: its own, and those that the operator
 /// lists.
-pub(super) fn allowed_names(config: &FullConfig) -> api::Names {
-    let ClientPort { allowed_origins, plain_http_hosts, .. } = &config.client_port;
+pub(super) fn allowed_names(config: &NodeConfig) -> api::Names {
+    let NodeConfig { allowed_origins, plain_http_hosts, .. } = config;
     api::Names::new(config.client_advertise.host(), &config.allowed_hosts)
         .narrowed(allowed_origins.clone(), plain_http_hosts.clone())
 }

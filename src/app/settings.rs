@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::admin;
 use crate::api;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
 use crate::node::{
     LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
@@ -47,7 +47,11 @@ const LEASE_CHECKPOINT_INTERVAL_S: u64 = 300;
 const LOSS_DELAY: Duration = Duration::from_millis(20);
 
 /// All members whose addresses are known without the log, this node included.
-pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstrap) -> Vec<Member> {
+pub(super) fn members(
+    config: &NodeConfig,
+    identity: &Identity,
+    bootstrap: &Bootstrap,
+) -> Vec<Member> {
     let own = Member {
         id: identity.node_id(),
         name: config.node_name.clone(),
@@ -71,7 +75,7 @@ pub(super) fn members(config: &Config, identity: &Identity, bootstrap: &Bootstra
 
 /// The peer addresses of these members.
 fn addresses(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     bootstrap: &Bootstrap,
 ) -> BTreeMap<NodeId, String> {
@@ -82,7 +86,7 @@ fn addresses(
 }
 
 /// The metrics, with their constant values for this member.
-pub(super) fn new_metrics(config: &Config, id: NodeId) -> Metrics {
+pub(super) fn new_metrics(config: &NodeConfig, id: NodeId) -> Metrics {
     let constants = metrics::Constants {
         server_id: format!("{:x}", id.get()),
         server_version: api::VERSION,
@@ -94,17 +98,17 @@ pub(super) fn new_metrics(config: &Config, id: NodeId) -> Metrics {
 }
 
 /// The addresses that the operator has set to override those in the log.
-fn overrides(config: &Config) -> BTreeMap<NodeId, String> {
+fn overrides(config: &NodeConfig) -> BTreeMap<NodeId, String> {
     let overrides = config.peer_overrides.iter();
     overrides.map(|peer| (NodeId::from(peer.id), peer.addr.to_string())).collect()
 }
 
-pub(super) fn tick(config: &Config) -> Duration {
+pub(super) fn tick(config: &NodeConfig) -> Duration {
     driver::tick_length(Duration::from_millis(config.heartbeat_interval_ms))
 }
 
 pub(super) fn replica_config(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     bootstrap: &Bootstrap,
     directory_id: DirectoryId,
@@ -156,11 +160,11 @@ pub(super) fn replica_config(
 }
 
 /// The limit of this member's writes in progress.
-pub(super) fn write_memory_bytes(config: &Config) -> usize {
+pub(super) fn write_memory_bytes(config: &NodeConfig) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }
 
-pub(super) fn limits(config: &Config) -> Limits {
+pub(super) fn limits(config: &NodeConfig) -> Limits {
     Limits {
         request_bytes_max: config.max_request_bytes,
         quota_bytes: config.quota_bytes,
@@ -168,7 +172,7 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-pub(super) fn first_status(config: &Config, node_id: NodeId, cluster_id: u64) -> Status {
+pub(super) fn first_status(config: &NodeConfig, node_id: NodeId, cluster_id: u64) -> Status {
     Status {
         node_id,
         cluster_id,
@@ -212,7 +216,7 @@ mod tests {
                 ("RAFT_ELECTION_TIMEOUT_MIN_MS", 3 * heartbeat_ms),
                 ("RAFT_ELECTION_TIMEOUT_MAX_MS", 6 * heartbeat_ms),
             ];
-            let config = Config::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
+            let config = NodeConfig::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
             let config = config.expect("a valid configuration");
             let raft = replica_config(
                 &config,

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::node::clock::Watchdog;
 use crate::node::status::conditions::Conditions;
 use crate::node::{Event, Handle, Member, Reply, ReplyChannels, RequestError};
@@ -64,7 +64,7 @@ impl Phase {
         }
     }
 
-    fn predicate(self, config: &FullConfig) -> &'static str {
+    fn predicate(self, config: &NodeConfig) -> &'static str {
         match self {
             Self::Identify if config.etcd_data_dir.is_some() => {
                 "imports etcd's data, or waits for the other members to name its id or their data"
@@ -85,7 +85,7 @@ pub(super) struct StandIn {
 impl StandIn {
     /// Serves nothing for an embedded member, whose program waits for the start.
     pub(super) fn start(
-        config: &FullConfig,
+        config: &NodeConfig,
         security: &Security,
         host: &Host,
         listeners: Option<&ClientListeners>,
@@ -131,7 +131,7 @@ impl Drop for StandIn {
 }
 
 struct Parts {
-    config: FullConfig,
+    config: NodeConfig,
     security: Security,
     listeners: ClientListeners,
     phase: Phase,

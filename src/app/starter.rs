@@ -7,7 +7,7 @@ use std::convert::Infallible;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::config::{Config, FullConfig};
+use crate::config::{Config, NodeConfig};
 use crate::platform::threads::runtime;
 use crate::start::identify::identify;
 use crate::start::listeners::ClientListeners;
@@ -57,7 +57,7 @@ impl From<Abort<Infallible>> for StartError {
 
 /// An identified member. It starts another node whenever its directory is rebuilt.
 pub(super) struct Starter<'a> {
-    pub(super) config: &'a FullConfig,
+    pub(super) config: &'a NodeConfig,
     pub(super) identity: Identity,
     security: Security,
     host: Host,
@@ -67,7 +67,7 @@ pub(super) struct Starter<'a> {
 
 impl<'a> Starter<'a> {
     pub(super) fn new<W: Wait>(
-        config: &'a FullConfig,
+        config: &'a NodeConfig,
         host: Host,
         waiter: &mut W,
     ) -> Result<Self, Abort<W::Signal>> {
@@ -152,7 +152,7 @@ impl Node {
     /// [`StartError`]. Nothing is running after that.
     pub fn start(config: &Config) -> Result<Self, StartError> {
         let mut runtime = runtime(Builder::new_current_thread())?;
-        let config = &FullConfig::of_view(config).map_err(StartError::Security)?;
+        let config = &NodeConfig::of_view(config).map_err(StartError::Security)?;
         Ok(Starter::new(config, Host::Process, &mut runtime)?.start(None, &mut runtime)?)
     }
 }

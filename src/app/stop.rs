@@ -11,7 +11,7 @@ use tokio::runtime::Builder;
 use tokio::time::timeout_at;
 use tracing::warn;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::kv::Store;
 use crate::node::survey::FIRST_INDEX;
 use crate::node::{Event, Handle, Member};
@@ -59,7 +59,7 @@ impl Node {
     /// Ends a node whose `fence` asks for a rebuild. Returns its directory if that may be wiped.
     pub(super) fn abandon(
         self,
-        config: &Config,
+        config: &NodeConfig,
         identity: &Identity,
         fence: Fence,
     ) -> Result<Lost, StartError> {

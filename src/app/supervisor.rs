@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::node::survey::Verdict;
 use crate::platform::threads::{runtime, start_thread};
@@ -70,7 +70,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Begins to start a member. The returned function waits until it serves its ports.
     pub(crate) fn launch(
-        config: FullConfig,
+        config: NodeConfig,
         presence: Presence,
     ) -> impl FnOnce() -> Result<Self, StartError> {
         let (report_start, start_result) = thread_channel::sync_channel(1);
@@ -111,7 +111,7 @@ impl Supervisor {
     }
 }
 
-fn start(config: &FullConfig, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
+fn start(config: &NodeConfig, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
     let mut runtime = runtime(Builder::new_current_thread())?;
     let starter = Starter::new(config, host, &mut runtime)?;
     let node = starter.start(None, &mut runtime)?;

@@ -3,20 +3,20 @@
 
 use tracing::warn;
 
-use crate::config::{Config, Peer};
+use crate::config::{NodeConfig, Peer};
 use crate::raft::{Configuration, NodeId};
 use crate::start::Identity;
 
 /// Logs the warnings. `membership` is the present configuration in the log, which is empty in a
 /// node that has just joined.
-pub(super) fn warn_of(config: &Config, identity: &Identity, membership: &Configuration) {
+pub(super) fn warn_of(config: &NodeConfig, identity: &Identity, membership: &Configuration) {
     for (variable, why) in without_effect(config, identity, membership) {
         warn!(variable, why, "a variable has no effect");
     }
 }
 
 fn without_effect(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     membership: &Configuration,
 ) -> Vec<(&'static str, String)> {
@@ -76,11 +76,11 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    fn config_of(pairs: &[(&str, &str)]) -> Config {
-        Config::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
+    fn config_of(pairs: &[(&str, &str)]) -> NodeConfig {
+        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
     }
 
-    fn variables(config: &Config, membership: &Configuration) -> Vec<&'static str> {
+    fn variables(config: &NodeConfig, membership: &Configuration) -> Vec<&'static str> {
         let found = without_effect(config, &Identity::configured(config), membership);
         found.into_iter().map(|(variable, _)| variable).collect()
     }

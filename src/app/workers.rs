@@ -25,8 +25,8 @@ use crate::start::StartError;
 use crate::storage::{RealDisk, SnapshotStore, Wal};
 use crate::telemetry::metrics::Metrics;
 
-use super::advice::Advice;
 use super::host::Host;
+use super::remedies::Remedies;
 
 /// Maximum number of removed files queued for freeing: 32 GiB of log. A snapshot releases as much
 /// log as there is data, and the log writer would take seconds to free that itself.
@@ -55,7 +55,7 @@ pub(super) struct WorkersParts {
     pub(super) machine: Arc<RwLock<Machine>>,
     pub(super) completions: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) advice: Advice,
+    pub(super) remedies: Remedies,
     pub(super) host: Host,
     pub(super) disk: RealDisk,
     pub(super) disk_space: DiskSpace,
@@ -83,7 +83,8 @@ impl Workers {
         let (to_snapshotter, snapshotter_jobs) = thread_channel::channel();
         let (to_applier, applier_jobs) = thread_channel::channel();
         let WorkersParts { wal, snapshots, applied, config, machine, .. } = parts;
-        let WorkersParts { completions, metrics, advice, disk, disk_space, revisions, .. } = parts;
+        let WorkersParts { completions, metrics, remedies, disk, disk_space, revisions, .. } =
+            parts;
         let WorkersParts { replies, host, feed, staging, demand, .. } = parts;
 
         let wal_channels = persister::Channels {
@@ -126,20 +127,20 @@ impl Workers {
             demand,
         };
         let back = persister.clone();
-        let (applier_advice, applier_host) = (advice.clone(), host.clone());
+        let (applier_remedies, applier_host) = (remedies.clone(), host.clone());
         let threads = vec![
             start_thread("spare", move || {
                 persister::make_spares(&spare_jobs, &back, &disk, &disk_space);
             })?,
             start_thread("wal", move || {
                 if let Err(error) = persister::run(&log, &wal_channels) {
-                    host.fail(exit::of_storage(&error), advice.on_storage(&error));
+                    host.fail(exit::of_storage(&error), remedies.on_storage(&error));
                 }
             })?,
             start_thread("snapshot", move || snapshotter.run(&snapshotter_jobs))?,
             start_thread("apply", move || {
                 if let Err(error) = applier::run(&applier, &applier_channels) {
-                    let why = applier_advice.on_replay(&error);
+                    let why = applier_remedies.on_replay(&error);
                     applier_host.fail(StartError::from(error).exit_code(), why);
                 }
             })?,

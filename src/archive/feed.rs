@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::sync::MutexExt;
 
 pub use super::format::segment::Point;
-use super::format::segment::{Link, RECORDS_MAX, Record, Segment};
+use super::format::segment::{ArchivedEntry, Link, RECORDS_MAX, Segment};
 
 /// The buffer grows and shrinks in blocks, so that no append moves much memory.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
@@ -107,7 +107,8 @@ impl Feed {
         let mut at = start.index;
         for mut block in blocks {
             while !block.is_empty() && segment.records.len() < RECORDS_MAX {
-                let record = Record::decode_length_delimited(&mut block).expect("encoded here");
+                let record =
+                    ArchivedEntry::decode_length_delimited(&mut block).expect("encoded here");
                 at += 1;
                 if at > index {
                     segment.records.push(record);
@@ -146,7 +147,7 @@ impl Appender<'_> {
     pub fn push(&mut self, at: Point, command: Bytes) {
         let (feed, buffer) = (self.feed, &mut *self.buffer);
         assert!(at.index == buffer.head.index + 1, "the feed gets every entry, in order");
-        let record = Record {
+        let record = ArchivedEntry {
             term: at.term,
             revision: at.revision,
             applied_ms: self.now_ms,

@@ -12,7 +12,7 @@ use rustix::fs::{Access, access};
 
 use crate::backup::data_dir::History;
 use crate::compat::{Action, DryRun};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::tls::Port;
 use crate::process::{exit, log};
 use crate::start::StartError;
@@ -33,7 +33,7 @@ struct Report {
 /// Runs the command. `load` reads the files for TLS and tokens.
 pub(crate) fn check(
     dry_run: &DryRun,
-    load: impl FnOnce(&Config) -> Result<Security, StartError>,
+    load: impl FnOnce(&NodeConfig) -> Result<Security, StartError>,
 ) -> ExitCode {
     let mut report = Report::default();
     let code = match &dry_run.action {
@@ -72,7 +72,7 @@ impl Report {
         self.refusals.extend(why.to_string().lines().map(str::to_owned));
     }
 
-    fn certificates(&mut self, config: &Config, security: Result<Security, StartError>) {
+    fn certificates(&mut self, config: &NodeConfig, security: Result<Security, StartError>) {
         let security = match security {
             Ok(security) => security,
             Err(error) => return self.refuse(&error),
@@ -92,7 +92,7 @@ impl Report {
         self.section("Certificates", &lines);
     }
 
-    fn directory(&mut self, config: &Config, preview: Result<Preview, StartError>) {
+    fn directory(&mut self, config: &NodeConfig, preview: Result<Preview, StartError>) {
         let directory = config.etcd_data_dir.as_ref().unwrap_or(&config.data_dir);
         let shown = directory.display();
         match preview {
@@ -138,7 +138,7 @@ impl Report {
         self.section(&format!("Members of etcd's cluster {:x}", offer.cluster_id), &lines);
     }
 
-    fn data(&mut self, config: &Config, content: &Content) -> Vec<String> {
+    fn data(&mut self, config: &NodeConfig, content: &Content) -> Vec<String> {
         let Content { footprint, unapplied, v2_keys, .. } = content;
         let mut lines = vec![
             format!(
@@ -188,7 +188,7 @@ impl Report {
     }
 
     /// Takes the way back, and returns the exit code.
-    fn revert(&mut self, config: &Config, backup: Option<&Path>) -> u8 {
+    fn revert(&mut self, config: &NodeConfig, backup: Option<&Path>) -> u8 {
         match revert::revert(config, backup) {
             Ok(Some(reverted)) => self.reverted(&reverted),
             Ok(None) => {

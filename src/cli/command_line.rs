@@ -81,7 +81,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     match command {
         Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
         Command::Health { service } => {
-            beside(Uses::ClientPort, |config| health::health(config, &service))
+            beside(Uses::ClientPort, |config| health::check(config, &service))
         }
         Command::Doctor { address } => doctor::doctor(address.as_deref()),
         Command::Inspect(arguments) => inspect::run(&arguments),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::admin::advice::{Advice, Diagnosis, Severity};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::net::dial::{self, Dialer};
 use crate::process::{exit, log};
@@ -51,13 +51,13 @@ const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and only a quo
                             members can rebuild it. If a majority has lost its data, see \"Loss of \
                             a majority\" in docs/recovery.md.";
 
-fn ask_own(config: &Config) -> Result<Diagnosis, String> {
+fn ask_own(config: &NodeConfig) -> Result<Diagnosis, String> {
     ask(&own_dialer(config), &config.client_loopback())
         .map_err(|why| explain_fence(config).unwrap_or(why))
 }
 
 /// A fenced member has exited, so only its directory has the reason.
-fn explain_fence(config: &Config) -> Option<String> {
+fn explain_fence(config: &NodeConfig) -> Option<String> {
     // Opening a data directory that does not exist would create it.
     let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
     let found = Fence::read(&disk).ok()??;

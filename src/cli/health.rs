@@ -4,13 +4,17 @@ use std::io;
 use std::process::ExitCode;
 
 use crate::api::health_client;
-use crate::config::Config;
+use crate::config::{Config, NodeConfig};
 use crate::process::{exit, log};
 
 use super::neighbour::own_dialer;
 
 /// Asks the node with this configuration whether `service` is healthy.
 pub fn health(config: &Config, service: &str) -> ExitCode {
+    check(&NodeConfig::with_defaults(config), service)
+}
+
+pub(super) fn check(config: &NodeConfig, service: &str) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let answer = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
         if config.client_listen.port() == 0 {

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::compat::{self, Launch};
-use crate::config::{Config, FullConfig, PREFIX};
+use crate::config::{NodeConfig, PREFIX};
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
 use crate::process::exit;
@@ -49,9 +49,9 @@ impl Uses {
 
 /// Runs `command` with the settings of the member beside it, or else with those of its own
 /// environment.
-pub(super) fn beside(uses: Uses, command: impl FnOnce(&FullConfig) -> ExitCode) -> ExitCode {
+pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) -> ExitCode {
     let own: Variables = std::env::vars_os().collect();
-    let configured = FullConfig::for_command(&own, &uses.variables());
+    let configured = NodeConfig::for_command(&own, &uses.variables());
     // Without any variable, a data directory at the default path shows which member is meant.
     let is_default = !own.iter().any(|(name, _)| is_ours(name))
         && configured.as_ref().is_ok_and(|config| config.data_dir.exists());
@@ -74,7 +74,7 @@ pub(super) fn stop() -> ExitCode {
 }
 
 /// Dials the client port of the member with these settings, from its own machine.
-pub(super) fn own_dialer(config: &Config) -> Dialer {
+pub(super) fn own_dialer(config: &NodeConfig) -> Dialer {
     config.client_tls.as_ref().map(Dialling::itself).map_or_else(Dialer::plain, Dialer::secured)
 }
 
@@ -142,9 +142,9 @@ impl Neighbour {
         Some(Self { pid, directory, flags, variables })
     }
 
-    fn config(self) -> Option<FullConfig> {
+    fn config(self) -> Option<NodeConfig> {
         let mut full = match &self.flags {
-            None => FullConfig::for_this_process(self.variables.into_iter()).ok()?,
+            None => NodeConfig::for_this_process(self.variables.into_iter()).ok()?,
             Some(flags) => match compat::launch(flags, self.variables).ok()? {
                 Launch::Run(config) => *config,
                 _ => return None,
@@ -152,7 +152,7 @@ impl Neighbour {
         };
         let base = fs::read_link(self.directory.join("cwd")).ok()?;
         if std::env::current_dir().is_ok_and(|own| own != base) {
-            full.config.data_dir = base.join(&full.config.data_dir);
+            full.data_dir = base.join(&full.data_dir);
         }
         Some(full)
     }

@@ -20,7 +20,7 @@ fn root(directories: &[&str]) -> TempDir {
 }
 
 /// Words that begin with a capital are variables, and `~` stands for `root`.
-fn launched(root: &TempDir, line: &str) -> Result<FullConfig, String> {
+fn launched(root: &TempDir, line: &str) -> Result<NodeConfig, String> {
     let line = line.replace('~', &root.path().display().to_string());
     let is_variable = |word: &&str| word.starts_with(|first: char| first.is_ascii_uppercase());
     let (variables, arguments): (Vec<&str>, Vec<&str>) = line.split(' ').partition(is_variable);
@@ -83,7 +83,7 @@ fn start_from_snapshot_counts_only_without_data() {
 #[test]
 fn data_on_bitnamis_volume_are_never_passed_over() {
     let directory = |root: &TempDir, line: &str| {
-        let found = launched(root, line).map(|full| full.config.etcd_data_dir.expect("it is set"));
+        let found = launched(root, line).map(|full| full.etcd_data_dir.expect("it is set"));
         found.ok().map(|path| path.strip_prefix(root).expect("below").display().to_string())
     };
     let (used, new) = (root(&["bitnami/etcd/data/member", "own/member"]), root(&["bitnami/etcd"]));

@@ -28,7 +28,7 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::config::{self, Config, FullConfig};
+use crate::config::{self, NodeConfig};
 
 use input::{Command, ETCD_PREFIX};
 use translation::Translation;
@@ -49,7 +49,7 @@ type Environment = BTreeMap<String, OsString>;
 #[derive(Debug)]
 pub enum Launch {
     /// A node. Its warnings include a line for each setting that is ignored.
-    Run(Box<FullConfig>),
+    Run(Box<NodeConfig>),
     /// The equivalent variables.
     PrintEnv {
         /// One `NAME=value` per line.
@@ -81,7 +81,7 @@ pub struct DryRun {
     /// What becomes of each, in lines.
     pub(crate) fates: Vec<String>,
     /// The result, or a line for each fault.
-    pub(crate) config: Result<FullConfig, String>,
+    pub(crate) config: Result<NodeConfig, String>,
 }
 
 /// Translates the `arguments` after the program's name, and the `environment`. The error has one
@@ -130,10 +130,9 @@ fn launch_in(
     }
     let config = config?;
     Ok(match command {
-        Command::PrintEnv => Launch::PrintEnv {
-            variables: print_env(&translation),
-            warnings: config.config.warnings,
-        },
+        Command::PrintEnv => {
+            Launch::PrintEnv { variables: print_env(&translation), warnings: config.warnings }
+        }
         _ => Launch::Run(Box::new(config)),
     })
 }
@@ -143,7 +142,7 @@ fn launch_in(
 fn configure(
     translation: &Translation,
     mut environment: Environment,
-) -> Result<FullConfig, String> {
+) -> Result<NodeConfig, String> {
     let mut warnings = translation.warnings.clone();
     environment.retain(|name, _| !name.starts_with(ETCD_PREFIX));
     for (name, value) in &translation.variables {
@@ -152,19 +151,19 @@ fn configure(
         }
     }
     let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
-    let mut config = FullConfig::for_this_process(pairs).map_err(|faults| {
+    let mut config = NodeConfig::for_this_process(pairs).map_err(|faults| {
         let lines = faults.iter().map(|fault| match &translation.origins(&fault.variable)[..] {
             [] => fault.to_string(),
             origins => format!("{fault} (from {})", origins.join(", ")),
         });
         lines.collect::<Vec<_>>().join("\n")
     })?;
-    config.config.warnings.splice(..0, warnings);
+    config.warnings.splice(..0, warnings);
     Ok(config)
 }
 
 fn print_env(translation: &Translation) -> String {
-    let lines = Config::table().iter().filter_map(|config::Variable { name, .. }| {
+    let lines = config::VARIABLES.iter().filter_map(|config::Variable { name, .. }| {
         let value = translation.variables.get(name)?;
         Some(match *name {
             config::ROOT_PASSWORD => format!("# {name} is not shown"),

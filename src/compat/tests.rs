@@ -20,9 +20,9 @@ pub(super) fn launched(line: &str) -> Result<Launch, String> {
     launch(&arguments, variables.map(|(name, value)| (name.into(), value.into())))
 }
 
-fn config(line: &str) -> Config {
+fn config(line: &str) -> NodeConfig {
     match launched(line) {
-        Ok(Launch::Run(full)) => full.config,
+        Ok(Launch::Run(full)) => *full,
         other => panic!("{line}: {other:?}"),
     }
 }
@@ -38,7 +38,7 @@ pub(super) fn from_file(text: impl AsRef<[u8]>, line: &str) -> Result<Launch, St
 }
 
 #[track_caller]
-pub(super) fn assert_warnings(config: &Config, beginnings: &[&str]) {
+pub(super) fn assert_warnings(config: &NodeConfig, beginnings: &[&str]) {
     let warnings = &config.warnings;
     let fits = |beginning: &&str| warnings.iter().any(|line| line.starts_with(beginning));
     assert!(warnings.len() == beginnings.len() && beginnings.iter().all(fits), "{warnings:#?}");
@@ -164,7 +164,7 @@ fn kubeasz_serves_https_beside_http() {
          --auto-compaction-retention=1 --auto-compaction-mode=periodic",
     );
     assert_eq!(config.client_listen.to_string(), "10.0.0.1:2379");
-    let published = FullConfig::from(config.clone()).published_client_addrs(2379);
+    let published = config.published_client_addrs(2379);
     assert_eq!(published, "10.0.0.1:2379,http://127.0.0.1:2379");
     assert!(!config.client_tls_options.names_users, "that needs --client-cert-auth");
     assert_eq!(config.auto_compaction, AutoCompaction::Period(Duration::from_hours(1)));
@@ -192,7 +192,10 @@ fn members_agree_on_ids_in_any_order() {
         "--name b --initial-cluster c=http://c:2380,b=http://b:2380,a=http://a:2380,a=http://a:1 \
          --listen-peer-urls http://localhost:2380,http://10.0.0.2:2380",
     );
-    assert_eq!((&first.peers, first.cluster_id()), (&second.peers, second.cluster_id()));
+    assert_eq!(
+        (&first.peers, first.cluster_id_of(&first.peers)),
+        (&second.peers, second.cluster_id_of(&second.peers))
+    );
     assert_eq!((first.node_id, second.node_id), (member_id("a"), member_id("b")));
     assert_eq!(second.peer_listen.to_string(), "10.0.0.2:2380");
     assert_warnings(&second, &["--initial-cluster: "]);
@@ -333,13 +336,13 @@ fn printed_variables_give_the_same_configuration() {
         panic!("nothing is printed");
     };
     let pairs = variables.lines().map(|line| line.split_once('=').expect("NAME=value"));
-    let converted = Config::from_pairs(pairs).expect("valid");
-    assert_eq!(Config { warnings, ..converted }, config(&line));
+    let converted = NodeConfig::from_pairs(pairs).expect("valid");
+    assert_eq!(NodeConfig { warnings, ..converted }, config(&line));
 }
 
 #[test]
 fn no_flag_is_dropped_silently() {
-    let plain = FullConfig::from(config(""));
+    let plain = config("");
     for flag in flags::all() {
         let switch = if flag.name == "enable-grpc-gateway" { "false" } else { "true" };
         let value = if flag.takes_value { "7" } else { switch };
@@ -359,7 +362,7 @@ fn table_names_each_flag_once_and_only_known_variables() {
             flag.name
         );
         if let Treatment::Derived(variables, _) = flag.treatment {
-            let is_known = |name: &&str| Config::table().iter().any(|known| known.name == *name);
+            let is_known = |name: &&str| config::VARIABLES.iter().any(|known| known.name == *name);
             assert!(variables.iter().all(is_known), "{variables:?}");
         }
     }

@@ -8,18 +8,18 @@ use crate::net::tls::CallerNames;
 use super::tests::{assert_warnings, from_file, launched};
 use super::*;
 
-fn running(launched: Result<Launch, String>) -> FullConfig {
+fn running(launched: Result<Launch, String>) -> NodeConfig {
     match launched {
         Ok(Launch::Run(config)) => *config,
         other => panic!("{other:?}"),
     }
 }
 
-fn of_flags(line: &str) -> FullConfig {
+fn of_flags(line: &str) -> NodeConfig {
     running(launched(line))
 }
 
-fn of_file(text: impl AsRef<[u8]>) -> FullConfig {
+fn of_file(text: impl AsRef<[u8]>) -> NodeConfig {
     running(from_file(text, ""))
 }
 
@@ -91,23 +91,22 @@ fn yaml_that_is_not_understood_is_refused() {
 
 #[test]
 fn only_an_explicitly_empty_token_turns_logins_off() {
-    assert!(!of_flags("--auth-token=").client_port.has_tokens);
-    assert!(!of_file("auth-token: ''").client_port.has_tokens);
-    assert!(of_flags("ETCD_AUTH_TOKEN=").client_port.has_tokens);
-    assert!(of_file("auth-token:").client_port.has_tokens);
+    assert!(!of_flags("--auth-token=").has_tokens);
+    assert!(!of_file("auth-token: ''").has_tokens);
+    assert!(of_flags("ETCD_AUTH_TOKEN=").has_tokens);
+    assert!(of_file("auth-token:").has_tokens);
 }
 
 #[test]
 fn gateway_is_on_unless_it_is_turned_off() {
-    assert!(!of_flags("ETCD_ENABLE_GRPC_GATEWAY=0").client_port.has_gateway);
-    assert!(!of_file("enable-grpc-gateway: No").client_port.has_gateway);
+    assert!(!of_flags("ETCD_ENABLE_GRPC_GATEWAY=0").has_gateway);
+    assert!(!of_file("enable-grpc-gateway: No").has_gateway);
     assert_eq!(of_flags("--enable-grpc-gateway"), of_flags(""));
 }
 
 #[test]
 fn origins_keep_their_scheme_and_port() {
-    let port = of_flags("--cors=HTTPS://a.org:8443,https://b.org:443/,c --host-whitelist=d,::1")
-        .client_port;
+    let port = of_flags("--cors=HTTPS://a.org:8443,https://b.org:443/,c --host-whitelist=d,::1");
     let origins = ["https://a.org:8443", "https://b.org", "http://c", "https://c"];
     assert_eq!(port.allowed_origins.expect("a list"), origins);
     assert_eq!(port.plain_http_hosts.expect("a list"), ["d", "[::1]"]);

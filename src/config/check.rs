@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use crate::net::address::HostPort;
 
 use super::addresses::{self, Endpoint, Listen};
-use super::full::{self, FullConfig};
+use super::node::{self, NodeConfig};
 use super::{
-    AutoCompaction, Config, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id,
-    memory, pod, reachable, recovery, security, traces, value,
+    AutoCompaction, MemoryLimit, Peer, Reader, archive, auth, backups, clients, member_id, memory,
+    pod, reachable, recovery, security, traces, value,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -33,7 +33,7 @@ const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
 /// The whole configuration; `None` only if a fault was noted.
 #[allow(clippy::too_many_lines, reason = "one line for each field")]
-pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<FullConfig> {
+pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<NodeConfig> {
     // Everything is read before the first `?`, so that all faults are reported at once.
     let identity = identity(reader);
     let listen = addresses::listen(reader);
@@ -61,8 +61,10 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let members = members(reader, identity.as_ref(), listen.as_ref());
     let has_https = listen.as_ref().is_some_and(|listen| listen.has_tls);
     let security = security::read(reader, identity.as_ref().map(|identity| identity.id), has_https);
-    let client_port = full::client_port(reader, listen.as_ref().map(|all| all.sockets.clone()));
-    let log_outputs = full::log_outputs(reader);
+    let has_gateway = reader.get("RAFT_GATEWAY", value::switch);
+    let allowed_origins = reader.get("RAFT_ALLOWED_ORIGINS", value::origins);
+    let plain_http_hosts = reader.get("RAFT_PLAIN_HTTP_HOSTS", value::hosts);
+    let log_outputs = node::log_outputs(reader);
     let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
     let is_preferred = timing.as_ref().is_some_and(|timing| timing.preferred_leader);
@@ -72,30 +74,40 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
     let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);
     let members = members?;
     warn_of_unreachable_peer_port(reader, listen.peers, &members);
-    let config = Config {
+    Some(NodeConfig {
         node_id: identity.id,
         node_id_is_auto: identity.is_auto,
         data_dir: data_dir.unwrap_or_else(|| PathBuf::from("data").join(&identity.name)),
         node_name: identity.name,
+        role: role?,
+        pod,
         bootstrap: bootstrap?,
+        is_bootstrap_shared: is_bootstrap_shared?,
         restore,
         restore_bump_revision: restore_bump_revision?,
         etcd_data_dir,
         etcd_wal_dir,
         force_new_cluster,
         backups,
+        archiving,
+        archive_access,
         peers: members.peers,
         join: members.join,
         replaces: members.replaces,
         peer_overrides: members.peer_overrides,
         peer_listen: listen.peers,
+        more_peer_listen: listen.more_peers,
         peer_advertise: members.peer_advertise,
         client_listen: listen.clients,
         more_client_listen: listen.more_clients,
+        client_sockets: listen.sockets,
         metrics_listen: listen.metrics,
         client_advertise: members.client_advertise,
         more_client_advertise: members.more_client_advertise,
         allowed_hosts: allowed_hosts.unwrap_or_default(),
+        allowed_origins,
+        plain_http_hosts,
+        has_gateway: has_gateway?,
         client_tls: security.clients,
         peer_tls: security.peers,
         client_tls_options: security.client_options,
@@ -105,7 +117,6 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         heartbeat_interval_ms: timing.heartbeat_ms,
         election_timeout_min_ms: timing.election_min_ms,
         election_timeout_max_ms: timing.election_max_ms,
-        preferred_leader: timing.preferred_leader,
         memory_limit,
         quota_bytes: limits.quota_bytes,
         response_memory_bytes: limits.response_memory_bytes,
@@ -116,6 +127,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         client_limits: client_limits?,
         auto_compaction: auto_compaction?,
         authentication: authentication?,
+        has_tokens: auth::has_tokens(reader),
         root_password,
         log_cache_bytes: limits.log_cache_bytes,
         max_request_bytes: limits.max_request_bytes,
@@ -123,21 +135,11 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Ful
         shutdown_grace_ms: limits.shutdown_grace_ms,
         log_filter: log_filter?,
         log_format: log_format?,
+        log_outputs: log_outputs?,
         slow_request_ms: limits.slow_request_ms,
         traces,
         notifies_systemd: reader.has_notify_socket,
         warnings: std::mem::take(&mut reader.warnings),
-    };
-    Some(FullConfig {
-        config,
-        more_peer_listen: listen.more_peers,
-        client_port: client_port?,
-        log_outputs: log_outputs?,
-        archiving,
-        archive_access,
-        pod,
-        is_bootstrap_shared: is_bootstrap_shared?,
-        role: role?,
     })
 }
 

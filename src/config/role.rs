@@ -64,7 +64,7 @@ pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>)
 
 #[cfg(test)]
 mod tests {
-    use super::super::FullConfig;
+    use super::super::NodeConfig;
     use super::super::tests::fault;
     use super::*;
 
@@ -72,7 +72,7 @@ mod tests {
     const REPLICA: (&str, &str) = ("RAFT_ROLE", "Replica");
 
     fn role(pairs: &[(&str, &str)]) -> Role {
-        FullConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|all| panic!("{all}")).role
+        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|all| panic!("{all}")).role
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Valid and invalid configurations: the resulting values, and the errors.
 
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::net::tls::ClientAuth;
@@ -309,7 +310,7 @@ fn client_addresses_are_lists_with_or_without_tls() {
         mixed.more_client_listen,
         [Endpoint { address: ([127, 0, 0, 1], 1).into(), tls: false }]
     );
-    assert_eq!(FullConfig::from(mixed).published_client_addrs(1), "b:1,http://a:1,c:1");
+    assert_eq!(NodeConfig::with_defaults(&mixed).published_client_addrs(1), "b:1,http://a:1,c:1");
     assert!(!config(&[tls, ("RAFT_METRICS_LISTEN", ":2381")]).metrics_listen[0].tls);
     fault(&[tls, ("RAFT_CLIENT_ADVERTISE", "http://a:1")], "RAFT_CLIENT_ADVERTISE");
     fault(&[("RAFT_CLIENT_ADVERTISE", &"host:2379,".repeat(60))], "RAFT_CLIENT_ADVERTISE");
@@ -415,7 +416,7 @@ fn fault_marks_a_conflicting_default() {
 fn defaults_follow_the_memory_limit() {
     let under = |limit: u64, pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().map(|(name, value)| (name.into(), value.into()));
-        FullConfig::read(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}")).config
+        NodeConfig::read(pairs, Some(limit)).unwrap_or_else(|faults| panic!("{faults}")).view()
     };
     let mebibytes = |config: &Config| {
         let ClientLimits { request_memory_bytes, watch_memory_bytes, .. } = config.client_limits;

@@ -38,7 +38,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
-use crate::config::{Faults, FullConfig};
+use crate::config::{Faults, NodeConfig};
 use crate::start::StartError;
 
 use control::Control;
@@ -197,12 +197,12 @@ impl Builder {
         Ok(cluster)
     }
 
-    fn config(&self, index: usize, own: &[(&str, String)]) -> Result<FullConfig, Error> {
+    fn config(&self, index: usize, own: &[(&str, String)]) -> Result<NodeConfig, Error> {
         let mut variables = std::collections::BTreeMap::from(DEFAULTS);
         variables.extend(own.iter().map(|(name, value)| (*name, value.as_str())));
         let given = self.variables.iter().filter(|(of, ..)| of.is_none_or(|of| of == index));
         variables.extend(given.map(|(_, name, value)| (name.as_str(), value.as_str())));
-        FullConfig::from_pairs(variables).map_err(Error::Config)
+        NodeConfig::from_pairs(variables).map_err(Error::Config)
     }
 }
 

@@ -15,7 +15,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::config::{Config, FullConfig, LogFormat, LogOutput};
+use crate::config::{Config, LogFormat, LogOutput, NodeConfig};
 use crate::platform::threads::{SystemError, start_thread};
 use crate::sync::MutexExt;
 use crate::telemetry::log_detail;
@@ -44,7 +44,7 @@ pub struct Outputs {
 
 impl Outputs {
     /// Opens those of `RAFT_LOG_OUTPUTS`. The error is a line for the operator.
-    pub fn open(config: &FullConfig) -> Result<Self, String> {
+    pub fn open(config: &NodeConfig) -> Result<Self, String> {
         let mut outputs = Self { writers: Vec::new(), has_colours: true };
         for output in &config.log_outputs {
             match output {
@@ -72,11 +72,12 @@ fn append_to(path: &Path) -> io::Result<File> {
 /// Starts the log of the process, on the standard error.
 pub fn start(config: &Config) -> Result<(), SystemError> {
     let has_colours = io::stderr().is_terminal();
+    let config = &NodeConfig::with_defaults(config);
     start_on(config, Outputs { writers: vec![Box::new(io::stderr())], has_colours })
 }
 
 /// Starts the log of the process.
-pub fn start_on(config: &Config, outputs: Outputs) -> Result<(), SystemError> {
+pub fn start_on(config: &NodeConfig, outputs: Outputs) -> Result<(), SystemError> {
     let Outputs { writers, has_colours } = outputs;
     let buffers = LOG.get_or_init(|| writers.iter().map(|_| Buffer::default()).collect());
     for (buffer, mut writer) in buffers.iter().zip(writers) {

@@ -5,7 +5,7 @@ use bytesize::ByteSize;
 
 use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
-use crate::config::{Config, MemoryLimit};
+use crate::config::{MemoryLimit, NodeConfig};
 use crate::kv::Sizes;
 use crate::node::space::Quota;
 
@@ -46,7 +46,7 @@ pub(crate) enum TooLarge {
 }
 
 impl Capacity {
-    pub(crate) fn of(config: &Config) -> Self {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
         Self { quota: quota(config), memory_bytes: config.memory_limit.bytes() }
     }
 
@@ -89,7 +89,7 @@ impl Capacity {
     }
 }
 
-pub(crate) fn quota(config: &Config) -> Quota {
+pub(crate) fn quota(config: &NodeConfig) -> Quota {
     let four_requests = 4 * config.max_request_bytes as u64;
     let costly_bytes = config.memory_limit.quota_bytes_min(config.quota_bytes, four_requests);
     Quota {
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn backup_of_a_full_store_fits_the_same_limit() {
         for limit in ["32Mi", "128Mi", "384Mi", "512Mi", "3200Mi", "8Gi"] {
-            let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
+            let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", limit)]).unwrap();
             let peak = Size {
                 versions: config.quota_bytes / 1024,
                 bytes: config.quota_bytes,
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn tiny_keys_are_refused_at_a_size_that_large_values_may_have() {
-        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |mib: u64, version_bytes: u64| {
             let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB, key_bytes: 0 };
             let footprint = Footprint { history: live, live, peak: live, ..Footprint::default() };
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn long_keys_count_twice_for_loading() {
-        let config = Config::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
+        let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |key_mib: u64| {
             let peak = Size { versions: 250_000, bytes: 256 * MIB, key_bytes: key_mib * MIB };
             Capacity::of(&config).check_memory(&Footprint { peak, ..Footprint::default() }).is_ok()

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tonic::service::Routes;
 use tracing::error;
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::platform::threads::{end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
 use crate::telemetry::metrics::PortMetrics;
@@ -26,7 +26,7 @@ pub(super) struct EarlyPort {
 impl EarlyPort {
     /// Serves `routes`, and runs `task` beside them.
     pub(super) fn open(
-        config: &FullConfig,
+        config: &NodeConfig,
         security: &Security,
         routes: Routes,
         task: impl Future<Output = ()> + Send + 'static,

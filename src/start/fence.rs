@@ -1,11 +1,11 @@
 //! Tells the operator why a data directory is fenced, and how to go on.
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::raft::NodeId;
 use crate::storage::{Fence, FenceReason, Newer};
 
 /// The reason in one line. Unless the cluster rebuilds the member, it ends with the remedy.
-pub(crate) fn explain(config: &Config, id: NodeId, fence: &Fence) -> String {
+pub(crate) fn explain(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
     let directory = config.data_dir.display();
     let file = config.data_dir.join(Fence::FILE);
     let file = file.display();

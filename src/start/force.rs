@@ -17,7 +17,7 @@ use tokio::runtime::Builder;
 use tracing::{info, warn};
 
 use crate::api::health_client;
-use crate::config::{Config, ForceNewCluster, LastMember, Peer};
+use crate::config::{ForceNewCluster, LastMember, NodeConfig, Peer};
 use crate::net::address::HostPort;
 use crate::node::replay::Replayed;
 use crate::platform::threads::{end_runtime, runtime};
@@ -144,7 +144,7 @@ pub fn decide_without_data(asked: Option<ForceNewCluster>, is_initial: bool) -> 
 }
 
 /// Refuses to form an empty cluster if the operator wants a member to continue with its data.
-pub(super) fn check_empty(config: &Config, identity: &Identity) -> Result<(), NewClusterError> {
+pub(super) fn check_empty(config: &NodeConfig, identity: &Identity) -> Result<(), NewClusterError> {
     let directory = config.data_dir.clone();
     match decide_without_data(config.force_new_cluster, !identity.peers.is_empty()) {
         WithoutData::Start => Ok(()),
@@ -155,7 +155,7 @@ pub(super) fn check_empty(config: &Config, identity: &Identity) -> Result<(), Ne
 
 /// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a
 /// confirmation or as a request to print its state.
-pub(super) fn is_asked_of(config: &Config, identity: &Identity, cluster_id: u64) -> bool {
+pub(super) fn is_asked_of(config: &NodeConfig, identity: &Identity, cluster_id: u64) -> bool {
     let this = LastMember { node_id: identity.id, cluster_id };
     config.force_new_cluster.is_some_and(|asked| asked.member().is_none_or(|named| named == this))
 }
@@ -164,7 +164,7 @@ pub(super) fn is_asked_of(config: &Config, identity: &Identity, cluster_id: u64)
 /// interrupted. `first_cluster_id` is the data directory's original cluster. Returns true if the
 /// directory has changed and must be read again.
 pub(super) fn begin(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     first_cluster_id: u64,
@@ -256,7 +256,7 @@ fn continue_alone(
 
 /// The voters that answer, this member included.
 fn answering_voters(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     membership: &Configuration,
@@ -282,7 +282,7 @@ fn answering_voters(
 
 /// The address of a member. The configuration takes precedence over the log.
 fn address(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     membership: &Configuration,
     id: NodeId,

@@ -6,7 +6,7 @@
 
 use tracing::warn;
 
-use crate::config::{BootstrapPolicy, FullConfig};
+use crate::config::{BootstrapPolicy, NodeConfig};
 
 use super::error::StartError;
 
@@ -42,7 +42,7 @@ fn decide(Facts { is_shared, is_initial, policy, is_member }: Facts) -> Decision
 }
 
 pub(super) fn check(
-    config: &FullConfig,
+    config: &NodeConfig,
     is_initial: bool,
     is_member: bool,
 ) -> Result<(), StartError> {

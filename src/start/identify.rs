@@ -9,7 +9,7 @@ use std::num::NonZeroU64;
 use tonic::{Extensions, Request};
 use tracing::{info, warn};
 
-use crate::config::{Config, FullConfig};
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
@@ -56,7 +56,7 @@ fn decide(facts: Facts) -> Decision {
 /// Imports etcd's data first, if that is due. With an automatic id, `RAFT_JOIN` and no data, this
 /// waits until a cluster has a member at this node's address.
 pub(crate) async fn identify(
-    config: &FullConfig,
+    config: &NodeConfig,
     security: &Security,
     awaited: &Awaited,
 ) -> Result<Identity, StartError> {
@@ -73,7 +73,7 @@ pub(crate) async fn identify(
     Ok(known_members::recall(config, identity))
 }
 
-async fn without_import(config: &FullConfig, security: &Security) -> Identity {
+async fn without_import(config: &NodeConfig, security: &Security) -> Identity {
     let initial: Vec<_> = config.peers.iter().map(|peer| peer.id).collect();
     let facts = Facts {
         is_auto: config.node_id_is_auto,
@@ -92,13 +92,13 @@ async fn without_import(config: &FullConfig, security: &Security) -> Identity {
 }
 
 /// An error is reported when the directory is opened.
-fn recorded(config: &Config) -> Option<NonZeroU64> {
+fn recorded(config: &NodeConfig) -> Option<NonZeroU64> {
     // Opening would create the directory.
     let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
     NonZeroU64::new(storage::identity(&disk).ok()??.node_id.get())
 }
 
-async fn look_up(config: &Config, client: &PeerClient) -> NonZeroU64 {
+async fn look_up(config: &NodeConfig, client: &PeerClient) -> NonZeroU64 {
     let (addr, id) = ask::in_turn(
         &config.join,
         async |addr| id_of(client, addr, &config.peer_advertise).await,

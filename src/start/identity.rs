@@ -4,13 +4,13 @@
 use std::num::NonZeroU64;
 
 use crate::backup::data_dir::Outcome;
-use crate::config::{BootstrapPolicy, Config, Peer};
+use crate::config::{BootstrapPolicy, NodeConfig, Peer};
 use crate::net::address::HostPort;
 use crate::node::survey::Formation;
 use crate::raft::NodeId;
 
-/// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in [`Config`],
-/// and of what `Config` derives from them.
+/// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in [`NodeConfig`],
+/// and of what `NodeConfig` derives from them.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) id: NonZeroU64,
@@ -33,22 +33,22 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// As the settings have it. With `RAFT_NODE_ID=auto`, the id is the one of the member's name.
-    pub(crate) fn configured(config: &Config) -> Self {
+    pub(crate) fn configured(config: &NodeConfig) -> Self {
         Self::initial(config, config.node_id)
     }
 
     /// The member `id` among the configured ones.
-    pub(super) fn initial(config: &Config, id: NonZeroU64) -> Self {
+    pub(super) fn initial(config: &NodeConfig, id: NonZeroU64) -> Self {
         Self::new(config, id, config.peers.clone(), config.join.clone())
     }
 
     /// The member `id`, which was added to a running cluster. Configured members are only contacts.
-    pub(super) fn added(config: &Config, id: NonZeroU64) -> Self {
+    pub(super) fn added(config: &NodeConfig, id: NonZeroU64) -> Self {
         Self::new(config, id, Vec::new(), config.others_of(id, &config.peers, &config.join))
     }
 
     /// The member `id` of the cluster that continues etcd's.
-    pub(super) fn imported(config: &Config, id: NonZeroU64, outcome: Outcome) -> Self {
+    pub(super) fn imported(config: &NodeConfig, id: NonZeroU64, outcome: Outcome) -> Self {
         let others = outcome.members.iter().filter(|member| member.id != id);
         let others = others.filter_map(|member| member.address.parse().ok());
         let join = config.join.iter().cloned().chain(others).collect();
@@ -63,7 +63,7 @@ impl Identity {
     }
 
     pub(super) fn new(
-        config: &Config,
+        config: &NodeConfig,
         id: NonZeroU64,
         peers: Vec<Peer>,
         join: Vec<HostPort>,
@@ -85,7 +85,7 @@ impl Identity {
     }
 
     /// With the `address` that the data have for it, if the settings give none.
-    pub(super) fn known_at(self, config: &Config, address: &str) -> Self {
+    pub(super) fn known_at(self, config: &NodeConfig, address: &str) -> Self {
         match address.parse() {
             Ok(address) if lacks_address(config) && !is_placeholder(&address) => {
                 Self { address, ..self }
@@ -95,7 +95,7 @@ impl Identity {
     }
 
     /// Whether it would form a cluster with an empty store, if it had no data.
-    pub(super) fn may_form_empty(&self, config: &Config) -> bool {
+    pub(super) fn may_form_empty(&self, config: &NodeConfig) -> bool {
         !self.peers.is_empty() && self.policy != BootstrapPolicy::Never && config.restore.is_none()
     }
 
@@ -119,12 +119,12 @@ pub(crate) fn formation(policy: BootstrapPolicy) -> Formation {
 }
 
 /// Whether the member runs in etcd's place, where first-start settings count only without data.
-pub(super) fn is_launched(config: &Config) -> bool {
+pub(super) fn is_launched(config: &NodeConfig) -> bool {
     config.node_id_is_auto && config.etcd_data_dir.is_some()
 }
 
 /// Whether the advertised peer address may be a mere default, as without any `--initial-*` flag.
-pub(super) fn lacks_address(config: &Config) -> bool {
+pub(super) fn lacks_address(config: &NodeConfig) -> bool {
     is_launched(config) && config.peers.len() <= 1 && is_placeholder(&config.peer_advertise)
 }
 
@@ -138,10 +138,11 @@ mod tests {
 
     #[test]
     fn added_member_keeps_the_initial_members_as_contacts_only() {
-        let config = Config::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
+        let config =
+            NodeConfig::from_pairs([("RAFT_PEERS", "1=a:5001,2=b:5001,3=c:5001")]).unwrap();
         let initial = Identity::configured(&config);
         assert_eq!(initial.others, config.other_members());
-        assert_eq!(initial.plain_cluster_id, config.cluster_id());
+        assert_eq!(initial.plain_cluster_id, config.cluster_id_of(&config.peers));
 
         let added = Identity::added(&config, NonZeroU64::new(9).unwrap());
         assert!(added.peers.is_empty());

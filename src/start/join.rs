@@ -16,7 +16,7 @@ use std::time::Duration;
 use tonic::{Code, Extensions, Request, Status};
 use tracing::{info, warn};
 
-use crate::config::{Config, FullConfig};
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
@@ -103,7 +103,7 @@ impl NewDirectory {
 
 /// Joins as a new member.
 pub(super) async fn join(
-    config: &FullConfig,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
@@ -123,7 +123,7 @@ pub(super) async fn join(
 /// damaged. Removes the old data only after the cluster has agreed. A cluster does not agree if the
 /// old data do not belong to it, or if it has begun again without them.
 pub(crate) async fn rejoin(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     lost: &Lost,
@@ -146,7 +146,7 @@ pub(crate) async fn rejoin(
 /// answers: the configured members may all have been replaced, and the present ones call this
 /// member only once it listens.
 pub(super) async fn repeat_rejoin(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     disk: &RealDisk,
@@ -168,12 +168,12 @@ pub(super) async fn repeat_rejoin(
 
 /// A node that joined and could not listen would be a member that never starts. The peer port is
 /// closed again, since nothing is served there yet. The caller holds the client port.
-fn check_port(config: &Config) -> Result<(), StartError> {
+fn check_port(config: &NodeConfig) -> Result<(), StartError> {
     listen_for_peers(config, &[]).map(drop)
 }
 
 async fn enter(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     addrs: &[HostPort],
@@ -248,7 +248,7 @@ async fn enter(
 }
 
 fn request(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     new_directory: Option<&NewDirectory>,
 ) -> wire::JoinRequest {

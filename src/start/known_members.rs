@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use crate::config::{Config, Peer};
+use crate::config::{NodeConfig, Peer};
 use crate::raft::{Configuration, NodeId};
 use crate::storage::{self, RealDisk};
 
@@ -30,18 +30,18 @@ struct KnownMembers {
     members: BTreeMap<NonZeroU64, String>,
 }
 
-fn path(config: &Config) -> PathBuf {
+fn path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("members")
 }
 
 /// The recorded peer addresses, if they can be read.
-pub(super) fn addresses(config: &Config) -> BTreeMap<NonZeroU64, String> {
+pub(super) fn addresses(config: &NodeConfig) -> BTreeMap<NonZeroU64, String> {
     let known = json_file::read::<KnownMembers>(&path(config)).ok().flatten();
     known.filter(|known| known.version == VERSION).map(|known| known.members).unwrap_or_default()
 }
 
 /// Corrects the `identity` that the settings give by what the data directory knows.
-pub(super) fn recall(config: &Config, identity: Identity) -> Identity {
+pub(super) fn recall(config: &NodeConfig, identity: Identity) -> Identity {
     if !is_launched(config) {
         return identity;
     }
@@ -58,7 +58,7 @@ pub(super) fn recall(config: &Config, identity: Identity) -> Identity {
     }
 }
 
-fn decide(config: &Config, flags: Identity, known: &KnownMembers, has_data: bool) -> Identity {
+fn decide(config: &NodeConfig, flags: Identity, known: &KnownMembers, has_data: bool) -> Identity {
     let lists_others = flags.peers.len() > 1;
     // Until the cluster has formed, the operator may correct the list.
     let Some(own) = known.members.get(&flags.id).filter(|_| has_data || !lists_others) else {
@@ -88,7 +88,7 @@ fn decide(config: &Config, flags: Identity, known: &KnownMembers, has_data: bool
 /// Records the members of the opened directory. `membership` is empty in a node that has just
 /// joined.
 pub(super) fn remember(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     bootstrap: &Bootstrap,
     membership: &Configuration,
@@ -118,13 +118,13 @@ mod tests {
     use crate::net::address::HostPort;
 
     /// The settings of the member `a`, with a list of `name=address`.
-    fn config(list: &str) -> Config {
+    fn config(list: &str) -> NodeConfig {
         let entries = list.split(',').map(|entry| entry.split_once('=').unwrap());
         let peers: Vec<_> = entries.map(|(name, at)| format!("{}={at}", member_id(name))).collect();
         let launched = [("RAFT_NODE_ID", "auto"), ("RAFT_ETCD_DATA_DIR", "/no/etcd")];
         let peers = peers.join(",");
         let listed = [("RAFT_NODE_NAME", "a"), ("RAFT_PEERS", peers.as_str())];
-        Config::from_pairs(launched.into_iter().chain(listed)).unwrap()
+        NodeConfig::from_pairs(launched.into_iter().chain(listed)).unwrap()
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
-use crate::config::{Config, Endpoint, FullConfig, Sockets};
+use crate::config::{Endpoint, NodeConfig, Sockets};
 use crate::net::listener::{
     self, ConnectionLimits, ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits,
     Socket, remote_addr,
@@ -28,10 +28,10 @@ pub(crate) struct ClientListeners {
 }
 
 impl ClientListeners {
-    pub(crate) fn bind(config: &FullConfig) -> Result<Self, StartError> {
+    pub(crate) fn bind(config: &NodeConfig) -> Result<Self, StartError> {
         let sockets = listen_for_clients(config)?;
         let metrics = listen_all("RAFT_METRICS_LISTEN", &config.metrics_listen)?;
-        Self { sockets, metrics }.with_sockets(&config.client_port.sockets)
+        Self { sockets, metrics }.with_sockets(&config.client_sockets)
     }
 
     /// Other descriptors of the same sockets. A port stays open while one server takes it over from
@@ -72,7 +72,7 @@ impl ClientListeners {
 
 /// Binds the peer port, and its `more` addresses.
 pub(crate) fn listen_for_peers(
-    config: &Config,
+    config: &NodeConfig,
     more: &[SocketAddr],
 ) -> Result<Vec<TcpListener>, StartError> {
     [&config.peer_listen].into_iter().chain(more).map(|addr| listen(PEER_LISTEN, *addr)).collect()
@@ -105,7 +105,7 @@ fn peer_connection(
 }
 
 /// An address that is listed both with and without TLS gets one socket.
-fn listen_for_clients(config: &Config) -> Result<Vec<(Socket, Encryption)>, StartError> {
+fn listen_for_clients(config: &NodeConfig) -> Result<Vec<(Socket, Encryption)>, StartError> {
     let mut addresses = vec![(config.client_listen, Encryption::of(config.client_tls.is_some()))];
     for &Endpoint { address, tls } in &config.more_client_listen {
         match addresses.iter_mut().find(|(known, _)| *known == address && address.port() != 0) {

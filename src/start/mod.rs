@@ -34,7 +34,7 @@ pub(crate) mod security;
 pub mod sponsors;
 pub mod wipe;
 
-use crate::config::{Config, FullConfig};
+use crate::config::NodeConfig;
 use crate::storage::{self, RealDisk};
 
 use identity::is_launched;
@@ -49,7 +49,7 @@ pub(crate) use identity::{Identity, formation};
 
 /// The cluster of this member. Joins it first, if necessary.
 pub(crate) async fn find_cluster(
-    config: &FullConfig,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     awaited: &Awaited,
@@ -103,7 +103,7 @@ fn accepted_by(disk: &RealDisk) -> Result<Option<u64>, StartError> {
 
 /// Whether a node may ask for the present members, although its directory belongs to `cluster_id`.
 fn may_ask_again(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     disk: &RealDisk,
     cluster_id: u64,

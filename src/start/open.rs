@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId};
 use crate::storage::{self, Options, PeerDirectories, RealDisk};
@@ -40,7 +40,7 @@ pub fn decide(Facts { plain_cluster_id, restored_from, recorded, is_auto }: Fact
 
 /// The cluster of this node and the other initial members.
 pub(super) fn initial_cluster(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     disk: &RealDisk,
 ) -> Result<Bootstrap, StartError> {
@@ -69,7 +69,7 @@ pub(crate) struct Opened {
 /// Reads the data directory, and reads it again if a restore or a new cluster has replaced its
 /// content.
 pub(crate) fn open(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     security: &Security,
     mut bootstrap: Bootstrap,

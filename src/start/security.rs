@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::config::{Config, Endpoint, FullConfig};
+use crate::config::{Endpoint, NodeConfig};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
 use crate::platform::threads::start_thread;
@@ -35,7 +35,7 @@ pub(crate) struct Security {
 impl Security {
     /// Loads the files that `config` names, and reloads them as long as a port uses them. The
     /// error also lists `other_faults`, so that the operator learns of all files at once.
-    pub(crate) fn load(config: &Config, other_faults: Vec<String>) -> Result<Self, StartError> {
+    pub(crate) fn load(config: &NodeConfig, other_faults: Vec<String>) -> Result<Self, StartError> {
         let mut faults = Vec::new();
         let mut watchers = Vec::new();
         let hosts = own_hosts(config);
@@ -104,7 +104,7 @@ impl Security {
 
 /// Whether the other members would refuse the calls of this one for the names in its client
 /// certificate.
-fn client_certificate_fault(config: &Config, port: &tls::Port) -> Option<String> {
+fn client_certificate_fault(config: &NodeConfig, port: &tls::Port) -> Option<String> {
     let (file, _) = config.peer_tls_options.client_files.as_ref()?;
     let (certificate, id) = (port.as_caller(), config.node_id.get());
     let host = match config.peer_tls.as_ref()?.identity {
@@ -122,7 +122,7 @@ fn client_certificate_fault(config: &Config, port: &tls::Port) -> Option<String>
 }
 
 /// The hosts for a self-signed certificate.
-fn own_hosts(config: &Config) -> Vec<String> {
+fn own_hosts(config: &NodeConfig) -> Vec<String> {
     let more = config.more_client_advertise.iter().map(|endpoint| &endpoint.address);
     let advertised = more.chain([&config.client_advertise, &config.peer_advertise]);
     let hosts = advertised.map(|address| address.host().trim_matches(['[', ']', '.']));
@@ -166,7 +166,7 @@ fn follow(mut watchers: Vec<Watcher>) {
 
 /// Warns the operator if a port is not protected, and says what any host on the network can do
 /// there.
-pub(crate) fn warn_of_open_ports(config: &FullConfig) {
+pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
     let mut open = Vec::new();
     let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
     for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use sha2::{Digest, Sha256};
 use tonic::{Extensions, Request};
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::proto::TOKEN_KEY;
 use crate::proto::node::Empty;
@@ -40,7 +40,7 @@ pub struct Token(pub u64);
 impl Token {
     /// The token for which this member can vouch. An initial member's token is part of the cluster
     /// id. A member that joined with the default has said nothing about its cluster.
-    pub(crate) fn of(config: &Config, identity: &Identity) -> Option<Self> {
+    pub(crate) fn of(config: &NodeConfig, identity: &Identity) -> Option<Self> {
         let hash = Sha256::digest(&config.cluster_token);
         let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
         (!identity.peers.is_empty() || config.has_cluster_token()).then_some(Self(hash))
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn default_token_is_evidence_only_at_an_initial_member() {
         let token = |pairs: &[(&str, &str)]| {
-            let config = Config::from_pairs(pairs.iter().copied()).unwrap();
+            let config = NodeConfig::from_pairs(pairs.iter().copied()).unwrap();
             Token::of(&config, &Identity::configured(&config))
         };
         let joins = [("RAFT_NODE_ID", "4"), ("RAFT_JOIN", "a:1"), ("RAFT_PEER_ADVERTISE", "d:1")];

@@ -1,7 +1,7 @@
 //! Whether a member may give up its data directory, and be rebuilt by the others. Nothing is
 //! removed here: that happens in `join`, once the cluster has agreed.
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::storage::{Fence, FenceReason, RealDisk};
 
@@ -54,7 +54,7 @@ pub(crate) struct Lost {
 
 /// The directory to rebuild after a failed start. The error is the one that ends the member.
 pub(crate) fn after_error(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     error: StartError,
 ) -> Result<Lost, StartError> {
@@ -71,7 +71,7 @@ pub(crate) fn after_error(
 
 /// Like [`after_error`], for a fenced directory that no member has open.
 pub(crate) fn after_fence(
-    config: &Config,
+    config: &NodeConfig,
     identity: &Identity,
     fence: Fence,
     has_writes: bool,
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn superseding_fence_is_durable() {
         let directory = tempfile::tempdir().unwrap();
-        let config = Config::from_pairs([("RAFT_DATA_DIR", directory.path())]).unwrap();
+        let config = NodeConfig::from_pairs([("RAFT_DATA_DIR", directory.path())]).unwrap();
         let fence = Fence {
             reason: FenceReason::Emptied,
             contacts: vec!["b:5001".to_owned()],

@@ -16,7 +16,7 @@ use tracing::warn;
 use crate::archive::{
     self, Archive, DiskRoom, Feed, ObjectStorage, Settings, Uploader, Usage, Writer,
 };
-use crate::config::{ArchiveUrl, Archiving, FullConfig};
+use crate::config::{ArchiveUrl, Archiving, NodeConfig};
 use crate::kv::Machine;
 use crate::node::replay::Replayed;
 use crate::node::{Event, Handle, Status};
@@ -59,7 +59,7 @@ pub(crate) struct Running {
 
 impl Prepared {
     /// None if the archive is off. A bucket that is down prevents no start; a wrong setting does.
-    pub(crate) fn new(config: &FullConfig) -> Result<Option<Self>, StartError> {
+    pub(crate) fn new(config: &NodeConfig) -> Result<Option<Self>, StartError> {
         let Some(archiving) = config.archiving.clone() else { return Ok(None) };
         let wrong = |why| StartError::File { variable: "RAFT_ARCHIVE_URL", why };
         if let ArchiveUrl::Directory(path) = &archiving.url {

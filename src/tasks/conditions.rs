@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use tokio::runtime::Runtime;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::clock;
 use crate::node::status::conditions::Conditions;
 use crate::platform::threads::off_loop;
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn start(
     runtime: &Runtime,
-    config: &Config,
+    config: &NodeConfig,
     server: &Server,
     metrics: &Arc<Metrics>,
     security: &Security,

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::{Event, Handle, clock};
 use crate::raft::Index;
 use crate::storage::{RealDisk, ReplicaProgress};
@@ -23,7 +23,7 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 const QUIET_MAX: Duration = Duration::from_secs(3);
 
 /// `last` is the end of the log that the member starts with.
-pub(crate) fn start(runtime: &Runtime, config: &Config, handle: &Handle, last: Index) {
+pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, last: Index) {
     let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
     let mut recorded = ReplicaProgress::read(&disk, last);
     // Time runs on while no process does, so only the wall clock can tell the age.

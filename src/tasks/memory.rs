@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -20,7 +20,7 @@ const PATIENT_FROM_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 /// Adapts the allocator to the memory limit, and logs the budgets if it has lowered their defaults.
-pub(crate) fn follow_limit(config: &Config, write_memory_bytes: usize) {
+pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
     if !config.memory_limit.is_tight() {
         return;
     }

@@ -15,7 +15,7 @@ use std::{fs, io};
 use bytesize::ByteSize;
 use tracing::{error, warn};
 
-use crate::config::{Config, MemoryLimit, SocketMemory};
+use crate::config::{MemoryLimit, NodeConfig, SocketMemory};
 use crate::kv::Sizes;
 use crate::net::listener::{ClientConnection, Connections, Shortage};
 use crate::platform::Resident;
@@ -60,7 +60,7 @@ fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
 
 /// Watches the memory while a start reads the data directory, until the result is dropped. The
 /// start goes on after the error: the limit may be a mere setting, or there may be swap.
-pub(crate) fn watch_loading(config: &Config) -> Result<mpsc::Sender<()>, SystemError> {
+pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, SystemError> {
     let (loading, loaded) = mpsc::channel();
     let Some(limit_bytes) = config.memory_limit.bytes() else { return Ok(loading) };
     let files = fs::read_dir(&config.data_dir).into_iter().flatten().flatten();

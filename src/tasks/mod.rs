@@ -1,7 +1,6 @@
 //! The background tasks of a running member.
 
 pub(crate) mod archive;
-pub(crate) mod backups;
 pub(crate) mod conditions;
 pub(crate) mod freshness;
 pub(crate) mod load;
@@ -11,6 +10,7 @@ pub(crate) mod metrics_port;
 pub(crate) mod preferred_leader;
 pub(crate) mod publish;
 pub(crate) mod readiness;
+pub(crate) mod scheduled_backups;
 pub(crate) mod scrub;
 pub(crate) mod stale_files;
 pub(crate) mod survey;

@@ -5,14 +5,14 @@ use std::os::unix::net::UnixDatagram;
 
 use tracing::{info, warn};
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::platform::socket_address;
 
 /// As in etcd, a member has started once it knows a leader and has applied its log. That includes a
 /// learner, which is promoted only after its unit has started.
 pub(crate) fn announce(
-    config: &FullConfig,
+    config: &NodeConfig,
     handle: Handle,
     addresses: Vec<String>,
 ) -> impl Future<Output = ()> + use<> {
@@ -21,7 +21,7 @@ pub(crate) fn announce(
 }
 
 /// The advertised address as a URL. A browser cannot reach a member with only Unix sockets.
-fn console_url(config: &FullConfig, bound: &[String]) -> Option<String> {
+fn console_url(config: &NodeConfig, bound: &[String]) -> Option<String> {
     let bound = bound.iter().find_map(|address| address.parse::<SocketAddr>().ok())?;
     let scheme = if config.client_tls.is_some() { "https" } else { "http" };
     let advertised = &config.client_advertise;

@@ -20,7 +20,7 @@ use rand::random_range;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform;
 use crate::platform::threads::start_thread;
@@ -43,7 +43,7 @@ type Requests = mpsc::WeakSender<Event<ReplyChannels>>;
 /// Starts the thread, unless the operator has turned this off. The thread ends when it notices that
 /// the node has ended.
 pub(crate) fn start(
-    config: &Config,
+    config: &NodeConfig,
     handle: &Handle,
     metrics: &Arc<Metrics>,
 ) -> Result<(), StartError> {

@@ -6,7 +6,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::backup::data_dir::Outcome;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::platform::threads::off_loop;
 use crate::start::Identity;
@@ -15,7 +15,7 @@ use crate::start::import::{EtcdFiles, has_other_members, record_wal_flag, store_
 /// Changes of users, leases and members make no revision.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-pub(crate) fn start(runtime: &Runtime, config: &Config, identity: &Identity, handle: &Handle) {
+pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
     record_wal_flag(config);
     let is_plain = handle.status().cluster_id == identity.plain_cluster_id;
     if let Some(files) = EtcdFiles::find(config, identity.is_launched && !is_plain) {

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::api;
 use crate::config::{
-    AuditLog, Config, FullConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind,
+    AuditLog, NodeConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind,
 };
 use crate::platform::threads::{SystemError, off_loop, start_thread};
 use crate::process::log;
@@ -44,7 +44,7 @@ const SAVES_PER_TTL: u32 = 16;
 
 /// Checks the root password and the files for tokens and the audit log. They are needed only when
 /// the client port opens, but a node must not join a cluster if they are unusable.
-pub(super) fn faults(config: &Config) -> Vec<String> {
+pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
     let audit_log = match &config.authentication.audit_log {
         Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
         // Opening a pipe for this check would signal EOF to its reader.
@@ -56,12 +56,12 @@ pub(super) fn faults(config: &Config) -> Vec<String> {
 }
 
 /// The part of [`faults`] that creates no file.
-pub(super) fn faults_of_secrets(config: &Config) -> Vec<String> {
+pub(super) fn faults_of_secrets(config: &NodeConfig) -> Vec<String> {
     let checked = [configured_tokens(config).map(drop), root_password(config).map(drop)];
     checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
 }
 
-pub(super) fn root_password(config: &Config) -> Result<Option<String>, StartError> {
+pub(super) fn root_password(config: &NodeConfig) -> Result<Option<String>, StartError> {
     let (variable, password) = match &config.root_password {
         None => return Ok(None),
         Some(RootPassword::Text(text)) => (ROOT_PASSWORD, text.clone()),
@@ -82,7 +82,7 @@ pub(super) fn root_password(config: &Config) -> Result<Option<String>, StartErro
 
 /// Warns if root's password has characters that a person would not type. They are not trimmed,
 /// because a password may have them on purpose.
-pub(super) fn warn_of_stray_characters(config: &Config, password: &str) {
+pub(super) fn warn_of_stray_characters(config: &NodeConfig, password: &str) {
     let is_file = matches!(config.root_password, Some(RootPassword::File(_)));
     let variable = if is_file { ROOT_PASSWORD_FILE } else { ROOT_PASSWORD };
     if let Some(stray) = stray_characters(password) {
@@ -115,10 +115,10 @@ fn is_pipe(path: &Path) -> bool {
 /// The tokens of a member that serves. It reaches the others with `client`.
 pub(super) fn tokens(
     runtime: &Runtime,
-    config: &FullConfig,
+    config: &NodeConfig,
     client: PeerClient,
 ) -> Result<Tokens, StartError> {
-    if !config.client_port.has_tokens {
+    if !config.has_tokens {
         return Ok(Tokens::None);
     }
     let clocks = Clocks::new(client);
@@ -170,7 +170,7 @@ async fn keep_renewals(
 }
 
 /// The tokens that `config` asks for.
-fn configured_tokens(config: &Config) -> Result<Tokens, StartError> {
+fn configured_tokens(config: &NodeConfig) -> Result<Tokens, StartError> {
     let TokenKind::Jwt { sign_method, public_key, private_key, ttl } = &config.authentication.token
     else {
         return Ok(Tokens::signed(Duration::from_millis(config.authentication.token_ttl_ms)));
@@ -202,7 +202,7 @@ fn read(path: Option<&PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
 }
 
 /// Hashes passwords, on threads of their own.
-pub(super) fn passwords(config: &Config) -> Result<Passwords, SystemError> {
+pub(super) fn passwords(config: &NodeConfig) -> Result<Passwords, SystemError> {
     Ok(Passwords::new(start_password_threads()?, config.authentication.bcrypt_cost))
 }
 
@@ -226,7 +226,7 @@ fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
 }
 
 /// The audit log, if `config` asks for one.
-pub(super) fn audit_log(config: &Config) -> Result<Option<api::AuditLog>, StartError> {
+pub(super) fn audit_log(config: &NodeConfig) -> Result<Option<api::AuditLog>, StartError> {
     let sink = match &config.authentication.audit_log {
         None => return Ok(None),
         Some(AuditLog::StandardOutput) => log::lines("audit", io::stdout())?,

@@ -26,7 +26,7 @@ pub struct Point {
 
 /// One entry. Its index follows from its position.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Record {
+pub(crate) struct ArchivedEntry {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
     #[prost(int64, tag = "2")]
@@ -42,7 +42,7 @@ pub(crate) struct Record {
     pub(crate) command: Bytes,
 }
 
-impl Record {
+impl ArchivedEntry {
     pub(crate) fn earliest_ms(&self) -> u64 {
         self.applied_ms.saturating_sub(self.uncertainty_ms)
     }
@@ -81,7 +81,7 @@ impl Link {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     pub(crate) previous: Link,
-    pub(crate) records: Vec<Record>,
+    pub(crate) records: Vec<ArchivedEntry>,
 }
 
 impl Segment {
@@ -100,7 +100,7 @@ impl Segment {
         previous.point.index.checked_add(RECORDS_MAX as u64 + 1)?;
         let mut records = Vec::new();
         while !bytes.is_empty() && records.len() < RECORDS_MAX {
-            records.push(Record::decode_length_delimited(&mut bytes).ok()?);
+            records.push(ArchivedEntry::decode_length_delimited(&mut bytes).ok()?);
         }
         bytes.is_empty().then_some(Self { previous, records })
     }

@@ -11,7 +11,7 @@ use crate::archive::bucket::Bucket;
 use crate::archive::catalog::{Base, Catalog, size_bytes};
 use crate::archive::error::{Error, Failure};
 use crate::archive::format::name::{Kind, Name};
-use crate::archive::format::segment::{Link, Point, Record, Segment};
+use crate::archive::format::segment::{ArchivedEntry, Link, Point, Segment};
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
 use crate::kv::{
@@ -71,7 +71,7 @@ impl Restored {
 
 /// A command that has just changed keys.
 pub(super) struct Applied<'a> {
-    pub(super) record: &'a Record,
+    pub(super) record: &'a ArchivedEntry,
     pub(super) origin: Origin,
     pub(super) revocation: Option<LeaseRevokeRequest>,
     pub(super) store: &'a Store,
@@ -285,7 +285,7 @@ impl<B: Bucket> Replay<'_, B> {
         Ok(())
     }
 
-    fn is_beyond_target(&self, record: &Record, at: u64) -> Result<bool, Error> {
+    fn is_beyond_target(&self, record: &ArchivedEntry, at: u64) -> Result<bool, Error> {
         match self.target {
             Target::Entry { index, .. } => Ok(at > index),
             Target::Revision(revision) => Ok(record.revision > revision),

@@ -6,7 +6,7 @@ use tracing::warn;
 use crate::archive::bucket::Bucket;
 use crate::archive::error::Error;
 use crate::archive::format::name::{History, Kind, Label};
-use crate::archive::format::segment::{EXACT_MS, Link, Record, Segment};
+use crate::archive::format::segment::{ArchivedEntry, EXACT_MS, Link, Segment};
 use crate::testpoints::mutate;
 
 use super::observe::Job;
@@ -72,7 +72,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             for record in &mut segment.records {
                 narrow_time(record, term, tip.time_ms);
             }
-            let last_ms = segment.records.last().map_or(0, Record::earliest_ms);
+            let last_ms = segment.records.last().map_or(0, ArchivedEntry::earliest_ms);
             let is_last = segment.end().index >= head.index;
             let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
             self.upload(history, segment, time_ms).await?;
@@ -112,7 +112,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
 
 /// Narrows the time of an entry that was committed after `archived_ms`. A leader applies the
 /// entries of its own term as it commits them.
-fn narrow_time(record: &mut Record, leader_term: u64, archived_ms: u64) {
+fn narrow_time(record: &mut ArchivedEntry, leader_term: u64, archived_ms: u64) {
     let uncertainty_ms = record.uncertainty_ms.min(record.applied_ms.abs_diff(archived_ms));
     let is_exact = record.term == leader_term || uncertainty_ms <= EXACT_MS;
     mutate!(LateTimeTrusted => let is_exact = true);

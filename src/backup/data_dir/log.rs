@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Position;
-use super::messages::{Entry, HardState, Owner, Record, SnapshotMark};
+use super::messages::{Entry, EtcdRecord, HardState, Owner, SnapshotMark};
 
 const GAP: &str = "entries are missing between the snapshot and the end of the log";
 
@@ -53,12 +53,12 @@ impl Log {
     }
 
     /// Adds the next record.
-    pub(super) fn push(&mut self, record: Record) -> Result<(), &'static str> {
+    pub(super) fn push(&mut self, record: EtcdRecord) -> Result<(), &'static str> {
         match record.kind {
-            Record::OWNER => self.owner = record.content()?,
-            Record::HARD_STATE => self.state = record.content()?,
-            Record::SNAPSHOT => self.mark(record.content()?),
-            Record::ENTRY => self.append(record.content()?)?,
+            EtcdRecord::OWNER => self.owner = record.content()?,
+            EtcdRecord::HARD_STATE => self.state = record.content()?,
+            EtcdRecord::SNAPSHOT => self.mark(record.content()?),
+            EtcdRecord::ENTRY => self.append(record.content()?)?,
             _ => return Err("a record is of an unknown kind"),
         }
         Ok(())
@@ -162,24 +162,24 @@ mod tests {
 
     use super::*;
 
-    fn record(kind: i64, content: &impl Message) -> Vec<Record> {
-        vec![Record { kind, crc: 0, data: content.encode_to_vec().into() }]
+    fn record(kind: i64, content: &impl Message) -> Vec<EtcdRecord> {
+        vec![EtcdRecord { kind, crc: 0, data: content.encode_to_vec().into() }]
     }
 
-    fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
-        let entry = |index| record(Record::ENTRY, &Entry { term, index, ..Entry::default() });
+    fn entries(term: u64, indexes: std::ops::RangeInclusive<u64>) -> Vec<EtcdRecord> {
+        let entry = |index| record(EtcdRecord::ENTRY, &Entry { term, index, ..Entry::default() });
         indexes.flat_map(entry).collect()
     }
 
-    fn mark(term: u64, index: u64) -> Vec<Record> {
-        record(Record::SNAPSHOT, &SnapshotMark { index, term, members: None })
+    fn mark(term: u64, index: u64) -> Vec<EtcdRecord> {
+        record(EtcdRecord::SNAPSHOT, &SnapshotMark { index, term, members: None })
     }
 
-    fn commit(commit: u64) -> Vec<Record> {
-        record(Record::HARD_STATE, &HardState { term: 9, vote: 0, commit })
+    fn commit(commit: u64) -> Vec<EtcdRecord> {
+        record(EtcdRecord::HARD_STATE, &HardState { term: 9, vote: 0, commit })
     }
 
-    fn read((term, index): (u64, u64), applied: u64, records: &[Vec<Record>]) -> Log {
+    fn read((term, index): (u64, u64), applied: u64, records: &[Vec<EtcdRecord>]) -> Log {
         let mut log = Log::new(Position { term, index }, applied);
         log.owner = Owner { member_id: 1, cluster_id: 1 };
         records.concat().into_iter().try_for_each(|record| log.push(record)).expect("no gap");

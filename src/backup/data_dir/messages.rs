@@ -10,7 +10,7 @@ use super::Position;
 
 /// A record of the write-ahead log.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Record {
+pub(super) struct EtcdRecord {
     #[prost(int64, tag = "1")]
     pub(super) kind: i64,
     /// The CRC-32C of the data of all records so far.
@@ -20,7 +20,7 @@ pub(super) struct Record {
     pub(super) data: Bytes,
 }
 
-impl Record {
+impl EtcdRecord {
     pub(super) const OWNER: i64 = 1;
     pub(super) const ENTRY: i64 = 2;
     pub(super) const HARD_STATE: i64 = 3;

@@ -1,7 +1,7 @@
 //! Reads and writes etcd's write-ahead log.
 //!
 //! A segment is named `SEQUENCE-INDEX.wal`, after the index that followed the log when it was
-//! begun. It holds frames, and then zeros. A frame is a little-endian word, a [`Record`], and
+//! begun. It holds frames, and then zeros. A frame is a little-endian word, a [`EtcdRecord`], and
 //! padding to a multiple of eight bytes.
 
 use std::fs::File;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::log::Log;
-use super::messages::{Entry, Record};
+use super::messages::{Entry, EtcdRecord};
 use super::{Error, Position, file_names};
 
 const WORD_BYTES: usize = 8;
@@ -56,7 +56,7 @@ impl Segments {
         for from in (0..self.0.len()).rev() {
             let mut last = None;
             read_records(&self.0[from..], |record| {
-                if record.kind == Record::ENTRY {
+                if record.kind == EtcdRecord::ENTRY {
                     last = Some(record.content::<Entry>()?.position());
                 }
                 Ok(())
@@ -80,7 +80,7 @@ impl Segments {
 /// Calls `visit` with the records of `segments`, the last of which is the newest of the log.
 fn read_records(
     segments: &[Segment],
-    mut visit: impl FnMut(Record) -> Result<(), &'static str>,
+    mut visit: impl FnMut(EtcdRecord) -> Result<(), &'static str>,
 ) -> Result<(), Error> {
     // Each segment begins with the checksum of the one before, so a missing segment is detected.
     let mut crc = None;
@@ -116,7 +116,7 @@ pub(super) fn read_segment(
     bytes: &Bytes,
     crc: &mut Option<u32>,
     is_newest: bool,
-    visit: &mut impl FnMut(Record) -> Result<(), &'static str>,
+    visit: &mut impl FnMut(EtcdRecord) -> Result<(), &'static str>,
 ) -> Result<(), &'static str> {
     for frame in Frame::all(bytes) {
         let Some(record) = frame.record().filter(|record| continues(record, *crc)) else {
@@ -124,7 +124,7 @@ pub(super) fn read_segment(
             return if is_end { Ok(()) } else { Err("a record has a wrong checksum") };
         };
         *crc = Some(record.crc);
-        if record.kind != Record::CRC_SEED {
+        if record.kind != EtcdRecord::CRC_SEED {
             visit(record)?;
         }
     }
@@ -138,9 +138,9 @@ pub(super) fn write_segment(
 ) -> io::Result<()> {
     const IS_PADDED: u64 = 0x80;
     let mut crc = 0;
-    for (kind, data) in [(Record::CRC_SEED, Vec::new())].into_iter().chain(records) {
+    for (kind, data) in [(EtcdRecord::CRC_SEED, Vec::new())].into_iter().chain(records) {
         crc = crc32c::crc32c_append(crc, &data);
-        let record = Record { kind, crc, data: data.into() }.encode_to_vec();
+        let record = EtcdRecord { kind, crc, data: data.into() }.encode_to_vec();
         let padding = record.len().next_multiple_of(WORD_BYTES) - record.len();
         let highest = if padding == 0 { 0 } else { IS_PADDED | padding as u64 };
         out.write_all(&(highest << 56 | record.len() as u64).to_le_bytes())?;
@@ -152,9 +152,9 @@ pub(super) fn write_segment(
 
 /// The records of a segment, whatever their checksums.
 #[cfg(feature = "sim")]
-pub(super) fn unchecked_records(bytes: &Bytes) -> impl Iterator<Item = Record> {
+pub(super) fn unchecked_records(bytes: &Bytes) -> impl Iterator<Item = EtcdRecord> {
     let records = Frame::all(bytes).map_while(|frame| frame.record());
-    records.filter(|record| record.kind != Record::CRC_SEED)
+    records.filter(|record| record.kind != EtcdRecord::CRC_SEED)
 }
 
 /// The offsets at which the records of a segment end.
@@ -163,9 +163,9 @@ pub(super) fn record_ends(bytes: &Bytes) -> Vec<usize> {
     Frame::all(bytes).map(|frame| frame.end).collect()
 }
 
-fn continues(record: &Record, crc: Option<u32>) -> bool {
+fn continues(record: &EtcdRecord, crc: Option<u32>) -> bool {
     match (record.kind, crc) {
-        (Record::CRC_SEED, None) => true,
+        (EtcdRecord::CRC_SEED, None) => true,
         (0, _) | (_, None) => false,
         (_, Some(crc)) => record.crc == crc32c::crc32c_append(crc, &record.data),
     }
@@ -193,9 +193,9 @@ impl<'a> Frame<'a> {
         Some(Self { segment, begin, record_end, end })
     }
 
-    fn record(&self) -> Option<Record> {
+    fn record(&self) -> Option<EtcdRecord> {
         self.segment.get(..self.end)?;
-        Record::decode(self.segment.slice(self.begin..self.record_end)).ok()
+        EtcdRecord::decode(self.segment.slice(self.begin..self.record_end)).ok()
     }
 
     /// Whether a part of it was never written: the file ends before it, or its share of a sector

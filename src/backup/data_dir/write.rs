@@ -14,7 +14,8 @@ use crate::kv::Store;
 use super::super::cluster::Cluster;
 use super::super::export::Export;
 use super::messages::{
-    ConfState, HardState, Owner, Record, SnapshotContent, SnapshotFile, SnapshotMark, SnapshotMeta,
+    ConfState, EtcdRecord, HardState, Owner, SnapshotContent, SnapshotFile, SnapshotMark,
+    SnapshotMeta,
 };
 use super::tail::Tail;
 use super::{Paths, Position, wal};
@@ -89,13 +90,14 @@ impl NewDirectory {
         let mark = SnapshotMark { index, term, members: Some(self.roles()) };
         let state = HardState { term: self.term, vote: self.vote, commit: index };
         let head = [
-            (Record::OWNER, owner.encode_to_vec()),
+            (EtcdRecord::OWNER, owner.encode_to_vec()),
             // Every log of etcd begins with this.
-            (Record::SNAPSHOT, SnapshotMark::default().encode_to_vec()),
-            (Record::SNAPSHOT, mark.encode_to_vec()),
+            (EtcdRecord::SNAPSHOT, SnapshotMark::default().encode_to_vec()),
+            (EtcdRecord::SNAPSHOT, mark.encode_to_vec()),
         ];
-        let entries = self.tail.entries.iter().map(|entry| (Record::ENTRY, entry.encode_to_vec()));
-        head.into_iter().chain(entries).chain([(Record::HARD_STATE, state.encode_to_vec())])
+        let entries =
+            self.tail.entries.iter().map(|entry| (EtcdRecord::ENTRY, entry.encode_to_vec()));
+        head.into_iter().chain(entries).chain([(EtcdRecord::HARD_STATE, state.encode_to_vec())])
     }
 }
 

@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use crate::archive::{
     self, Archive, Catalog, Error, Failure, Limits, ObjectStorage, Restored, Target, Usage,
 };
-use crate::config::{ArchiveUrl, FullConfig};
+use crate::config::{ArchiveUrl, NodeConfig};
 use crate::process::exit;
 
 use super::text::{Refusal, remark};
@@ -23,7 +23,7 @@ pub(super) struct Listed<'a> {
 }
 
 impl<'a> Listed<'a> {
-    pub(super) async fn open(config: &'a FullConfig) -> Result<Self, Refusal> {
+    pub(super) async fn open(config: &'a NodeConfig) -> Result<Self, Refusal> {
         let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have";
         let url = &config.archiving.as_ref().ok_or_else(|| Refusal::wrong(unset))?.url;
         let archive = Archive::open(url, &config.archive_access, Usage::Restore);

@@ -11,7 +11,7 @@ mod undo;
 
 use std::process::ExitCode;
 
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::process::exit;
 
 use command::Command;
@@ -20,7 +20,7 @@ use text::{Refusal, remark};
 
 pub(super) use arguments::Arguments;
 
-pub(super) fn run(config: &FullConfig, arguments: &Arguments) -> ExitCode {
+pub(super) fn run(config: &NodeConfig, arguments: &Arguments) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Refusal(exit::BUG, error.to_string()));
     match runtime.and_then(|runtime| runtime.block_on(execute(config, arguments))) {
@@ -32,7 +32,7 @@ pub(super) fn run(config: &FullConfig, arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn execute(config: &FullConfig, arguments: &Arguments) -> Result<(), Refusal> {
+async fn execute(config: &NodeConfig, arguments: &Arguments) -> Result<(), Refusal> {
     // "10m ago" counts from the call, however long the listing takes.
     let command = arguments.resolve(&chrono::Local::now(), &mut remark);
     let command = command.map_err(Refusal::wrong)?;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::cli::neighbour::{Uses, beside, log_of_member, own_dialer};
 use crate::cli::outcome::{block_on, complain};
-use crate::config::{Config, LogFormat, PodAddress};
+use crate::config::{LogFormat, NodeConfig, PodAddress};
 use crate::net::address::HostPort;
 use crate::process::exit;
 
@@ -99,7 +99,7 @@ pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
 }
 
 struct Hook<'a> {
-    config: &'a Config,
+    config: &'a NodeConfig,
     service: &'a str,
     /// Where this member answers probes. Every pod has the same port.
     probes: SocketAddr,

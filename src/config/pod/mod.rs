@@ -114,7 +114,7 @@ pub(super) fn read(reader: &mut Reader, is_auto: bool) -> Option<Pod> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::FullConfig;
+    use super::super::NodeConfig;
     use super::*;
 
     const POD: [(&str, &str); 8] = [
@@ -128,8 +128,8 @@ mod tests {
         ("RAFT_PEER_ADVERTISE", "my-store-2.members.apps.svc:5001"),
     ];
 
-    fn read(changes: &[(&str, &str)]) -> Result<FullConfig, Vec<String>> {
-        let read = FullConfig::from_pairs(POD.iter().chain(changes).copied());
+    fn read(changes: &[(&str, &str)]) -> Result<NodeConfig, Vec<String>> {
+        let read = NodeConfig::from_pairs(POD.iter().chain(changes).copied());
         read.map_err(|faults| faults.iter().map(|fault| fault.variable.clone()).collect())
     }
 
@@ -147,10 +147,10 @@ mod tests {
             ("RAFT_ETCD_DATA_DIR", "/var/lib/etcd"),
         ] {
             let others = POD.into_iter().filter(|(other, _)| *other != name);
-            let faults = FullConfig::from_pairs(others.chain([(name, value)])).unwrap_err();
+            let faults = NodeConfig::from_pairs(others.chain([(name, value)])).unwrap_err();
             assert!(faults.iter().any(|fault| fault.variable == name), "{name}={value}: {faults}");
         }
-        FullConfig::from_pairs([(UID, "8f3e")]).unwrap_err();
+        NodeConfig::from_pairs([(UID, "8f3e")]).unwrap_err();
     }
 
     #[test]

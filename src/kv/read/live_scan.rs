@@ -13,7 +13,7 @@ use std::ops::Bound;
 use crate::kv::snapshot::error::SnapshotError;
 use crate::kv::store::Store;
 use crate::kv::store::key::Key;
-use crate::kv::store::key_index::{Record, Version};
+use crate::kv::store::key_index::{KeyVersions, Version};
 use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
@@ -70,7 +70,7 @@ impl Stage {
 }
 
 /// The version of `record` that a scan of revision `main` visits.
-fn visible(record: &Record, main: i64, has_deletions: bool) -> Option<&Version> {
+fn visible(record: &KeyVersions, main: i64, has_deletions: bool) -> Option<&Version> {
     let deletion = || record.retained(main, main).next().filter(|_| has_deletions);
     record.live_at(Revision::end_of(main)).or_else(deletion)
 }

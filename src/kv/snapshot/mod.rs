@@ -33,7 +33,7 @@ use super::command::codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use super::read::hash::Hasher;
 use super::store::Store;
 use super::store::key::Key;
-use super::store::key_index::{Builder, Fields, Record, Version};
+use super::store::key_index::{Builder, Fields, KeyVersions, Version};
 use super::store::pins::Pin;
 use super::store::revision::Revision;
 use super::store::revision_log::RevisionLog;
@@ -242,7 +242,7 @@ impl SnapshotLoader {
     /// still validated in full, but the store from [`finish`](Self::finish) must not be used.
     pub(crate) fn discard_versions(&mut self) {
         let built = std::mem::take(&mut self.builder);
-        if let Some(last) = built.last().map(Record::head) {
+        if let Some(last) = built.last().map(KeyVersions::head) {
             let (create, version, lease) = (last.create, last.version, last.lease);
             let fields = Fields { at: last.revision(), create, version, lease };
             self.builder.push(last.key(), last.value(), &fields);

@@ -26,7 +26,7 @@ pub(crate) use super::version::{Fields, Version};
 
 /// The versions of a key in ascending order. There is always at least one.
 #[derive(Debug)]
-pub(crate) struct Record {
+pub(crate) struct KeyVersions {
     /// The newest version.
     head: Version,
     /// All other versions, oldest first.
@@ -36,9 +36,9 @@ pub(crate) struct Record {
 #[derive(Debug)]
 struct Older(VecDeque<Version>);
 
-const _: () = assert!(size_of::<Option<Record>>() == 64, "a record is to be one cache line");
+const _: () = assert!(size_of::<Option<KeyVersions>>() == 64, "a record is to be one cache line");
 
-impl Record {
+impl KeyVersions {
     fn new(head: Version) -> Self {
         Self { head, older: None }
     }
@@ -241,7 +241,7 @@ pub(crate) fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> Option<Bounds<'a
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
     order: KeyMap<Slot>,
-    slab: Slab<Record>,
+    slab: Slab<KeyVersions>,
     scratch: Vec<u8>,
     totals: Totals,
 }
@@ -274,7 +274,7 @@ impl Totals {
 
 impl KeyIndex {
     /// The record of `key`.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Record> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&KeyVersions> {
         self.entry(key).map(|(_, slot)| self.record(*slot))
     }
 
@@ -284,12 +284,12 @@ impl KeyIndex {
     }
 
     /// The record of an entry of the tree.
-    pub(crate) fn record(&self, slot: Slot) -> &Record {
+    pub(crate) fn record(&self, slot: Slot) -> &KeyVersions {
         self.slab.get(slot.number()).expect("every key has a record")
     }
 
     /// The record with this number, unless it was removed.
-    pub(crate) fn numbered(&self, number: u32) -> Option<&Record> {
+    pub(crate) fn numbered(&self, number: u32) -> Option<&KeyVersions> {
         self.slab.get(number)
     }
 
@@ -348,7 +348,7 @@ impl KeyIndex {
         self.order.update(key, at.main, |slot| {
             let record = slot.map(|slot| self.slab.get_mut(slot.number()));
             let record = record.map(|record| record.expect("every key has a record"));
-            if let Some(Record { head, .. }) = record.as_deref() {
+            if let Some(KeyVersions { head, .. }) = record.as_deref() {
                 let exists = !head.is_tombstone();
                 mutate!(CreationForgotten => let exists = true);
                 if exists {
@@ -357,13 +357,13 @@ impl KeyIndex {
                 lease_before = head.lease;
             }
             let version = Version::new(key, value, &fields, &mut self.scratch);
-            self.totals.add(&version, record.as_deref().map(Record::head));
+            self.totals.add(&version, record.as_deref().map(KeyVersions::head));
             number = match slot.zip(record) {
                 Some((slot, record)) => {
                     record.push(version);
                     slot.number()
                 }
-                None => self.slab.insert(Record::new(version), Slot::LIMIT),
+                None => self.slab.insert(KeyVersions::new(version), Slot::LIMIT),
             };
             Slot::new(number, false)
         });
@@ -446,7 +446,7 @@ impl Builder {
         let deleted = version.is_tombstone();
         let last = self.last.and_then(|number| Some((number, slab.get_mut(number)?)));
         let number = match last {
-            Some((_, Record { head, .. }))
+            Some((_, KeyVersions { head, .. }))
                 if (head.key(), head.revision()) >= (key, version.revision()) =>
             {
                 return None;
@@ -458,7 +458,7 @@ impl Builder {
             }
             Some(_) | None => {
                 totals.add(&version, None);
-                slab.insert(Record::new(version), Slot::LIMIT)
+                slab.insert(KeyVersions::new(version), Slot::LIMIT)
             }
         };
         order.update(key, fields.at.main, |_| Slot::new(number, deleted));
@@ -467,7 +467,7 @@ impl Builder {
     }
 
     /// The versions of the last key.
-    pub(crate) fn last(&self) -> Option<&Record> {
+    pub(crate) fn last(&self) -> Option<&KeyVersions> {
         self.index.numbered(self.last?)
     }
 

@@ -33,7 +33,7 @@ use super::types::{Alarm, Event, EventKind, KeyValue};
 
 use counts::{Counts, OperationCounts};
 use defrag::Defrag;
-use key_index::{KeyIndex, Record, Version};
+use key_index::{KeyIndex, KeyVersions, Version};
 use key_map::Bounds;
 use lease_index::LeaseIndex;
 use page_counts::PageCounts;
@@ -224,7 +224,7 @@ impl Store {
 
     /// The current state of `key`.
     pub(super) fn current(&self, key: &[u8]) -> Option<&Version> {
-        self.index.get(key).map(Record::head).filter(|head| !head.is_tombstone())
+        self.index.get(key).map(KeyVersions::head).filter(|head| !head.is_tombstone())
     }
 
     /// The current states of the keys in `bounds`, in order.

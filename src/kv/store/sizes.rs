@@ -21,7 +21,12 @@ pub(in crate::kv) struct Discarded {
 
 impl Discarded {
     /// Counts the versions that the change of a key at `at` has made unreadable.
-    pub(in crate::kv) fn count(&mut self, record: &super::Record, at: Revision, compacted: i64) {
+    pub(in crate::kv) fn count(
+        &mut self,
+        record: &super::KeyVersions,
+        at: Revision,
+        compacted: i64,
+    ) {
         // A tombstone was counted at its own change.
         if let Some(before) = record.before(at).filter(|before| !before.is_tombstone()) {
             self.all += before.cost();

@@ -2,7 +2,7 @@
 //! another one answers, and elect no leader.
 
 use crate::backup::data_dir::DataDir;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::error::StartError;
 
 use super::refusal;
@@ -23,7 +23,7 @@ fn decide<'a>(settings: Place, owner: Place, others: &[Place<'a>]) -> Option<Pla
 }
 
 /// Why the data of `owner` are not those of the member with these settings.
-pub(super) fn fault(config: &Config, owner: Place, others: &[Place]) -> Option<String> {
+pub(super) fn fault(config: &NodeConfig, owner: Place, others: &[Place]) -> Option<String> {
     let other = decide((&config.node_name, config.peer_advertise.as_str()), owner, others)?;
     Some(format!(
         "the data belong to the member {:?} at {}, but the settings are those of {:?} at {}. \
@@ -32,7 +32,7 @@ pub(super) fn fault(config: &Config, owner: Place, others: &[Place]) -> Option<S
     ))
 }
 
-pub(super) fn check(config: &Config, etcd: &DataDir) -> Result<(), StartError> {
+pub(super) fn check(config: &NodeConfig, etcd: &DataDir) -> Result<(), StartError> {
     let places = |is_own: bool| {
         let members = etcd.members().iter();
         let members = members.filter(move |member| (member.id == etcd.offer().member_id) == is_own);

@@ -4,7 +4,7 @@
 //! flag names nobody, and on several members it would make several clusters.
 
 use crate::backup::data_dir::{DataDir, Position};
-use crate::config::{Config, ForceNewCluster, LastMember};
+use crate::config::{ForceNewCluster, LastMember, NodeConfig};
 use crate::start::error::StartError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ fn decide(asked: Option<ForceNewCluster>, own: ForceNewCluster, members: usize) 
 }
 
 /// Whether this member leaves the others behind.
-pub(super) fn is_alone(config: &Config, etcd: &DataDir) -> Result<bool, StartError> {
+pub(super) fn is_alone(config: &NodeConfig, etcd: &DataDir) -> Result<bool, StartError> {
     let offer = etcd.offer();
     let Position { term, index } = offer.last;
     let this = LastMember { node_id: config.node_id, cluster_id: offer.cluster_id };

@@ -10,7 +10,7 @@ use tracing::info;
 use crate::api::etcd::convert;
 use crate::backup::CHUNK_BYTES;
 use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
-use crate::config::{self, Config};
+use crate::config::{self, NodeConfig};
 use crate::kv::{Machine, SnapshotCursor};
 use crate::net::address::HostPort;
 use crate::node::replay::{self, Replayed};
@@ -22,7 +22,7 @@ use crate::start::error::StartError;
 use crate::start::identity;
 use crate::storage::{self, Identity, Options, RealDisk};
 
-use super::record::Record;
+use super::record::ImportRecord;
 use super::refusal;
 
 /// The settings that the snapshot depends on.
@@ -32,17 +32,17 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(super) fn of(config: &NodeConfig) -> Self {
         Self { data_dir: config.data_dir.clone(), log_cache_bytes: config.log_cache_bytes }
     }
 }
 
 /// The record of the cluster that continues with this copy, with all members or this one alone.
 pub(super) fn record(
-    config: &Config,
+    config: &NodeConfig,
     etcd: &DataDir,
     is_alone: bool,
-) -> Result<Record, StartError> {
+) -> Result<ImportRecord, StartError> {
     let offer = etcd.offer();
     let mut members = etcd.members().to_vec();
     if is_alone {
@@ -57,11 +57,11 @@ pub(super) fn record(
 }
 
 /// This member's record of `outcome`.
-pub(super) fn record_of(etcd: &DataDir, outcome: Outcome) -> Result<Record, StartError> {
-    Record::new(etcd.offer().member_id, outcome).ok_or(StartError::RemovedFromEtcd)
+pub(super) fn record_of(etcd: &DataDir, outcome: Outcome) -> Result<ImportRecord, StartError> {
+    ImportRecord::new(etcd.offer().member_id, outcome).ok_or(StartError::RemovedFromEtcd)
 }
 
-fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, StartError> {
+fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>, StartError> {
     let successor = |member: &Member| {
         // A member that loses its whole volume has only its name to find its id.
         let namesakes = members.iter().filter(|other| other.name == member.name).count();
@@ -95,7 +95,7 @@ fn successors(config: &Config, members: &[Member]) -> Result<Vec<Successor>, Sta
 
 /// A single etcd is never dialled, so its peer URL is often an unusable default. Any other URL
 /// stays, unless the settings advertise an address: members that join later dial it.
-fn address_of_only(config: &Config, member: &Member) -> HostPort {
+fn address_of_only(config: &NodeConfig, member: &Member) -> HostPort {
     let is_derived = identity::lacks_address(config)
         || (identity::is_launched(config)
             && config.peer_advertise.as_str() == config.peer_listen.to_string());
@@ -118,7 +118,7 @@ pub(super) fn install(
     target: &Target,
     machine: &Machine,
     term: u64,
-    record: &Record,
+    record: &ImportRecord,
     began: Instant,
 ) -> Result<(), StartError> {
     let store = machine.store();
@@ -158,7 +158,7 @@ pub(super) fn install(
 
 /// Whether the import that wrote `record` was interrupted before its snapshot took effect. Damage
 /// is left to the normal start, which can have the directory rebuilt.
-pub(super) fn is_unfinished(target: &Target, record: &Record) -> Result<bool, StartError> {
+pub(super) fn is_unfinished(target: &Target, record: &ImportRecord) -> Result<bool, StartError> {
     let disk = RealDisk::open(&target.data_dir)?;
     Ok(!storage::has_data(&disk) || open(target, &disk, record).is_ok_and(|found| found.is_blank()))
 }
@@ -166,7 +166,7 @@ pub(super) fn is_unfinished(target: &Target, record: &Record) -> Result<bool, St
 fn open(
     target: &Target,
     disk: &RealDisk,
-    record: &Record,
+    record: &ImportRecord,
 ) -> Result<Replayed<RealDisk>, StartError> {
     let node_id = NodeId::from(record.own.id);
     let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };

@@ -36,7 +36,7 @@ use tracing::{info, warn};
 use crate::api::peer::import::{ImportService, ImportState};
 use crate::backup::Footprint;
 use crate::backup::data_dir::{self, DataDir, History, Paths};
-use crate::config::{Config, FullConfig};
+use crate::config::NodeConfig;
 use crate::platform::threads::off_loop;
 use crate::proto::raft::import_server::ImportServer;
 use crate::start::capacity::Capacity;
@@ -47,7 +47,7 @@ use crate::storage::{self, RealDisk};
 
 use decision::{Decision, Facts, Found, Refusal, decide};
 use offers::Notice;
-use record::{Record, marker_path, own_path};
+use record::{ImportRecord, marker_path, own_path};
 
 pub(crate) use preview::{Content, Preview, preview};
 pub(super) use stale::note_in;
@@ -56,7 +56,7 @@ pub(crate) use stale::{EtcdFiles, has_other_members, record_wal_flag, store_chec
 /// Imports etcd's data if that is due. Returns the identity of a member that succeeds an etcd
 /// member, and `None` for any other.
 pub(super) async fn prepare(
-    config: &FullConfig,
+    config: &NodeConfig,
     security: &Security,
 ) -> Result<Option<Identity>, StartError> {
     let record = match &config.etcd_data_dir {
@@ -80,10 +80,10 @@ pub(crate) fn service(identity: &Identity) -> ImportServer<ImportService> {
 
 /// The record of a member whose settings name etcd's `directory`.
 async fn beside_etcd(
-    config: &FullConfig,
+    config: &NodeConfig,
     security: &Security,
     directory: &Path,
-) -> Result<Option<Record>, StartError> {
+) -> Result<Option<ImportRecord>, StartError> {
     let etcd = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let (own, marker) = (read(&own_path(config)), read(&marker_path(directory)));
     let mut facts = facts(config, directory, &own, &marker)?;
@@ -118,16 +118,16 @@ async fn beside_etcd(
 }
 
 /// The result of reading one of the two records.
-type Read = Result<Option<Record>, StartError>;
+type Read = Result<Option<ImportRecord>, StartError>;
 
 /// The record that counts: the member's own, or else the marker.
-fn valid<'a>(own: &'a Read, marker: &'a Read) -> Option<&'a Record> {
+fn valid<'a>(own: &'a Read, marker: &'a Read) -> Option<&'a ImportRecord> {
     [own, marker].into_iter().find_map(|read| read.as_ref().ok()?.as_ref())
 }
 
 /// All but `is_unfinished`, which opens the member's directory. Writes nothing.
 fn facts(
-    config: &Config,
+    config: &NodeConfig,
     directory: &Path,
     own: &Read,
     marker: &Read,
@@ -169,8 +169,8 @@ fn facts(
 /// Whether etcd's log, and whether the rest of `member`, differs from the `record`. Files that are
 /// gone do not; files that cannot be read may.
 fn compare(
-    config: &Config,
-    record: &Record,
+    config: &NodeConfig,
+    record: &ImportRecord,
     etcd: &Paths,
     member: &Paths,
 ) -> Result<(bool, bool), data_dir::Error> {
@@ -194,11 +194,11 @@ fn compare(
 
 /// The marker is written last. Until then, the next start repeats this.
 async fn import(
-    config: &FullConfig,
+    config: &NodeConfig,
     security: &Security,
     directory: &Path,
     paths: &Paths,
-) -> Result<Record, StartError> {
+) -> Result<ImportRecord, StartError> {
     info!(directory = %directory.display(), "found etcd's data; reading its log");
     let etcd = open_when_stopped(paths).await?;
     crossed::check(config, &etcd)?;
@@ -232,13 +232,13 @@ async fn import(
             ));
         }
         let record = install::record_of(&etcd, outcome)?;
-        let record = Record { last_entry, database_checksum, ..record };
+        let record = ImportRecord { last_entry, database_checksum, ..record };
         write_own(config, &record)?;
         info!("another member has imported etcd's data, and sends them to this one");
         record
     } else {
         let record = install::record(config, &etcd, is_alone)?;
-        let record = Record { last_entry, database_checksum, ..record };
+        let record = ImportRecord { last_entry, database_checksum, ..record };
         let footprint = footprint.map_err(refusal)?;
         let (config, history) = (config.clone(), history.expect("the copy was measured"));
         blocking(move || import_own_copy(&config, &etcd, &footprint, history, record)).await?
@@ -249,12 +249,12 @@ async fn import(
 
 /// Writes nothing before the whole store is read.
 fn import_own_copy(
-    config: &Config,
+    config: &NodeConfig,
     etcd: &DataDir,
     footprint: &Footprint,
     history: History,
-    mut record: Record,
-) -> Result<Record, StartError> {
+    mut record: ImportRecord,
+) -> Result<ImportRecord, StartError> {
     let began = Instant::now();
     let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
     info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
@@ -297,7 +297,7 @@ async fn open_when_stopped(paths: &Paths) -> Result<DataDir, StartError> {
 }
 
 fn read(path: &Path) -> Read {
-    Record::read(path).map_err(|error| {
+    ImportRecord::read(path).map_err(|error| {
         let remedy = match error.kind() {
             ErrorKind::PermissionDenied => "Give the directory to this user with `chown -R`",
             _ => "See docs/from-etcd.md",
@@ -306,14 +306,14 @@ fn read(path: &Path) -> Read {
     })
 }
 
-fn write_own(config: &Config, record: &Record) -> Result<(), StartError> {
+fn write_own(config: &NodeConfig, record: &ImportRecord) -> Result<(), StartError> {
     // This creates the directory.
     RealDisk::open(&config.data_dir)?;
     let path = own_path(config);
     record.write(&path).map_err(|source| storage::Error::Io { path, op: "write", source }.into())
 }
 
-fn write_marker(directory: &Path, record: &Record) -> Result<(), StartError> {
+fn write_marker(directory: &Path, record: &ImportRecord) -> Result<(), StartError> {
     let path = marker_path(directory);
     match record.write(&path) {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
@@ -331,7 +331,7 @@ fn write_marker(directory: &Path, record: &Record) -> Result<(), StartError> {
 }
 
 /// `records` is the result of reading both.
-fn explain(why: Refusal, config: &Config, directory: &Path, records: Read) -> StartError {
+fn explain(why: Refusal, config: &NodeConfig, directory: &Path, records: Read) -> StartError {
     match why {
         Refusal::UnreadableRecord => records.expect_err("a record is unreadable"),
         Refusal::TwoSources => two_sources(config, directory),
@@ -343,7 +343,7 @@ fn refusal(why: impl Display) -> StartError {
     StartError::File { variable: "RAFT_ETCD_DATA_DIR", why: why.to_string() }
 }
 
-fn warn_of_loss(config: &Config) {
+fn warn_of_loss(config: &NodeConfig) {
     warn!(
         "{} is empty, and etcd's files were imported before, so they are stale and are not read. \
          This member waits for another one to send the data. If none has them, move that directory \
@@ -353,7 +353,7 @@ fn warn_of_loss(config: &Config) {
     );
 }
 
-fn two_sources(config: &Config, directory: &Path) -> StartError {
+fn two_sources(config: &NodeConfig, directory: &Path) -> StartError {
     let (other, remedy) = match &config.restore {
         Some(_) => ("RAFT_RESTORE names a backup".to_owned(), "unset RAFT_RESTORE"),
         None => (format!("{} has other data", config.data_dir.display()), "move that away"),
@@ -365,7 +365,7 @@ fn two_sources(config: &Config, directory: &Path) -> StartError {
     ))
 }
 
-fn unreadable(error: &data_dir::Error, config: &Config) -> StartError {
+fn unreadable(error: &data_dir::Error, config: &NodeConfig) -> StartError {
     refusal(format!(
         "etcd's files cannot be read, so it is unknown whether etcd has run again since the \
          import: {}. If it has not, move `member` and the logs in any --wal-dir away: this \
@@ -375,7 +375,7 @@ fn unreadable(error: &data_dir::Error, config: &Config) -> StartError {
     ))
 }
 
-fn etcd_ran_again(config: &Config, directory: &Path) -> StartError {
+fn etcd_ran_again(config: &NodeConfig, directory: &Path) -> StartError {
     refusal(format!(
         "etcd has run again since the import, or a backup was restored into its directory, so \
          each side may have writes that the other lacks. On all members: to serve what is in \

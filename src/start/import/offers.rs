@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use crate::api::peer::import::{self as service, ImportService, ImportState};
 use crate::api::peer::survey::{Call, SurveyService, exchange};
 use crate::backup::data_dir::{DataDir, Member, Outcome, Turn, is_outvoted};
-use crate::config::{Config, FullConfig};
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::start::early_port::EarlyPort;
 use crate::start::error::StartError;
@@ -35,7 +35,7 @@ const OUTVOTED: &str = "this member has the longest log, but most voters lack en
 
 /// Serves this member's offer, and its [`Witness`].
 pub(super) fn serve(
-    config: &FullConfig,
+    config: &NodeConfig,
     security: &Security,
     etcd: &DataDir,
 ) -> Result<EarlyPort, StartError> {
@@ -59,7 +59,7 @@ async fn answer_surveys(witness: Witness, mut calls: mpsc::Receiver<Call>) {
 /// Asks the other members until one of them has imported its copy. None if this member has to. One
 /// that continues alone asks only once.
 pub(super) async fn agree(
-    config: &Config,
+    config: &NodeConfig,
     security: &Security,
     etcd: &DataDir,
     is_alone: bool,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::backup::Footprint;
 use crate::backup::data_dir::{self, DataDir, History, Member, Offer, Paths};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::capacity::Capacity;
 use crate::start::error::StartError;
 use crate::start::identity::Identity;
@@ -41,7 +41,7 @@ pub(crate) struct Content {
 }
 
 /// The error is one that would end the start before it has read etcd's files.
-pub(crate) fn preview(config: &Config) -> Result<Preview, StartError> {
+pub(crate) fn preview(config: &NodeConfig) -> Result<Preview, StartError> {
     let Some(directory) = &config.etcd_data_dir else { return Ok(Preview::NoData) };
     let (own, marker) = (read(&own_path(config)), read(&marker_path(directory)));
     match decide(facts(config, directory, &own, &marker)?) {
@@ -56,7 +56,7 @@ pub(crate) fn preview(config: &Config) -> Result<Preview, StartError> {
     }
 }
 
-fn due(config: &Config, directory: &Path) -> Result<Preview, StartError> {
+fn due(config: &NodeConfig, directory: &Path) -> Result<Preview, StartError> {
     let paths = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let is_in_use = paths.is_in_use();
     let mut read = content(config, &paths, is_in_use);
@@ -75,7 +75,11 @@ fn due(config: &Config, directory: &Path) -> Result<Preview, StartError> {
     Ok(Preview::Due(Box::new(content)))
 }
 
-fn content(config: &Config, paths: &Paths, is_in_use: bool) -> Result<Content, data_dir::Error> {
+fn content(
+    config: &NodeConfig,
+    paths: &Paths,
+    is_in_use: bool,
+) -> Result<Content, data_dir::Error> {
     let (etcd, capacity) = (DataDir::inspect(paths)?, Capacity::of(config));
     let mut footprint = etcd.footprint(capacity.keys_max())?;
     let mut import = || {

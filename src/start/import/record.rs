@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::data_dir::{Outcome, Position, Successor};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::json_file;
 
 /// Version 1 has no checksums, and its files are never retired.
 const VERSION: u32 = 2;
 
-pub(super) fn own_path(config: &Config) -> PathBuf {
+pub(super) fn own_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("imported")
 }
 
@@ -24,7 +24,7 @@ pub(super) fn marker_path(etcd_data_dir: &Path) -> PathBuf {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct ImportRecord {
     pub(super) version: u32,
     /// This member.
     pub(super) own: Successor,
@@ -38,7 +38,7 @@ pub(super) struct Record {
     pub(super) outcome: Outcome,
 }
 
-impl Record {
+impl ImportRecord {
     /// None if the member with `etcd_id` is not in the cluster.
     pub(super) fn new(etcd_id: u64, outcome: Outcome) -> Option<Self> {
         let own = outcome.members.iter().find(|member| member.etcd_id == etcd_id)?.clone();
@@ -81,12 +81,12 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, copy) = (directory.path().join("first"), marker_path(directory.path()));
         fs::write(&path, &text).expect("writes");
-        let record = Record::read(&path).expect("reads").expect("exists");
+        let record = ImportRecord::read(&path).expect("reads").expect("exists");
         assert_eq!((record.own.id.get(), record.outcome.cluster_id), (4, 7));
         record.write(&copy).expect("writes");
-        assert_eq!(Record::read(&copy).expect("reads"), Some(record));
+        assert_eq!(ImportRecord::read(&copy).expect("reads"), Some(record));
         fs::write(&path, text.replace(r#""version": 1"#, r#""version": 3"#)).expect("writes");
-        Record::read(&path).expect_err("that format is unknown");
+        ImportRecord::read(&path).expect_err("that format is unknown");
     }
 
     #[test]
@@ -100,7 +100,7 @@ mod tests {
         );
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, text).expect("writes");
-        let record = Record::read(file.path()).expect("reads").expect("exists");
+        let record = ImportRecord::read(file.path()).expect("reads").expect("exists");
         assert_eq!((record.database_checksum, record.outcome.store_checksum), (Some(5), Some(6)));
         assert!(record.is_retired);
     }

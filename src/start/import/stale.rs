@@ -11,12 +11,12 @@ use std::time::SystemTime;
 use tracing::{info, warn};
 
 use crate::backup::data_dir::Outcome;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::kv::Store;
 use crate::raft::Configuration;
 use crate::start::bootstrap::first_members;
 
-use super::record::{Record, marker_path, own_path};
+use super::record::{ImportRecord, marker_path, own_path};
 
 pub(super) const MEMBER: &str = "member";
 const RETIRED: &str = "member.imported";
@@ -63,7 +63,7 @@ pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
 pub(crate) struct EtcdFiles {
     directory: PathBuf,
     wal_dir: Option<PathBuf>,
-    records: Vec<(PathBuf, Record)>,
+    records: Vec<(PathBuf, ImportRecord)>,
     /// The database at the start, which has compared it with the records.
     database: Option<(u64, SystemTime)>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct EtcdFiles {
 impl EtcdFiles {
     /// `has_joined`: the member is in another cluster than its flags would form. If it has imported
     /// nothing, it needs the note all the same, or etcd would form that other cluster here.
-    pub(crate) fn find(config: &Config, has_joined: bool) -> Option<Self> {
+    pub(crate) fn find(config: &NodeConfig, has_joined: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| directory.is_dir())?;
         let files = Self::of(config, directory);
         let is_done = match files.records.first() {
@@ -84,8 +84,8 @@ impl EtcdFiles {
         (!is_done).then_some(files)
     }
 
-    pub(super) fn of(config: &Config, directory: &Path) -> Self {
-        let read = |path: PathBuf| Record::read(&path).ok()?.map(|record| (path, record));
+    pub(super) fn of(config: &NodeConfig, directory: &Path) -> Self {
+        let read = |path: PathBuf| ImportRecord::read(&path).ok()?.map(|record| (path, record));
         let records = [own_path(config), marker_path(directory)].into_iter().filter_map(read);
         Self {
             directory: directory.to_owned(),
@@ -184,12 +184,12 @@ fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
 }
 
 /// Exists if the member last ran with `--wal-dir`.
-pub(super) fn wal_flag_path(config: &Config) -> PathBuf {
+pub(super) fn wal_flag_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("etcd-wal-dir")
 }
 
 /// Records `--wal-dir`, so that the way back notices if the flag is forgotten.
-pub(crate) fn record_wal_flag(config: &Config) {
+pub(crate) fn record_wal_flag(config: &NodeConfig) {
     let path = wal_flag_path(config);
     let recorded = match &config.etcd_wal_dir {
         Some(wal_dir) => fs::write(&path, wal_dir.as_os_str().as_encoded_bytes()),

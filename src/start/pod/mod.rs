@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tracing::{info, warn};
 
 use crate::api::peer::{survey, vacancy};
-use crate::config::{Config, FullConfig, Peer, Pod};
+use crate::config::{NodeConfig, Peer, Pod};
 use crate::net::address::HostPort;
 use crate::node::survey::{Formation, Report};
 use crate::raft::NodeId;
@@ -29,7 +29,7 @@ use super::identity::{Identity, formation};
 use super::security::Security;
 use super::{ask, import};
 
-use volume::Record;
+use volume::ChosenMember;
 
 pub use decision::{Answer, Decision, Facts, Roster, Seat, Volume, Wait, decide};
 
@@ -42,7 +42,7 @@ const UNAWAITED: &str = "the list of pods lacks this pod, so empty pods could fo
                          `replicas`, and not with `kubectl scale`";
 
 /// Checks the volume, and writes the file that [`Security`] reads from it.
-pub(crate) fn prepare(config: &FullConfig) -> Result<(), StartError> {
+pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {
     let Some(pod) = &config.pod else { return Ok(()) };
     // First, so that a wrong user leaves no file that the right one cannot read.
     volume::check_layout(config, pod)?;
@@ -51,13 +51,13 @@ pub(crate) fn prepare(config: &FullConfig) -> Result<(), StartError> {
 
 /// Waits until the pod is a member, or may become one.
 pub(super) async fn identify(
-    config: &FullConfig,
+    config: &NodeConfig,
     pod: &Pod,
     security: &Security,
     awaited: &Awaited,
 ) -> Result<Identity, StartError> {
-    let record = Record::read(config, pod)?;
-    let recorded = record.as_ref().and_then(|Record { id, founders }| {
+    let record = ChosenMember::read(config, pod)?;
+    let recorded = record.as_ref().and_then(|ChosenMember { id, founders }| {
         Some(Seat { id: NodeId::from((*id)?), founders: founders.len() as u64 })
     });
     let is_removed = |disk| Ok::<_, storage::Error>(storage::REMOVED.read(&disk)? != 0);
@@ -65,7 +65,9 @@ pub(super) async fn identify(
         match import::prepare(config, security).await {
             Ok(None) => {}
             Ok(Some(imported)) if record.is_some() => return Ok(imported),
-            Ok(Some(imported)) => return Record::default().write(config, pod).map(|()| imported),
+            Ok(Some(imported)) => {
+                return ChosenMember::default().write(config, pod).map(|()| imported);
+            }
             Err(StartError::RemovedFromEtcd) => {
                 record_removal(config, NodeId::from(config.node_id))?;
             }
@@ -85,7 +87,7 @@ pub(super) async fn identify(
 }
 
 /// Records that the member has been removed, so that a later pod may set its data aside.
-pub(crate) fn record_removal(config: &FullConfig, id: NodeId) -> Result<(), StartError> {
+pub(crate) fn record_removal(config: &NodeConfig, id: NodeId) -> Result<(), StartError> {
     match config.pod {
         Some(_) => Ok(storage::REMOVED.write(&RealDisk::open(&config.data_dir)?, id.get())?),
         None => Ok(()),
@@ -94,7 +96,7 @@ pub(crate) fn record_removal(config: &FullConfig, id: NodeId) -> Result<(), Star
 
 /// Records that the member has had a leader in this pod, so that its removal lasts as long as the
 /// pod does.
-pub(crate) fn record_service(config: &FullConfig) {
+pub(crate) fn record_service(config: &NodeConfig) {
     let Some(pod) = &config.pod else { return };
     let written =
         RealDisk::open(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));
@@ -104,7 +106,7 @@ pub(crate) fn record_service(config: &FullConfig) {
 }
 
 /// Opening a directory that does not exist would create it.
-fn open(config: &Config) -> Result<Option<RealDisk>, storage::Error> {
+fn open(config: &NodeConfig) -> Result<Option<RealDisk>, storage::Error> {
     config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir)).transpose()
 }
 
@@ -122,7 +124,7 @@ struct Place {
 }
 
 async fn place(
-    config: &FullConfig,
+    config: &NodeConfig,
     pod: &Pod,
     security: &Security,
     volume: Volume,
@@ -186,7 +188,7 @@ async fn place(
 
 /// The answers of these pods, and the reason for each silence.
 async fn inquire_all(
-    config: &Config,
+    config: &NodeConfig,
     pod: &Pod,
     security: &Security,
     ordinals: impl Iterator<Item = u64>,
@@ -204,7 +206,7 @@ async fn inquire_all(
 }
 
 async fn inquire(
-    config: &Config,
+    config: &NodeConfig,
     pod: &Pod,
     security: &Security,
     other: u64,
@@ -229,7 +231,7 @@ async fn inquire(
 }
 
 /// The predicate of a sentence about the pod, and the remedy.
-fn explain(config: &Config, pod: &Pod, wait: &Wait) -> String {
+fn explain(config: &NodeConfig, pod: &Pod, wait: &Wait) -> String {
     let names = |pods: &[u64]| {
         pods.iter().map(|one| pod.address.name_of(*one)).collect::<Vec<_>>().join(", ")
     };
@@ -261,7 +263,12 @@ fn explain(config: &Config, pod: &Pod, wait: &Wait) -> String {
 }
 
 /// Makes the volume that of a new member. Returns the initial members, if it is one.
-fn begin(config: &Config, pod: &Pod, volume: Volume, seat: Seat) -> Result<Vec<Peer>, StartError> {
+fn begin(
+    config: &NodeConfig,
+    pod: &Pod,
+    volume: Volume,
+    seat: Seat,
+) -> Result<Vec<Peer>, StartError> {
     match volume {
         Volume::Removed { id, .. } => {
             if let Some(path) = volume::set_aside(config, pod, "removed")? {
@@ -277,7 +284,7 @@ fn begin(config: &Config, pod: &Pod, volume: Volume, seat: Seat) -> Result<Vec<P
     let founder = |id| Some(Peer { id: NonZeroU64::new(id)?, addr: pod.address.sibling(id)? });
     let founders: Option<Vec<Peer>> = (1..=seat.founders).map(founder).collect();
     let founders = founders.ok_or_else(|| volume::refusal("a host name is too long".to_owned()))?;
-    let record = Record { id: Some(non_zero(seat.id)), founders };
+    let record = ChosenMember { id: Some(non_zero(seat.id)), founders };
     record.write(config, pod)?;
     Ok(record.founders)
 }

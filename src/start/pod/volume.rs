@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
-use crate::config::{Config, Peer, Pod, RootPassword};
+use crate::config::{NodeConfig, Peer, Pod, RootPassword};
 use crate::start::error::StartError;
 use crate::storage;
 
@@ -24,19 +24,19 @@ const SECRETS_MAX: usize = 4;
 /// The member that a pod has chosen. Its file is one line:
 /// `export RAFT_NODE_ID=2 RAFT_PEERS=1=a:5001,2=b:5001`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct ChosenMember {
     /// `None` if an import has given the member its id.
     pub(super) id: Option<NonZeroU64>,
     /// The initial members, if this is one.
     pub(super) founders: Vec<Peer>,
 }
 
-impl Record {
-    fn path(config: &Config, pod: &Pod) -> PathBuf {
+impl ChosenMember {
+    fn path(config: &NodeConfig, pod: &Pod) -> PathBuf {
         pod.volume.join(if config.etcd_data_dir.is_some() { "bitnami.env" } else { "member.env" })
     }
 
-    pub(super) fn read(config: &Config, pod: &Pod) -> Result<Option<Self>, StartError> {
+    pub(super) fn read(config: &NodeConfig, pod: &Pod) -> Result<Option<Self>, StartError> {
         let path = Self::path(config, pod);
         let Some(text) = read(&path)? else { return Ok(None) };
         let why = "is damaged. Delete it: the data directory has the member's id too";
@@ -62,13 +62,13 @@ impl Record {
         format!("export RAFT_NODE_ID={id} RAFT_PEERS={}\n", founders.collect::<Vec<_>>().join(","))
     }
 
-    pub(super) fn write(&self, config: &Config, pod: &Pod) -> Result<(), StartError> {
+    pub(super) fn write(&self, config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
         replace(&Self::path(config, pod), &self.render(), 0o644)
     }
 }
 
 /// Refuses settings that would leave the data of Bitnami's chart unused.
-pub(super) fn check_layout(config: &Config, pod: &Pod) -> Result<(), StartError> {
+pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
     let directory = config.etcd_data_dir.clone().unwrap_or_else(|| pod.volume.join(BITNAMI));
     let Ok(found) = fs::metadata(&directory) else { return Ok(()) };
     let shown = directory.display();
@@ -84,7 +84,7 @@ pub(super) fn check_layout(config: &Config, pod: &Pod) -> Result<(), StartError>
         return Ok(());
     }
     let why = format!("this volume has the data of Bitnami's chart in {shown}");
-    if Record::path(config, pod).exists() {
+    if ChosenMember::path(config, pod).exists() {
         warn!("{why}, which is not read");
         return Ok(());
     }
@@ -97,7 +97,7 @@ pub(super) fn check_layout(config: &Config, pod: &Pod) -> Result<(), StartError>
 /// Moves the member's directory to `name` on the volume, in place of an earlier one. Returns the
 /// new path, if there was a directory.
 pub(super) fn set_aside(
-    config: &Config,
+    config: &NodeConfig,
     pod: &Pod,
     name: &str,
 ) -> Result<Option<PathBuf>, StartError> {
@@ -117,7 +117,7 @@ pub(super) fn set_aside(
 
 /// If `RAFT_PEER_SECRET_FILE` is on the volume, derives the secret from root's password. All pods
 /// then get the same secret, however the chart is rendered.
-pub(super) fn derive_secret(config: &Config, pod: &Pod) -> Result<(), StartError> {
+pub(super) fn derive_secret(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
     let path = pod.volume.join(SECRET);
     let password = match &config.root_password {
         _ if config.peer_secret_file.as_ref() != Some(&path) => return Ok(()),
@@ -198,10 +198,10 @@ mod tests {
             ("export RAFT_NODE_ID=6 RAFT_PEERS=\n", 6, 0),
             ("export RAFT_NODE_ID=auto RAFT_PEERS=\n", 0, 0),
         ] {
-            let record = Record::parse(text).unwrap();
+            let record = ChosenMember::parse(text).unwrap();
             assert_eq!((record.id, record.founders.len()), (NonZeroU64::new(id), founders));
             assert_eq!(record.render(), text);
-            assert_eq!(Record::parse(text.trim_end()), None, "a line that is cut short");
+            assert_eq!(ChosenMember::parse(text.trim_end()), None, "a line that is cut short");
         }
     }
 

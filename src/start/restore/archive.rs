@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use tracing::{info, warn};
 
 use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target, Usage};
-use crate::config::{ArchiveUrl, ArchivedState, Config, FullConfig};
+use crate::config::{ArchiveUrl, ArchivedState, NodeConfig};
 use crate::start::error::StartError;
 use crate::storage::{self, RealDisk};
 
@@ -18,12 +18,12 @@ use crate::storage::{self, RealDisk};
 const STAGED: &str = "restore-from-archive.db";
 
 /// The backup that `RAFT_RESTORE` stands for.
-pub(super) fn file(config: &Config) -> Option<PathBuf> {
+pub(super) fn file(config: &NodeConfig) -> Option<PathBuf> {
     let named = config.restore.clone()?;
     Some(if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED) } else { named })
 }
 
-pub(super) fn remove_staged(config: &Config) {
+pub(super) fn remove_staged(config: &NodeConfig) {
     // Usually there is none, and a leftover only takes space.
     drop(std::fs::remove_file(config.data_dir.join(STAGED)));
 }
@@ -56,7 +56,7 @@ fn decide(Facts { is_formed, is_asked, is_begun }: Facts) -> Decision {
 }
 
 /// Writes the backup, unless the directory belongs to a cluster already.
-pub(crate) async fn stage(config: &FullConfig, disk: &RealDisk) -> Result<(), StartError> {
+pub(crate) async fn stage(config: &NodeConfig, disk: &RealDisk) -> Result<(), StartError> {
     let (path, is_formed) = (config.data_dir.join(STAGED), storage::identity(disk)?.is_some());
     let facts = Facts { is_formed, is_asked: config.restore.is_some(), is_begun: path.exists() };
     match (decide(facts), config.restore.as_deref().and_then(ArchivedState::parse)) {
@@ -95,7 +95,7 @@ fn failed(url: &ArchiveUrl, failure: &Failure) -> StartError {
     }
 }
 
-async fn replay(config: &FullConfig, state: ArchivedState, path: &Path) -> Result<(), StartError> {
+async fn replay(config: &NodeConfig, state: ArchivedState, path: &Path) -> Result<(), StartError> {
     let ArchivedState { url, revision, history, index } = state;
     let unwritten = |error: io::Error| wrong(format!("cannot write {}: {error}", path.display()));
     let archive = Archive::open(&url, &config.archive_access, Usage::Restore).map_err(wrong)?;

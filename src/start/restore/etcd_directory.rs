@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::error::StartError;
 use crate::start::identity::Identity;
 use crate::start::import::note_in;
@@ -42,7 +42,7 @@ fn decide(Facts { has_source, is_used }: Facts) -> Decision {
 }
 
 /// Fails if a member would begin empty in or beside a directory of etcd. Writes nothing.
-pub(crate) fn check(config: &Config, identity: &Identity) -> Result<(), StartError> {
+pub(crate) fn check(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let directory = &config.data_dir;
     let named = config.etcd_data_dir.as_deref().filter(|_| identity.may_form_empty(config));
     let found = in_own(directory).or_else(|| near_named(named?));
@@ -169,7 +169,7 @@ mod tests {
         let starts = |named: &Path, own: &Path, bootstrap: &str| {
             let directories = [("RAFT_ETCD_DATA_DIR", named), ("RAFT_DATA_DIR", own)];
             let pairs = directories.into_iter().chain([("RAFT_BOOTSTRAP", Path::new(bootstrap))]);
-            let config = Config::from_pairs(pairs).unwrap();
+            let config = NodeConfig::from_pairs(pairs).unwrap();
             check(&config, &Identity::configured(&config)).is_ok()
         };
         let (own, sibling) = (root.path().join("own"), volume.join("other"));

@@ -15,7 +15,7 @@ use std::path::Path;
 use tracing::{info, warn};
 
 use crate::backup::{self, Backup, Footprint, OnDisk};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::kv::SnapshotError;
 use crate::node::replay::Replayed;
 use crate::storage::{self, RealDisk};
@@ -103,7 +103,7 @@ pub fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
 }
 
 /// The fingerprint of the backup that the member begins with, or has begun with.
-pub(super) fn find(config: &Config, disk: &RealDisk) -> Result<Option<u64>, StartError> {
+pub(super) fn find(config: &NodeConfig, disk: &RealDisk) -> Result<Option<u64>, StartError> {
     let (is_formed, recorded) = (storage::identity(disk)?.is_some(), storage::restored_from(disk)?);
     match decide(Facts { names_backup: config.restore.is_some(), is_formed, recorded }) {
         Decision::Named => {
@@ -126,7 +126,7 @@ pub(super) fn find(config: &Config, disk: &RealDisk) -> Result<Option<u64>, Star
 /// Writes the backup with the `recorded` fingerprint into a directory that has no data yet. If
 /// true, the directory has changed and must be read again.
 pub(super) fn begin(
-    config: &Config,
+    config: &NodeConfig,
     recorded: u64,
     replayed: &mut Replayed<RealDisk>,
 ) -> Result<bool, StartError> {
@@ -152,7 +152,7 @@ pub(super) fn begin(
 }
 
 fn write(
-    config: &Config,
+    config: &NodeConfig,
     path: &Path,
     backup: Backup,
     replayed: &mut Replayed<RealDisk>,
@@ -175,7 +175,7 @@ fn write(
 }
 
 /// The content of the file at `path`, with the configured bump.
-fn read(path: &Path, config: &Config) -> Result<Backup, StartError> {
+fn read(path: &Path, config: &NodeConfig) -> Result<Backup, StartError> {
     check_capacity(path, config)?;
     let open = || {
         if path.is_dir() {
@@ -198,7 +198,7 @@ fn read(path: &Path, config: &Config) -> Result<Backup, StartError> {
 
 /// Fails if the backup does not fit into memory. Other faults are found when it is read. The quota
 /// does not count: the backup of a full store exceeds it, and must restore with the same settings.
-fn check_capacity(path: &Path, config: &Config) -> Result<(), StartError> {
+fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
     if config.memory_limit.bytes().is_none() {
         return Ok(());
     }
@@ -210,11 +210,11 @@ fn check_capacity(path: &Path, config: &Config) -> Result<(), StartError> {
 }
 
 /// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
-fn fingerprint(backup: &Backup, config: &Config) -> u64 {
+fn fingerprint(backup: &Backup, config: &NodeConfig) -> u64 {
     backup.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
 }
 
-fn warn_of_risks(path: &Path, config: &Config, backup: &Backup) {
+fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
     if OnDisk::open(path).is_ok_and(|source| !backup::has_hash(&source)) {
         warn!(
             file = %path.display(),

@@ -8,7 +8,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::backoff::Backoff;
 use crate::node::priority::{self, Observation, Preference, Standing, Voter};
 use crate::node::status::conditions::Conditions;
@@ -35,7 +35,7 @@ const RETRY_MAX: Duration = Duration::from_mins(1);
 /// Starts the work that the priority of this member needs, if any.
 pub(crate) fn start(
     runtime: &Runtime,
-    config: &Config,
+    config: &NodeConfig,
     handle: &Handle,
     calls: &Arc<OnceLock<PeerCalls>>,
 ) {

@@ -45,9 +45,9 @@ fn crashed_after_snapshot(records: usize) -> Fixture {
     let fixture = Fixture::of("3.5.16/voided");
     let bytes = Bytes::from(fs::read(fixture.path(SEGMENT)).expect("reads"));
     let (mut marks, mut count) = (Vec::new(), 0);
-    let mut visit = |record: messages::Record| {
+    let mut visit = |record: messages::EtcdRecord| {
         count += 1;
-        marks.extend((record.kind == messages::Record::SNAPSHOT).then_some(count));
+        marks.extend((record.kind == messages::EtcdRecord::SNAPSHOT).then_some(count));
         Ok(())
     };
     wal::read_segment(&bytes, &mut None, true, &mut visit).expect("is whole");

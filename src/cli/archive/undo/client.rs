@@ -9,7 +9,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::cli::archive::command::Connection;
 use crate::cli::archive::text::{Refusal, escaped};
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::net::tls::{Dialling, client_config};
@@ -29,7 +29,7 @@ pub(super) struct Access {
 impl Access {
     /// A flag wins over etcdctl's variable, which wins over the member's settings. The member's own
     /// certificate is never used as the client's.
-    pub(super) fn new(flags: &Connection, config: &FullConfig) -> Result<Self, String> {
+    pub(super) fn new(flags: &Connection, config: &NodeConfig) -> Result<Self, String> {
         let setting = |flag: &Option<String>, name: &str| {
             let variable = || std::env::var(format!("ETCDCTL_{name}")).ok();
             flag.clone().or_else(variable).filter(|value| !value.is_empty())

@@ -12,7 +12,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::archive::{Error, Moment, Restored};
-use crate::config::FullConfig;
+use crate::config::NodeConfig;
 use crate::proto::mvccpb::KeyValue;
 
 use super::command::{Consent, UndoOptions};
@@ -30,7 +30,7 @@ const VERBS: [(Verb, &str); 3] =
 
 pub(super) async fn undo(
     listed: Listed<'_>,
-    config: &FullConfig,
+    config: &NodeConfig,
     options: &UndoOptions<'_>,
 ) -> Result<(), Refusal> {
     let access = Access::new(&options.connection, config).map_err(Refusal::wrong)?;

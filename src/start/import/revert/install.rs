@@ -13,7 +13,7 @@ use rustix::fs::{Access, access};
 
 use crate::backup::Footprint;
 use crate::backup::data_dir::{DataDir, Paths};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::capacity::Capacity;
 
 use super::super::record::marker_path;
@@ -31,7 +31,7 @@ pub(super) fn was_done(directory: &Path) -> bool {
 }
 
 /// The folder in which etcd looks for its log, with these flags.
-fn wal_dir(config: &Config, directory: &Path) -> PathBuf {
+fn wal_dir(config: &NodeConfig, directory: &Path) -> PathBuf {
     config.etcd_wal_dir.clone().unwrap_or_else(|| default_wal_dir(directory))
 }
 
@@ -50,7 +50,7 @@ fn has_log(folder: &Path) -> Result<bool, Error> {
 
 /// Refuses if an earlier run had another `--wal-dir`. An etcd that misses its log forms a new
 /// cluster on the database, without the writes that only the log has.
-pub(super) fn check_done(config: &Config, directory: &Path) -> Result<(), Error> {
+pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
     let why = if resolved(&wal_dir) != resolved(&default) && has_log(&default)? {
         format!(
@@ -72,7 +72,7 @@ pub(super) fn check_done(config: &Config, directory: &Path) -> Result<(), Error>
 }
 
 /// Refuses if `--wal-dir` is missing, although the member or etcd ran with it.
-pub(super) fn check_wal_flag(config: &Config, directory: &Path) -> Result<(), Error> {
+pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     if config.etcd_wal_dir.is_some() {
         return Ok(());
     }
@@ -91,7 +91,7 @@ pub(super) fn check_wal_flag(config: &Config, directory: &Path) -> Result<(), Er
 }
 
 /// Refuses what would fail halfway.
-pub(super) fn check(config: &Config, directory: &Path) -> Result<(), Error> {
+pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
         if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
             let why = "may not be written by this user. Run as its owner, or use `chown -R`";
@@ -108,7 +108,7 @@ pub(super) fn check(config: &Config, directory: &Path) -> Result<(), Error> {
 
 /// Returns the footprint of the new database, and the new place of the member's own directory.
 pub(super) fn install(
-    config: &Config,
+    config: &NodeConfig,
     directory: &Path,
     source: &mut Source,
 ) -> Result<(Footprint, Option<PathBuf>), Error> {
@@ -142,7 +142,7 @@ fn remove_staging(path: &Path) -> io::Result<()> {
 
 /// Writes the files, and reads them as an import would.
 fn stage(
-    config: &Config,
+    config: &NodeConfig,
     source: &mut Source,
     staging: &Path,
     staged_log: &Path,
@@ -186,7 +186,7 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
 }
 
 /// Afterwards, a second swap imports etcd's files like the first.
-fn set_aside(config: &Config, directory: &Path) -> io::Result<Option<PathBuf>> {
+fn set_aside(config: &NodeConfig, directory: &Path) -> io::Result<Option<PathBuf>> {
     let (kept, marker) = (unused_name(directory, KEPT), marker_path(directory));
     let has_own = config.data_dir.exists();
     if has_own {

@@ -20,7 +20,7 @@ use bytesize::ByteSize;
 use crate::backup::Footprint;
 use crate::backup::cluster::Cluster;
 use crate::backup::data_dir::Paths;
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::start::error::StartError;
 use crate::storage::{self, RealDisk};
 
@@ -73,7 +73,10 @@ pub(crate) struct Reverted {
 }
 
 /// Goes back with the member's own data, or with those of `backup`. None if that was done before.
-pub(crate) fn revert(config: &Config, backup: Option<&Path>) -> Result<Option<Reverted>, Error> {
+pub(crate) fn revert(
+    config: &NodeConfig,
+    backup: Option<&Path>,
+) -> Result<Option<Reverted>, Error> {
     let directory = config.etcd_data_dir.as_deref().expect("the launcher names it");
     let etcd = Paths::new(directory, config.etcd_wal_dir.as_deref());
     let (own, marker) = (read(&own_path(config)), read(&marker_path(directory)));

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::backup::cluster::{Cluster, Peer};
 use crate::backup::data_dir::{NewDirectory, Position};
 use crate::backup::{Backup, OnDisk};
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::kv::{Envelope, LogPosition, Machine};
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};
@@ -39,7 +39,7 @@ pub(super) struct Source {
     _lock: Option<File>,
 }
 
-pub(super) fn of_member(config: &Config, disk: RealDisk) -> Result<Source, Error> {
+pub(super) fn of_member(config: &NodeConfig, disk: RealDisk) -> Result<Source, Error> {
     let (disk, lock) = (ReadOnly(disk), lock(config)?);
     let (replayed, own, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
     let directories = PeerDirectories::open(&disk, DirectoryId::new(0, 1));
@@ -107,7 +107,7 @@ pub(super) fn of_member(config: &Config, disk: RealDisk) -> Result<Source, Error
 
 /// `disk` is the member's own directory, if it has one.
 pub(super) fn of_backup(
-    config: &Config,
+    config: &NodeConfig,
     path: &Path,
     disk: Option<RealDisk>,
 ) -> Result<Source, Error> {
@@ -193,7 +193,7 @@ fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
 }
 
 /// None if no member has ever run in the directory.
-fn lock(config: &Config) -> Result<Option<File>, Error> {
+fn lock(config: &NodeConfig) -> Result<Option<File>, Error> {
     let path = config.data_dir.join("lock");
     let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
     let file = match File::open(&path) {
@@ -238,13 +238,13 @@ fn position(id: EntryId) -> Position {
     Position { term: id.term.0, index: id.index.0 }
 }
 
-fn is_https(config: &Config) -> bool {
+fn is_https(config: &NodeConfig) -> bool {
     config.peer_tls.is_some()
 }
 
 /// The members for etcd. Of a joint configuration only the new half counts: once that is committed,
 /// Raft lets the new half decide alone.
-fn cluster(config: &Config, id: u64, members: &Configuration) -> Result<Cluster, Error> {
+fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Cluster, Error> {
     // The log lacks the addresses of the initial members until the membership changes.
     let mut addresses: BTreeMap<NodeId, String> =
         config.peers.iter().map(|peer| (peer.id.into(), peer.addr.to_string())).collect();
@@ -268,7 +268,7 @@ fn cluster(config: &Config, id: u64, members: &Configuration) -> Result<Cluster,
     })
 }
 
-fn check_owner(config: &Config, cluster: &Cluster, own: u64) -> Result<(), Error> {
+fn check_owner(config: &NodeConfig, cluster: &Cluster, own: u64) -> Result<(), Error> {
     let Some(owner) = cluster.peer(own) else {
         return Err(Error::refused("this member was removed. Revert the other members"));
     };

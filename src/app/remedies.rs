@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::Config;
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::raft::NodeId;
@@ -18,15 +18,15 @@ const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 
 /// The configuration on which the instructions depend.
 #[derive(Clone, Debug)]
-pub(crate) struct Advice {
+pub(crate) struct Remedies {
     id: NodeId,
     directory: PathBuf,
     /// The peer addresses of other members that the configuration contains.
     others: Vec<HostPort>,
 }
 
-impl Advice {
-    pub(super) fn new(config: &Config, identity: &Identity) -> Self {
+impl Remedies {
+    pub(super) fn new(config: &NodeConfig, identity: &Identity) -> Self {
         let others = identity.others.clone();
         Self { id: identity.node_id(), directory: config.data_dir.clone(), others }
     }
@@ -142,15 +142,15 @@ mod tests {
     use crate::process::exit;
     use crate::raft::{EntryId, Index, Term};
 
-    fn advice(peers: &str) -> Advice {
+    fn remedies(peers: &str) -> Remedies {
         let environment = [
             ("RAFT_NODE_ID", "2"),
             ("RAFT_PEERS", peers),
             ("RAFT_DATA_DIR", "/data"),
             ("RAFT_CLUSTER_TOKEN", "token"),
         ];
-        let config = Config::from_pairs(environment).expect("a valid configuration");
-        Advice::new(&config, &Identity::configured(&config))
+        let config = NodeConfig::from_pairs(environment).expect("a valid configuration");
+        Remedies::new(&config, &Identity::configured(&config))
     }
 
     #[test]
@@ -181,9 +181,9 @@ mod tests {
             (io(io::ErrorKind::PermissionDenied), "chown -R"),
             (io(io::ErrorKind::Other), "RAFT_JOIN=node1:5001,node3:5001, and RAFT_REPLACES=2"),
         ];
-        let advice = advice("1=node1:5001,2=node2:5001,3=node3:5001");
+        let remedies = remedies("1=node1:5001,2=node2:5001,3=node3:5001");
         for (error, way_out) in table {
-            let text = advice.on_storage(&error);
+            let text = remedies.on_storage(&error);
             assert!(text.starts_with(&error.to_string()) && text.contains(way_out), "{text}");
             assert!(!text.contains('\n'), "one line: {text}");
         }
@@ -194,7 +194,7 @@ mod tests {
         let id = EntryId { index: Index(7), term: Term(2) };
         let told = |source| {
             let error = StartError::Recovery(replay::Error::Snapshot { id, source });
-            (error.exit_code(), advice("2=node2:5001").on_start(&error))
+            (error.exit_code(), remedies("2=node2:5001").on_start(&error))
         };
         let (code, text) = told(DecodeError::Version(9).into());
         assert_eq!(code, exit::DISK);
@@ -205,10 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn advice_mentions_missing_peer_addresses() {
+    fn remedy_mentions_missing_peer_addresses() {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
-        let text = advice("2=node2:5001").on_start(&StartError::Storage(error));
+        let text = remedies("2=node2:5001").on_start(&StartError::Storage(error));
         assert!(text.contains("a whole copy of /data"), "{text}");
     }
 }

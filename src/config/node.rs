@@ -1,0 +1,300 @@
+//! The settings of a node, by subject.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+
+use crate::net::address::HostPort;
+use crate::net::tls;
+
+use super::addresses::{self, Endpoint, Sockets};
+use super::archive::{ArchiveAccess, Archiving};
+use super::pod::Pod;
+use super::role::Role;
+use super::{
+    Authentication, AutoCompaction, Backups, BootstrapPolicy, ClientLimits, Faults, Fnv1a,
+    ForceNewCluster, LogFormat, MemoryLimit, Peer, Reader, RootPassword, Traces, VARIABLES,
+    Variable, reachable, value,
+};
+
+/// Everything that the variables set. A field has the name of its variable, which [`VARIABLES`]
+/// explains.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent switches")]
+pub struct NodeConfig {
+    // The member and its cluster
+    /// With `RAFT_NODE_ID=auto`, it follows from the name until the data or the cluster decide.
+    pub(crate) node_id: NonZeroU64,
+    pub(crate) node_id_is_auto: bool,
+    pub(crate) node_name: String,
+    pub(crate) role: Role,
+    pub(crate) pod: Option<Pod>,
+    pub(crate) cluster_token: String,
+    /// The initial members including this one, ascending by id. Empty if it joins.
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) join: Vec<HostPort>,
+    pub(crate) replaces: Option<NonZeroU64>,
+    pub(crate) bootstrap: BootstrapPolicy,
+    pub(crate) is_bootstrap_shared: bool,
+
+    // The peer port
+    pub(crate) peer_listen: SocketAddr,
+    /// The addresses after the first in `RAFT_PEER_LISTEN`.
+    pub(crate) more_peer_listen: Vec<SocketAddr>,
+    pub(crate) peer_advertise: HostPort,
+    pub(crate) peer_overrides: Vec<Peer>,
+    pub(crate) peer_tls: Option<tls::Settings>,
+    pub(crate) peer_tls_options: tls::Options,
+    pub(crate) peer_secret_file: Option<PathBuf>,
+
+    // The client port
+    pub(crate) client_listen: SocketAddr,
+    pub(crate) more_client_listen: Vec<Endpoint<SocketAddr>>,
+    pub(crate) client_advertise: HostPort,
+    pub(crate) more_client_advertise: Vec<Endpoint<HostPort>>,
+    /// The Unix sockets in `RAFT_CLIENT_LISTEN` and `RAFT_CLIENT_ADVERTISE`.
+    pub(crate) client_sockets: Sockets,
+    pub(crate) metrics_listen: Vec<Endpoint<SocketAddr>>,
+    pub(crate) client_tls: Option<tls::Settings>,
+    pub(crate) client_tls_options: tls::Options,
+    /// Whether calls in JSON are served.
+    pub(crate) has_gateway: bool,
+    pub(crate) allowed_hosts: Vec<String>,
+    pub(crate) allowed_origins: Option<Vec<String>>,
+    pub(crate) plain_http_hosts: Option<Vec<String>>,
+    pub(crate) client_threads: usize,
+    pub(crate) client_limits: ClientLimits,
+    pub(crate) watch_progress_interval_ms: u64,
+
+    // Users
+    pub(crate) authentication: Authentication,
+    /// False with `RAFT_AUTH_TOKEN=none`.
+    pub(crate) has_tokens: bool,
+    pub(crate) root_password: Option<RootPassword>,
+
+    // Elections
+    pub(crate) heartbeat_interval_ms: u64,
+    pub(crate) election_timeout_min_ms: u64,
+    pub(crate) election_timeout_max_ms: u64,
+
+    // Memory
+    pub(crate) memory_limit: MemoryLimit,
+    pub(crate) quota_bytes: u64,
+    pub(crate) log_cache_bytes: usize,
+    pub(crate) max_request_bytes: usize,
+    pub(crate) max_txn_ops: usize,
+    pub(crate) response_memory_bytes: u64,
+    pub(crate) auto_compaction: AutoCompaction,
+
+    // The data, their checks and their copies
+    pub(crate) data_dir: PathBuf,
+    pub(crate) corrupt_check_interval_ms: u64,
+    pub(crate) scrub_interval_ms: u64,
+    pub(crate) backups: Option<Backups>,
+    pub(crate) archiving: Option<Archiving>,
+    pub(crate) archive_access: ArchiveAccess,
+
+    // Restore, import and recovery
+    pub(crate) restore: Option<PathBuf>,
+    pub(crate) restore_bump_revision: u64,
+    pub(crate) etcd_data_dir: Option<PathBuf>,
+    pub(crate) etcd_wal_dir: Option<PathBuf>,
+    pub(crate) force_new_cluster: Option<ForceNewCluster>,
+
+    // The process and its log
+    pub(crate) shutdown_grace_ms: u64,
+    pub(crate) notifies_systemd: bool,
+    pub(crate) log_filter: String,
+    pub(crate) log_format: LogFormat,
+    pub(crate) log_outputs: Vec<LogOutput>,
+    pub(crate) slow_request_ms: u64,
+    pub(crate) traces: Option<Traces>,
+    /// Settings that are valid but probably not intended, one line each for the log.
+    pub(crate) warnings: Vec<String>,
+}
+
+impl NodeConfig {
+    /// The settings in this process's environment, under the memory limit of its cgroup.
+    pub fn from_env() -> Result<Self, Faults> {
+        Self::for_this_process(std::env::vars_os())
+    }
+
+    /// The configuration for a command that uses only the variables that begin with one of `used`.
+    /// A fault in another variable does not stop the command, but an unknown name does.
+    pub(crate) fn for_command(
+        pairs: &[(OsString, OsString)],
+        used: &[&str],
+    ) -> Result<Self, Faults> {
+        let is_unused = |name: &OsString| {
+            let known = VARIABLES.iter().find(|variable| name == variable.name);
+            known.is_some_and(|known| !used.iter().any(|start| known.name.starts_with(start)))
+        };
+        let needed = pairs.iter().filter(|(name, _)| !is_unused(name)).cloned();
+        Self::for_this_process(pairs.iter().cloned()).or_else(|_| Self::for_this_process(needed))
+    }
+
+    pub(crate) fn from_pairs(
+        pairs: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    ) -> Result<Self, Faults> {
+        Self::read(pairs.into_iter().map(|(name, value)| (name.into(), value.into())), None)
+    }
+
+    /// All advertised client addresses, in the form in which the log has them. `bound_port` takes
+    /// the place of a port 0.
+    pub(crate) fn published_client_addrs(&self, bound_port: u16) -> String {
+        let Sockets { advertised, is_tcp_advertised, .. } = &self.client_sockets;
+        let first = match self.client_advertise.port() {
+            0 => self.client_advertise.with_port(bound_port),
+            _ => self.client_advertise.clone(),
+        };
+        let has_tls = self.client_tls.is_some();
+        let tcp = is_tcp_advertised
+            .then(|| addresses::published(&first, &self.more_client_advertise, has_tls));
+        tcp.into_iter().chain(advertised.iter().map(Endpoint::url)).collect::<Vec<_>>().join(",")
+    }
+
+    /// [`Config::cluster_id`](super::Config::cluster_id), with `peers` as the initial members.
+    pub(crate) fn cluster_id_of(&self, peers: &[Peer]) -> u64 {
+        let mut hash = Fnv1a::new();
+        hash.write(b"raft-node cluster 1");
+        hash.write(&(self.cluster_token.len() as u64).to_le_bytes());
+        hash.write(self.cluster_token.as_bytes());
+        for peer in peers {
+            hash.write(&peer.id.get().to_le_bytes());
+        }
+        hash.finish().max(1)
+    }
+
+    /// Whether `RAFT_CLUSTER_TOKEN` differs from its default.
+    pub(crate) fn has_cluster_token(&self) -> bool {
+        let is_default =
+            |one: &Variable| one.name == "RAFT_CLUSTER_TOKEN" && one.default == self.cluster_token;
+        !VARIABLES.iter().any(is_default)
+    }
+
+    /// Where this machine reaches the client port.
+    pub(crate) fn client_loopback(&self) -> HostPort {
+        reachable(self.client_listen)
+    }
+
+    /// The peer addresses of the other members that are configured, each once.
+    pub(crate) fn other_members(&self) -> Vec<HostPort> {
+        self.others_of(self.node_id, &self.peers, &self.join)
+    }
+
+    /// The peer addresses of the members other than `id` in `peers` and `join`, each once.
+    pub(crate) fn others_of(
+        &self,
+        id: NonZeroU64,
+        peers: &[Peer],
+        join: &[HostPort],
+    ) -> Vec<HostPort> {
+        let peers = peers.iter().chain(&self.peer_overrides);
+        let others = peers.filter(|peer| peer.id != id).map(|peer| &peer.addr);
+        let mut found = Vec::new();
+        for addr in others.chain(join) {
+            // RAFT_JOIN may be the same on all machines.
+            if *addr != self.peer_advertise && !found.contains(addr) {
+                found.push(addr.clone());
+            }
+        }
+        found
+    }
+}
+
+/// Where the log goes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LogOutput {
+    StandardError,
+    StandardOutput,
+    File(PathBuf),
+}
+
+pub(super) fn log_outputs(reader: &mut Reader) -> Option<Vec<LogOutput>> {
+    let output = |item: &str| match item {
+        "stderr" => Ok(LogOutput::StandardError),
+        "stdout" => Ok(LogOutput::StandardOutput),
+        path if path.is_empty() || path.starts_with('~') || path.contains("://") => {
+            Err("stderr, stdout or paths of files, separated by commas".to_owned())
+        }
+        path => Ok(LogOutput::File(path.into())),
+    };
+    let mut outputs: Vec<_> =
+        reader.get("RAFT_LOG_OUTPUTS", |raw| value::items(raw).map(output).collect())?;
+    outputs.sort();
+    outputs.dedup();
+    Some(outputs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::fault;
+    use super::*;
+
+    const LISTEN: &str = "RAFT_CLIENT_LISTEN";
+    const ADVERTISE: &str = "RAFT_CLIENT_ADVERTISE";
+    const TLS: (&str, &str) = ("RAFT_TLS_SELF_SIGNED", "true");
+
+    fn full(pairs: &[(&str, &str)]) -> NodeConfig {
+        NodeConfig::from_pairs(pairs.iter().copied()).unwrap_or_else(|faults| panic!("{faults}"))
+    }
+
+    #[test]
+    fn command_needs_only_the_variables_that_it_uses() {
+        let read = |pairs: &[(&str, &str)]| {
+            let pairs: Vec<_> = pairs.iter().map(|(name, raw)| (name.into(), raw.into())).collect();
+            NodeConfig::for_command(&pairs, &[LISTEN]).map(|config| config.client_listen.port())
+        };
+        assert_eq!(read(&[(LISTEN, ":7"), ("RAFT_JOIN", "a:1"), ("RAFT_QUOTA_BYTES", "x")]), Ok(7));
+        read(&[(LISTEN, "x")]).unwrap_err();
+        read(&[("RAFT_CLIENTLISTEN", ":7")]).unwrap_err();
+    }
+
+    #[test]
+    fn published_addresses_are_those_that_clients_reach() {
+        for (pairs, published) in [
+            (&[(LISTEN, "127.0.0.1:0")][..], "127.0.0.1:7"),
+            (&[(LISTEN, ":0"), (ADVERTISE, "a:1")], "a:1"),
+            (&[(LISTEN, "unix:///run/a.sock")], "unix:///run/a.sock"),
+            (&[(LISTEN, "unix://a:0,127.0.0.1:1")], "127.0.0.1:1"),
+            (&[(LISTEN, "unix://a,127.0.0.1:1"), (ADVERTISE, "unix://b")], "unix://b"),
+            (&[(LISTEN, "unix://a"), (ADVERTISE, "unix://a,b:1")], "b:1,unix://a"),
+            (&[TLS, (LISTEN, "unixs://a")], "unixs://a"),
+            (&[TLS, (LISTEN, "http://:1,:1"), (ADVERTISE, "http://a:1,b:1")], "b:1,http://a:1"),
+            (&[(LISTEN, "[127.0.0.1]:1"), (ADVERTISE, "http://[10.0.0.1]:1")], "10.0.0.1:1"),
+        ] {
+            assert_eq!(full(pairs).published_client_addrs(7), published, "{pairs:?}");
+        }
+    }
+
+    #[test]
+    fn certificate_may_serve_only_the_metrics() {
+        let (plain, metrics) = ((LISTEN, "http://:1"), ("RAFT_METRICS_LISTEN", "https://:2"));
+        let config = full(&[TLS, plain, metrics]);
+        assert!(config.client_tls.is_none() && config.client_tls_options.elsewhere.is_some());
+        fault(&[TLS, plain, ("RAFT_METRICS_LISTEN", ":2")], LISTEN);
+        fault(&[TLS, plain, metrics, (ADVERTISE, "https://a:1")], ADVERTISE);
+    }
+
+    #[test]
+    fn wrong_addresses_and_lists_are_faults() {
+        for (name, value) in [
+            (LISTEN, "unix://"),
+            (LISTEN, "unixs:///a"),
+            (LISTEN, ":1,:1"),
+            (ADVERTISE, "a:0"),
+            ("RAFT_METRICS_LISTEN", "unix:///a"),
+            ("RAFT_PEER_LISTEN", "unix:///a"),
+            ("RAFT_ALLOWED_ORIGINS", "app.test"),
+            ("RAFT_ALLOWED_ORIGINS", "https://app.test/page"),
+            ("RAFT_LOG_OUTPUTS", "stderr,,stdout"),
+            ("RAFT_GATEWAY", "closed"),
+        ] {
+            fault(&[(name, value)], name);
+        }
+        fault(&[TLS, (LISTEN, "http://:1,:1,http://:1")], LISTEN);
+        fault(&[TLS, (LISTEN, "http://127.0.0.1:1,:1")], LISTEN);
+    }
+}
