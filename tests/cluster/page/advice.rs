@@ -211,3 +211,19 @@ async fn archive_shows_its_span_and_its_failure() {
     fs::remove_file(&archive).expect("remove");
     browser.counts("#advice-archive", 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn replica_is_shown_with_its_lag() {
+    let (browser, mut cluster, addr) = start(Options::single()).await;
+    cluster.join_replica(2, &[]).await;
+    browser.open(&addr, "").await;
+    browser.shows(".member:last-child .state", "replica").await;
+    browser.shows(".member:last-child", "under 1 s").await;
+    cluster.kill(2);
+    for _ in 0..3 {
+        cluster.client(1).put("key", "value").await.expect("written");
+    }
+    browser.shows(".member:last-child", "3 revisions or more").await;
+    advised(&browser, cluster.member(1), "replica", "lacks 3 or more revisions").await;
+}
