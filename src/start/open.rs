@@ -87,9 +87,10 @@ pub(crate) fn open(
         replayed = read()?;
     }
     if replayed.restored.membership().is_replica(identity.node_id()) {
-        match storage::ReplicaProgress::read(disk, replayed.wal.last().index) {
-            Some(progress) => tracing::info!("this replica has {progress}"),
-            None => tracing::info!("this replica has no record of how recent its data are"),
+        if let Some(progress) = storage::ReplicaProgress::read(disk, replayed.wal.last().index) {
+            tracing::info!("this replica has {progress}");
+        } else {
+            tracing::info!("this replica has no record of how recent its data are");
         }
     }
     if force::begin(config, identity, security, bootstrap.cluster_id, disk, &mut replayed)? {

@@ -16,8 +16,8 @@ use tracing::{error, info, warn};
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::net::address::HostPort;
 use crate::node::survey::{
-    Finding, Formation, Lineage, Local, Participation, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS,
-    Settings, Source, Survey, Verdict,
+    Finding, Formation, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source,
+    Survey, Verdict,
 };
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::platform::threads::off_loop;
@@ -254,19 +254,22 @@ impl Task {
     }
 
     async fn on_exchanged(&mut self, (address, asked, theirs): Exchanged) -> Option<Local> {
-        let pause_ms =
-            if matches!(theirs, Answer::Report(_)) { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
+        let local = match &theirs {
+            Answer::Report(theirs) => self.on_report(Source::Asked(&address), theirs).await?,
+            Answer::Unsupported => {
+                self.survey.on_unsupported(&address);
+                self.local(LATEST).await?
+            }
+            Answer::Silence => {
+                self.survey.on_silence(&address);
+                self.local(LATEST).await?
+            }
+        };
+        let pause_ms = Survey::pause_ms(&local.log, &address, matches!(theirs, Answer::Report(_)));
         if let Some(target) = self.targets.get_mut(&address) {
             target.due = Some(asked + Duration::from_millis(pause_ms));
         }
-        match theirs {
-            Answer::Report(theirs) => {
-                return self.on_report(Source::Asked(&address), &theirs).await;
-            }
-            Answer::Unsupported => self.survey.on_unsupported(&address),
-            Answer::Silence => self.survey.on_silence(&address),
-        }
-        self.local(LATEST).await
+        Some(local)
     }
 
     async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {

@@ -54,18 +54,23 @@ const CASES: [Case; 8] = [
 /// The leader's CPU time for a put, and the writers' p99, in microseconds.
 type Figures = [f64; 2];
 
-pub async fn run(rounds: usize) {
-    let mut all = vec![Vec::new(); CASES.len()];
+/// Measures the first case and the `named` ones; all of them, if none is named.
+pub async fn run(rounds: usize, named: &[String]) {
+    let is_wanted =
+        |case: &Case| named.is_empty() || *case == CASES[0] || named.contains(&format!("{case:?}"));
+    let cases: Vec<Case> = CASES.into_iter().filter(is_wanted).collect();
+    assert!(cases.len() > named.len(), "name some of {:?}", &CASES[1..]);
+    let mut all = vec![Vec::new(); cases.len()];
     for round in 0..rounds {
         // Each round begins with another case, so that none always follows the same one.
-        for at in (0..CASES.len()).map(|at| (at + round) % CASES.len()) {
-            all[at].push(measure(CASES[at]).await);
+        for at in (0..cases.len()).map(|at| (at + round) % cases.len()) {
+            all[at].push(measure(cases[at]).await);
         }
         let load = fs::read_to_string("/proc/loadavg").expect("Linux");
         println!("round {round}, load average {}", load.trim());
     }
     println!("case: the leader's CPU time for a put; p99. Medians, and ratios to the first case");
-    for (case, measured) in CASES.iter().zip(&all) {
+    for (case, measured) in cases.iter().zip(&all) {
         let [cpu, p99] = [0, 1].map(|which| {
             let ratios = measured.iter().zip(&all[0]).map(|(one, base)| one[which] / base[which]);
             let ([_, value, _], [least, ratio, most]) =
@@ -90,7 +95,7 @@ async fn measure(case: Case) -> Figures {
     let mut options = Options { sites, ..Options::default() }.patient();
     options.timing_ms.0 = Options::default().timing_ms.0;
     let to_voters = [1, 2, 3].map(|id| format!("{id}={}", net.addr(4, id))).join(",");
-    let mut more = Vec::new();
+    let mut more = vec![("RAFT_ROLE", "replica")];
     if case == Case::DistantReplica {
         net.slow(DISTANCE);
         options = options.env("RAFT_PEER_OVERRIDES", format!("4={}", net.addr(1, 4)));
@@ -103,7 +108,7 @@ async fn measure(case: Case) -> Figures {
         _ => 1,
     };
     for id in 4..4 + replicas {
-        cluster.join_replica(id, &more).await;
+        cluster.join(id, &[1], &more);
     }
     let lead = cluster.settled().await;
     let readers = match case {

@@ -11,7 +11,7 @@
 //! ignored with the reason; with `--include-ignored` they then fail. They run one at a time, since
 //! they assert that no election happens.
 //!
-//! With the arguments `replica-costs ROUNDS` it runs the benchmark in [`costs`] instead.
+//! With the arguments `replica-costs ROUNDS [CASE…]` it runs the benchmark in [`costs`] instead.
 
 #![allow(dead_code, reason = "the network can do more than each test asks of it")]
 #![allow(clippy::print_stdout, reason = "a test tells what it found")]
@@ -64,7 +64,9 @@ fn main() {
     let mut words = std::env::args().skip(1);
     if words.next().as_deref() == Some("replica-costs") {
         let rounds = words.next().and_then(|rounds| rounds.parse().ok()).filter(|count| *count > 0);
-        return trials::block_on(costs::run(rounds.expect("a positive number of rounds")));
+        let (rounds, named) =
+            (rounds.expect("a positive number of rounds"), words.collect::<Vec<_>>());
+        return trials::block_on(costs::run(rounds, &named));
     }
     let arguments = trials::serial_arguments();
     let inside = std::env::var_os(INSIDE).is_some();

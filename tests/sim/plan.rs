@@ -193,8 +193,8 @@ impl Plan {
         let mut membership = Rng::new(seed, stream::MEMBERSHIP);
         let changing = membership.one_in(2).then(|| Changing::draw(&mut membership, length));
         let members = changing.as_ref().map_or(fixed, |changing| changing.members);
-        let sites = Sites::draw(seed);
-        let joiners = changing.as_ref().map_or(0, |changing| changing.joiners) + sites.replicas;
+        let layout = Sites::draw(seed);
+        let joiners = changing.as_ref().map_or(0, |changing| changing.joiners) + layout.replicas;
         let places = (members + joiners) as u64;
         let faulty_us = match length {
             Length::Short => rng.between(30, 60) * 1_000_000,
@@ -228,14 +228,14 @@ impl Plan {
             let every_us = changing.every_us;
             decisions.extend(faults::changes(&mut membership, places, faulty_us, every_us));
         }
-        decisions.extend(sites.additions());
+        decisions.extend(layout.additions());
         decisions.sort_by_key(|decision| decision.at_us);
         let plan = Self {
             seed,
             members,
             joiners,
             voters_min: changing.map_or(members, |changing| changing.voters_min),
-            sites,
+            sites: layout,
             faulty_us,
             decisions,
             tick_us: heartbeat_us / u64::from(heartbeat_ticks),

@@ -47,6 +47,10 @@ pub use types::{Finding, Formation, Lineage, Local, Participation, Settings, Sou
 pub const SURVEY_INTERVAL_MS: u64 = 500;
 /// The time between two surveys of an address that does not answer.
 pub const SURVEY_RETRY_MS: u64 = 250;
+/// The time between two surveys of a replica by a member that has a leader. Each member surveys all
+/// others, which would keep a cluster with many replicas busy. A replica still surveys the voters
+/// often, so an emptied voter hears of its data in time.
+const REPLICA_INTERVAL_MS: u64 = 5000;
 /// How long a member listens before it forms a cluster, or elects after a stop of all. The members
 /// that know its address survey it within this time, even if it knows none of them.
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
@@ -134,6 +138,16 @@ impl Survey {
     fn own_addresses<'a>(&'a self, log: &'a LogView) -> impl Iterator<Item = &'a String> {
         let logged = log.committed_config.addresses.get(&self.settings.id);
         logged.into_iter().chain([&self.settings.address])
+    }
+
+    /// The time from one survey of `address` to the next.
+    pub fn pause_ms(log: &LogView, address: &str, has_answered: bool) -> u64 {
+        let is_there = |id| log.peers.get(&id).is_some_and(|known| known == address);
+        match has_answered {
+            _ if log.has_leader && log.config.replicas().any(is_there) => REPLICA_INTERVAL_MS,
+            true => SURVEY_INTERVAL_MS,
+            false => SURVEY_RETRY_MS,
+        }
     }
 
     /// To be stored when it changes.

@@ -1,7 +1,7 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::survey::{Finding, Report, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Source};
+use raft_node::node::survey::{Finding, Report, Source, Survey};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Message, NodeId};
 
@@ -118,7 +118,7 @@ impl World {
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
                 None => self.process_mut(at).survey.on_silence(&address),
             }
-            let pause_ms = if to.is_some() { SURVEY_INTERVAL_MS } else { SURVEY_RETRY_MS };
+            let pause_ms = Survey::pause_ms(&log, &address, to.is_some());
             let next = (now + pause_ms / TICK_MS, log.committed.index);
             self.process_mut(at).surveys.insert(address, next);
         }
