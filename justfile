@@ -150,12 +150,14 @@ failover FAULT="kill" *ARGS:
 drill *ARGS:
     cargo run --release --bin raft-drill -- game-day {{ARGS}}
 
-# The lab's examples: the careless one is found out, and the careful one passes every seed
-lab-seeds SEEDS="50" AT_ONCE="5":
+# The lab's examples on raft-node and etcd; needs Debian's golang-go and golang-etcd-server-dev
+lab-seeds SEEDS="50" AT_ONCE="8":
     cargo build --release
     python3 -m venv target/lab && target/lab/bin/pip install --quiet aetcd==1.0.0
+    .ci/fetch-etcd target/etcd
+    tests/clients/build-careful-go target/lab/careful
     DRILL=target/release/raft-drill target/lab/bin/python tests/clients/walk_lab.py \
-        target/release/raft-node {{SEEDS}} {{AT_ONCE}}
+        target/release/raft-node target/etcd/usr/bin/etcd target/lab/careful {{SEEDS}} {{AT_ONCE}}
 
 # Take the picture of the lab for the docs
 lab-page:

@@ -1,7 +1,7 @@
 """The service of careless.py, written so that it survives every fault of the lab.
 
     pip install aetcd
-    raft-drill lab run -- python3 careful.py
+    raft-drill lab run --strict -- python3 careful.py
 
 It also checks itself, and fails if a job is published twice or a follower misses one.
 """
@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import aetcd
 
 ENDPOINTS = [address.rsplit(":", 1) for address in os.environ["ETCD_ENDPOINTS"].split(",")]
-QUEUES = [b"mail/", b"billing/", b"reports/"]
+QUEUES = [b"mail/", b"billing/", b"reports/", b"audit/"]
 TTL_S = 6
 DEADLINE_S = 1
 
@@ -102,9 +102,31 @@ async def register(name: str, address: bytes) -> None:
     await with_failover(name, work)
 
 
+async def schedule(name: str) -> None:
+    lease = None
+
+    async def work(client: aetcd.Client) -> None:
+        nonlocal lease
+        txn = client.transactions
+        while True:
+            if lease is None or (await client.refresh_lease(lease)).TTL <= 0:
+                lease = (await client.lease(TTL_S)).id
+            token = b"%x" % lease
+            claim = txn.put(b"scheduler", token, lease=lease)
+            await client.transaction([txn.version(b"scheduler") == 0], [claim], [])
+            # Only the store knows who leads at the moment of a write.
+            leads = txn.value(b"scheduler") == token
+            await client.transaction([leads], [txn.put(b"plan", name.encode())], [])
+            await asyncio.sleep(1)
+
+    await with_failover(name, work)
+
+
 async def main() -> None:
     registrations = [register("web", b"10.0.0.7:80"), register("admin", b"10.0.0.7:81")]
-    await asyncio.gather(publish(), read_settings(), *map(follow, QUEUES), *registrations)
+    schedulers = [schedule("scheduler-a"), schedule("scheduler-b")]
+    followers = map(follow, QUEUES)
+    await asyncio.gather(publish(), read_settings(), *followers, *registrations, *schedulers)
 
 
 asyncio.run(main())

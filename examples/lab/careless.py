@@ -1,22 +1,23 @@
 """A small service with the usual mistakes of etcd's clients. careful.py is the same without them.
 
     pip install aetcd
-    raft-drill lab run -- python3 careless.py
+    raft-drill lab run --strict -- python3 careless.py
 
-It publishes jobs into three queues and follows each, reads its settings, and registers two
-addresses under leases. All of that works, until something fails.
+It publishes jobs into four queues and follows each, reads its settings and flags, registers three
+addresses under leases, and elects a scheduler. All of that works, until something fails.
 """
 
 import asyncio
 import contextlib
 import itertools
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 import aetcd
 
 ENDPOINTS = [address.rsplit(":", 1) for address in os.environ["ETCD_ENDPOINTS"].split(",")]
-QUEUES = [b"mail/", b"billing/", b"reports/"]
+QUEUES = [b"mail/", b"billing/", b"reports/", b"audit/"]
 TTL_S = 6
 
 
@@ -27,19 +28,51 @@ def connect(name: str, member: int = 0, timeout: int | None = None) -> aetcd.Cli
     return aetcd.Client(host, int(port), timeout=timeout, options=options)
 
 
-async def publish() -> None:
-    """write-repeated: a put whose reply was lost is sent again."""
-    member, client = 0, connect("publisher", timeout=1)
-    for job, queue in enumerate(itertools.cycle(QUEUES)):
+def with_failover(name: str) -> Callable[..., Awaitable[Any]]:
+    """A function that repeats a call at one member after the other, until it succeeds."""
+    members = itertools.count()
+    client = connect(name, next(members), timeout=1)
+
+    async def repeat(call: Callable[[aetcd.Client], Awaitable[Any]]) -> Any:
+        nonlocal client
         while True:
             try:
-                await client.put(queue + b"job", b"%d" % job)
-                break
+                return await call(client)
             except aetcd.ClientError:
                 await client.close()
-                member += 1
-                client = connect("publisher", member, timeout=1)
+                await asyncio.sleep(0.05)
+                client = connect(name, next(members), timeout=1)
+
+    return repeat
+
+
+async def publish() -> None:
+    """write-repeated: a put whose reply was lost is sent again."""
+    repeat = with_failover("publisher")
+    for job, queue in enumerate(itertools.cycle(QUEUES)):
+        await repeat(lambda client, queue=queue, job=job: client.put(queue + b"job", b"%d" % job))
         await asyncio.sleep(0.1)
+
+
+async def check_health() -> None:
+    """never-recovered: the first error ends the loop, and the process lives on."""
+    try:
+        async with connect("health", timeout=1) as client:
+            while True:
+                await client.get(b"health")
+                await asyncio.sleep(0.2)
+    except aetcd.ClientError as error:
+        print("health:", error)
+
+
+async def read_flags() -> None:
+    """read-went-back: it believes whichever member it asks, even one that is cut off."""
+    request = aetcd.rpc.RangeRequest(key=b"audit/job", serializable=True)
+    for member in itertools.count():
+        with contextlib.suppress(aetcd.rpc.AioRpcError):
+            async with connect("flags", member) as client:
+                await client.kvstub.Range(request, timeout=1)
+        await asyncio.sleep(0.5)
 
 
 async def read_settings() -> None:
@@ -87,6 +120,21 @@ async def follow_reports() -> None:
             await asyncio.sleep(0.1)
 
 
+async def follow_audit() -> None:
+    """events-repeated: it resumes from its first revision, not from its last event."""
+    start = None
+    while True:
+        try:
+            async with connect("audit") as client:
+                start = start or (await client.get_prefix(b"audit/")).header.revision + 1
+                async for _ in await client.watch_prefix(b"audit/", start_revision=start):
+                    pass
+        except aetcd.RevisionCompactedError:
+            start = None
+        except aetcd.ClientError:
+            await asyncio.sleep(0.1)
+
+
 async def register_web() -> None:
     """lease-lost: it renews the lease at one member only, and without a deadline."""
     lease = None
@@ -121,9 +169,44 @@ async def register_admin() -> None:
         print("admin: no more keep-alives")
 
 
+async def register_api() -> None:
+    """registration-lost: when the lease has ended, it does not register again."""
+    repeat = with_failover("api")
+    lease = (await repeat(lambda client: client.lease(TTL_S))).id
+    await repeat(lambda client: client.put(b"services/api", b"10.0.0.7:82", lease=lease))
+    while (await repeat(lambda client: client.refresh_lease(lease))).TTL > 0:
+        await asyncio.sleep(1)
+
+
+async def schedule(name: str) -> None:
+    """deposed-holder: once elected, it writes for ever, and does not compare the leader's key."""
+    repeat, lease, is_elected = with_failover(name), None, False
+
+    async def campaign(client: aetcd.Client) -> bool:
+        nonlocal lease
+        if lease is None or (await client.refresh_lease(lease)).TTL <= 0:
+            lease = (await client.lease(TTL_S)).id
+        txn = client.transactions
+        claim = txn.put(b"scheduler", name.encode(), lease=lease)
+        await client.transaction([txn.version(b"scheduler") == 0], [claim], [])
+        leader = await client.get(b"scheduler")
+        return leader is not None and leader.lease == lease
+
+    for turn in itertools.count():
+        is_elected = is_elected or await repeat(campaign)
+        if is_elected:
+            await repeat(lambda client, turn=turn: client.put(b"plan", b"%d" % turn))
+            if lease and (await repeat(lambda client: client.refresh_lease(lease))).TTL <= 0:
+                lease = None
+        await asyncio.sleep(0.5)
+
+
 async def main() -> None:
-    followers = [follow_mail(), follow_billing(), follow_reports()]
-    await asyncio.gather(publish(), read_settings(), *followers, register_web(), register_admin())
+    readers = [read_settings(), check_health(), read_flags()]
+    followers = [follow_mail(), follow_billing(), follow_reports(), follow_audit()]
+    registrations = [register_web(), register_admin(), register_api()]
+    schedulers = [schedule("scheduler-a"), schedule("scheduler-b")]
+    await asyncio.gather(publish(), *readers, *followers, *registrations, *schedulers)
 
 
 asyncio.run(main())

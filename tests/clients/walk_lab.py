@@ -1,8 +1,9 @@
-"""The lab names every mistake of examples/lab/careless.py, and blames careful.py for none.
+"""The lab names every mistake of examples/lab/careless.py, and blames no careful example.
 
-    walk_lab.py BINARY [SEEDS [AT_ONCE]]
+    walk_lab.py BINARY ETCD CAREFUL_GO [SEEDS [AT_ONCE]]
 
-It needs aetcd, and raft-drill in $DRILL. The runs mostly wait, so several go at once.
+Each example runs on BINARY and on ETCD, under `--strict`. CAREFUL_GO is careful.go, compiled. This
+needs aetcd, and raft-drill in $DRILL. The runs mostly wait, so several go at once.
 """
 
 import os
@@ -10,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from xml.etree import ElementTree
@@ -18,46 +20,59 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples/lab"
 # By rule, the part of careless.py that breaks it.
 MISTAKES = {
     "stalled": "settings",
+    "never-recovered": "health",
     "watch-abandoned": "mail",
     "events-skipped": "billing",
+    "events-repeated": "audit",
     "watch-stranded": "reports",
     "lease-lost": "web",
     "keep-alive-stopped": "admin",
+    "registration-lost": "api",
+    "deposed-holder": "scheduler-",
     "write-repeated": "publisher",
+    "read-went-back": "flags",
 }
 VOID = 75
 
 # Keeps a slow disk out of the runs.
 if os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 2 << 30:
     os.environ.setdefault("TMPDIR", "/dev/shm")
-binary = sys.argv[1]
-seeds = int(sys.argv[2]) if len(sys.argv) > 2 else 3
-at_once = int(sys.argv[3]) if len(sys.argv) > 3 else 4
+binary, etcd, careful_go = sys.argv[1:4]
+seeds = int(sys.argv[4]) if len(sys.argv) > 4 else 1
+at_once = int(sys.argv[5]) if len(sys.argv) > 5 else 6
+SYSTEMS = {"raft-node": f"--binary={binary}", "etcd": f"--etcd={etcd}"}
 
 
-def passes(example: str, seed: int, may_repeat: bool = True) -> bool:
+def passes(example: str, system: str, seed: int, may_repeat: bool = True) -> bool:
+    program = [careful_go] if example == "careful.go" else [sys.executable, EXAMPLES / example]
+    began = time.monotonic()
     with tempfile.TemporaryDirectory() as report:
-        lab = [os.environ["DRILL"], "lab", "run", f"--binary={binary}", f"--report={report}"]
-        command = [*lab, f"--seed={seed}", "--", sys.executable, EXAMPLES / f"{example}.py"]
+        lab = [os.environ["DRILL"], "lab", "run", "--strict", SYSTEMS[system], f"--report={report}"]
+        command = [*lab, f"--seed={seed}", "--", *program]
         run = subprocess.run(command, capture_output=True, text=True, check=False)
         junit = Path(report, "junit.xml")
         cases = ElementTree.parse(junit).findall("testcase") if junit.exists() else []
     failures = {case.get("name"): case.findtext("failure", "") for case in cases}
-    if example == "careful":
-        is_right = run.returncode == 0 and len(cases) > len(MISTAKES)
-    else:
-        named = [f"{rule}: {part} " in failures.get(rule, "") for rule, part in MISTAKES.items()]
+    is_careless = example == "careless.py"
+    if is_careless:
+        named = [f"{rule}: {part}" in failures.get(rule, "") for rule, part in MISTAKES.items()]
         is_right = run.returncode == 1 and all(named) and not failures["command"]
+    else:
+        is_right = run.returncode == 0 and len(cases) > len(MISTAKES)
+    title = f"{example} on {system}, seed {seed}"
     # A busy host makes the lab miss mistakes, or void the run. A false alarm has no such excuse.
-    if not is_right and may_repeat and (example == "careless" or run.returncode == VOID):
-        print(f"{example}, seed {seed} is repeated after:\n{run.stdout}", flush=True)
-        return passes(example, seed, may_repeat=False)
+    if not is_right and may_repeat and (is_careless or run.returncode == VOID):
+        print(f"{title} is repeated after:\n{run.stdout}", flush=True)
+        return passes(example, system, seed, may_repeat=False)
     conclusion = run.stdout.splitlines()[-1] if is_right else f"WRONG\n{run.stderr}{run.stdout}"
-    print(f"{example}, seed {seed}: {conclusion}", flush=True)
+    print(f"{title}, {time.monotonic() - began:.0f} s: {conclusion}", flush=True)
     return is_right
 
 
-runs = [("careless", 1)] + [("careful", seed) for seed in range(1, seeds + 1)]
+runs = [("careless.py", system, 1) for system in SYSTEMS]
+for seed in range(1, seeds + 1):
+    for example in ("careful.go", "careful.py"):
+        runs += [(example, system, seed) for system in SYSTEMS]
 with ThreadPoolExecutor(at_once) as pool:
     results = list(pool.map(lambda run: passes(*run), runs))
 sys.exit(0 if all(results) else 1)

@@ -33,11 +33,9 @@ fn members_of(lab: &Lab) -> usize {
     environments.filter(|text| String::from_utf8_lossy(text).contains(&mark)).count()
 }
 
-#[tokio::test]
-async fn faults_of_the_leader_elect_another_and_lose_nothing() {
-    let lab = Lab::start(&[]).await;
-    served(&lab.endpoints[0], "kv/put", KEY).await;
-    for kind in ["stop", "kill", "freeze", "lose-disk", "partition", "one-way"] {
+/// Each of the faults `kinds` hits the leader, and ends once there is another.
+async fn depose(lab: &Lab, kinds: &[&str]) {
+    for kind in kinds {
         let order = format!("fault {kind} leader {LONG}");
         let said = eventually(kind, async || lab.order(&order)).await;
         let old = said.strip_prefix(kind).expect("the fault and its target").trim();
@@ -48,6 +46,13 @@ async fn faults_of_the_leader_elect_another_and_lose_nothing() {
         .await;
         lab.order("heal").expect("the members return");
     }
+}
+
+#[tokio::test]
+async fn faults_of_the_leader_elect_another_and_lose_nothing() {
+    let lab = Lab::start(&[]).await;
+    served(&lab.endpoints[0], "kv/put", KEY).await;
+    depose(&lab, &["stop", "kill", "freeze", "lose-disk", "partition", "one-way"]).await;
     for endpoint in &lab.endpoints {
         assert!(served(endpoint, "kv/range", KEY).await.contains(r#""count":"1""#));
     }
@@ -117,22 +122,72 @@ async fn members_end_with_the_lab() {
     }
 }
 
+#[tokio::test]
+async fn outage_stops_all_members_and_loses_nothing() {
+    let lab = Lab::start(&[]).await;
+    served(&lab.endpoints[0], "kv/put", KEY).await;
+    lab.order(&format!("fault outage {LONG}")).expect("a fault");
+    for endpoint in &lab.endpoints {
+        eventually("a refusal", async || {
+            TcpStream::connect(endpoint).await.map_or(Ok(()), |_| Err("it listens".to_owned()))
+        })
+        .await;
+    }
+    assert!(lab.order("fault kill node2").is_err_and(|why| why.contains("end of `outage`")));
+    lab.order("heal").expect("the members return");
+    assert!(served(&lab.endpoints[1], "kv/range", KEY).await.contains(r#""count":"1""#));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn faults_of_etcds_leader_elect_another() {
+    let lab = Lab::start(&[&format!("--etcd={}", harness::etcd::binary().display())]).await;
+    depose(&lab, &["partition", "kill"]).await;
+    assert!(
+        served(&lab.endpoints[0], "cluster/member/list", "{}").await.contains(&lab.endpoints[2])
+    );
+    assert!(lab.order("fault lose-disk").is_err_and(|why| why.contains("etcd")));
+}
+
+/// Runs `script` under one short fault. `put` is a write.
+fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) {
+    let drill = env!("CARGO_BIN_EXE_raft-drill");
+    let script = format!("put() {{ '{drill}' put k $$ --endpoints $ETCD_ENDPOINTS; }}; {script}");
+    let dir = TempDir::new().expect("a temporary directory");
+    let mut command = lab::command(dir.path());
+    command.args(["run", "--scenario=client-delay", "--patience-s=1"]).args(options);
+    let output = command.args(["--", "sh", "-c", &script]).output().expect("raft-drill is built");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    let read = |name| std::fs::read_to_string(dir.path().join("lab-report").join(name));
+    let [html, junit] = ["report.html", "junit.xml"].map(|name| read(name).expect("a report"));
+    assert!(html.contains(conclusion) && !html.contains("<b>"), "{html}");
+    assert!(junit.contains(&format!("failures=\"{}\"", u8::from(code == 1))), "{junit}");
+}
+
 #[test]
 fn exit_code_and_reports_follow_the_command() {
-    let put = format!("'{}' put k v --endpoints $ETCD_ENDPOINTS", env!("CARGO_BIN_EXE_raft-drill"));
-    for (script, code, conclusion) in [
-        (format!("{put}; sleep 600 # <b>"), 0, "Passed (faults: 1,"),
-        (format!("{put}; exit 3"), 1, "Failed: the command ended with exit status: 3"),
-        (put.clone(), 75, "Void: no fault was played"),
-        ("true".to_owned(), 1, "Failed: the command sent no request"),
-    ] {
-        let dir = TempDir::new().expect("a temporary directory");
-        let options = ["run", "--scenario=kill", "--patience-s=1", "--", "sh", "-c", &script];
-        let output = lab::command(dir.path()).args(options).output().expect("raft-drill is built");
-        assert_eq!(output.status.code(), Some(code), "{output:?}");
-        let read = |name| std::fs::read_to_string(dir.path().join("lab-report").join(name));
-        let [html, junit] = ["report.html", "junit.xml"].map(|name| read(name).expect("a report"));
-        assert!(html.contains(conclusion) && !html.contains("<b>"), "{html}");
-        assert!(junit.contains(&format!("failures=\"{}\"", u8::from(code == 1))), "{junit}");
-    }
+    judged(&[], "put; exit 3", 1, "Failed: the command ended with exit status: 3");
+    judged(&[], "true", 1, "Failed: the command sent no request");
+    judged(&[], "put; sleep 600 # <b>", 75, "Void: the application was idle");
+}
+
+#[test]
+fn short_command_is_repeated_and_verify_has_the_last_word() {
+    let script = "put; echo >> runs; sleep 0.2";
+    let options = ["--tolerate=stalled", "--verify=test $(wc -l < runs) -gt 1"];
+    judged(&options, script, 0, "Passed (faults: 1,");
+    judged(
+        &["--tolerate=stalled", "--verify=exit 4"],
+        script,
+        1,
+        "--verify ended with exit status: 4",
+    );
+}
+
+#[test]
+fn faults_wait_for_ready() {
+    // Without the waiting, the run would be over before the probe's twentieth turn.
+    let ready = "--ready=echo >> asked; test $(wc -l < asked) -ge 20";
+    let options = ["--tolerate=stalled", ready, "--verify=test $(wc -l < asked) -eq 20"];
+    judged(&options, "put; sleep 0.5", 0, "Passed (faults: 1,");
 }

@@ -120,7 +120,13 @@ enum Command {
 
 fn main() -> ExitCode {
     let Cli { command, tls } = Cli::parse();
-    if let Err(why) = tls.apply() {
+    let applied = match command {
+        Command::Lab(_) if tls.cacert.is_some() => {
+            Err("the lab reads only plain text: leave out --cacert, --cert and --key".to_owned())
+        }
+        _ => tls.apply(),
+    };
+    if let Err(why) = applied {
         output::progress(&format!("raft-drill: {why}"));
         return ExitCode::from(USAGE);
     }

@@ -37,6 +37,12 @@ pub struct Member {
     /// Its position among them, from 0
     #[arg(long)]
     pub index: usize,
+    /// The port on which it listens for peers, if a proxy has its place in --peer-ports
+    #[arg(long, value_name = "PORT")]
+    pub peer_listen_port: Option<u16>,
+    /// The address under which clients reach it, if that is a proxy's
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise: Option<String>,
     /// A further variable; the caller's own `RAFT_*` variables are not passed on
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
     pub variables: Vec<(String, String)>,
@@ -56,6 +62,7 @@ impl Member {
     pub fn command(&self) -> Result<Command, String> {
         let Self { binary, data_dir, client_port, peer_ports, index, .. } = self;
         let peer_port = peer_ports.get(*index).ok_or("--index names none of the --peer-ports")?;
+        let peer_port = self.peer_listen_port.unwrap_or(*peer_port);
         let mut command = match self.system {
             System::RaftNode => {
                 let peer = |(port, id)| format!("{id}=127.0.0.1:{port}");
@@ -70,13 +77,23 @@ impl Member {
                     .env("RAFT_PEERS", peers.join(","))
                     .env("RAFT_PEER_LISTEN", format!("127.0.0.1:{peer_port}"))
                     .env("RAFT_CLIENT_LISTEN", format!("127.0.0.1:{client_port}"))
+                    .envs(self.advertise.iter().map(|address| ("RAFT_CLIENT_ADVERTISE", address)))
                     .env("RAFT_DATA_DIR", data_dir);
                 command
             }
             System::Etcd => {
                 let url = |port: &u16| format!("http://127.0.0.1:{port}");
                 let peer_urls: Vec<String> = peer_ports.iter().map(url).collect();
-                launch::etcd(binary, data_dir, &url(client_port), &peer_urls, *index)
+                let mut command =
+                    launch::etcd(binary, data_dir, &url(client_port), &peer_urls, *index);
+                // Of a repeated flag, etcd takes the last.
+                if self.peer_listen_port.is_some() {
+                    command.args(["--listen-peer-urls", &url(&peer_port)]);
+                }
+                if let Some(address) = &self.advertise {
+                    command.args(["--advertise-client-urls", &format!("http://{address}")]);
+                }
+                command
             }
         };
         command.envs(self.variables.iter().cloned());

@@ -62,6 +62,8 @@ impl Processes {
             client_port: self.client_ports[member],
             peer_ports: self.peer_ports.clone(),
             index: member,
+            peer_listen_port: None,
+            advertise: None,
             variables: Vec::new(),
             with_parent: false,
         };

@@ -7,6 +7,9 @@ use std::time::Duration;
 /// Milliseconds since the start of the lab.
 pub type Ms = u64;
 
+/// Begins the note of a fault that the lab could not play to its end.
+pub const FAILED: &str = "failed: ";
+
 /// A kind of fault. The comments are the help of the command line and of the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -21,6 +24,8 @@ pub enum Kind {
     LoseDisk,
     /// The member hands leadership over, or gets it if it is a follower
     HandOver,
+    /// All members crash, and start again after a long time
+    Outage,
     /// The member is cut off from the others; clients still reach it
     Partition,
     /// The member can send to the others, but not receive
@@ -67,9 +72,12 @@ impl Kind {
 
     pub fn group(self) -> Group {
         match self {
-            Self::Stop | Self::Kill | Self::Freeze | Self::LoseDisk | Self::HandOver => {
-                Group::Members
-            }
+            Self::Stop
+            | Self::Kill
+            | Self::Freeze
+            | Self::LoseDisk
+            | Self::HandOver
+            | Self::Outage => Group::Members,
             Self::Partition | Self::OneWay | Self::Bridge | Self::PeerDelay | Self::LoseQuorum => {
                 Group::Network
             }
@@ -80,13 +88,18 @@ impl Kind {
 
     /// Whether the fault always concerns all members.
     pub fn is_global(self) -> bool {
-        matches!(self, Self::LoseQuorum | Self::Compact)
+        matches!(self, Self::Outage | Self::LoseQuorum | Self::Compact)
     }
 
     /// Whether the fault always concerns a single member.
     pub fn needs_member(self) -> bool {
-        self.group() == Group::Members
+        self.group() == Group::Members && !self.is_global()
             || matches!(self, Self::Partition | Self::OneWay | Self::Bridge)
+    }
+
+    /// Whether the members' ports refuse connections, so that a client's attempts leave no trace.
+    pub fn refuses(self) -> bool {
+        matches!(self, Self::Stop | Self::Kill | Self::LoseDisk | Self::Outage)
     }
 
     pub fn default_target(self) -> &'static str {
@@ -101,6 +114,8 @@ impl Kind {
     pub fn default_duration(self) -> Ms {
         match self {
             Self::HandOver | Self::Reset => 100,
+            // Outlasts the usual budgets for retries.
+            Self::Outage => 25_000,
             Self::WithholdKeepAlives => 120_000,
             _ => 5000,
         }
@@ -114,7 +129,7 @@ pub struct Request {
     /// The fault
     #[arg(value_enum)]
     pub kind: Kind,
-    /// node1, node2, …, leader, follower, busiest, watched or all [default: depends on the fault]
+    /// node1, node2, …, leader, follower, busiest, watched, pinned or all [default: by fault]
     pub target: Option<String>,
     /// How long the fault lasts [default: 5000 for most faults]
     #[arg(long, value_name = "MS")]

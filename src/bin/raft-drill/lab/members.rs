@@ -1,8 +1,9 @@
 //! The members as processes, with the proxy in front of all their ports.
 
 use super::fault::member_name;
-use super::proxy::{self, Port, Route};
+use super::proxy::{self, Caller, Port, Route};
 use super::record::Stage;
+use crate::drill::member::System;
 use crate::grpc::Link;
 use crate::launch::{self, Process};
 use rustix::process::Signal;
@@ -21,12 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub struct Members {
     stage: Arc<Stage>,
+    pub system: System,
     binary: PathBuf,
     /// The ports of the processes, behind the proxy.
     client_ports: Vec<Port>,
-    peer_ports: Vec<Port>,
-    /// `NAME=VALUE` for each member.
-    variables: Vec<Vec<String>>,
+    _peer_ports: Vec<Port>,
+    /// For each member, what `raft-drill member` gets.
+    arguments: Vec<Vec<String>>,
     processes: Mutex<Vec<Option<Process>>>,
     // Dropped last, so that the processes end before their files are removed.
     dir: TempDir,
@@ -36,33 +38,28 @@ impl Members {
     /// Starts the proxy, with the `public` ports for clients, each with its advertised address.
     pub fn prepare(
         stage: &Arc<Stage>,
+        system: System,
         binary: PathBuf,
         public: Vec<(Port, String)>,
         shared: &[(String, String)],
     ) -> Result<Self, String> {
-        let reserve = || {
-            let port = Port::reserve(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-            port.map_err(|error| format!("no free port: {error}"))
-        };
         let for_each = || (0..stage.size).map(|_| reserve()).collect::<Result<Vec<_>, _>>();
         let (client_ports, peer_ports) = (for_each()?, for_each()?);
-        let mut variables = Vec::new();
+        let mut arguments = match system {
+            System::RaftNode => connect_nodes(stage, &peer_ports)?,
+            System::Etcd => connect_etcds(stage, &peer_ports, for_each()?),
+        };
         for (member, (port, advertised)) in public.into_iter().enumerate() {
-            let route = Route { from: None, to: member, target: client_ports[member].address };
+            let target = client_ports[member].address;
+            let route = Route { from: Caller::Client, to: member, target };
             tokio::spawn(proxy::serve(port, route, stage.clone()));
-            let mut overrides = Vec::new();
-            for (to, peer) in peer_ports.iter().enumerate().filter(|(to, _)| *to != member) {
-                let port = reserve()?;
-                overrides.push(format!("{}={}", to + 1, port.address));
-                let route = Route { from: Some(member), to, target: peer.address };
-                tokio::spawn(proxy::serve(port, route, stage.clone()));
-            }
-            let mut own = vec![
-                format!("RAFT_PEER_OVERRIDES={}", overrides.join(",")),
-                format!("RAFT_CLIENT_ADVERTISE={advertised}"),
-            ];
-            own.extend(shared.iter().map(|(name, value)| format!("{name}={value}")));
-            variables.push(own);
+            arguments[member].extend([
+                format!("--index={member}"),
+                format!("--client-port={}", target.port()),
+                format!("--advertise={advertised}"),
+            ]);
+            arguments[member]
+                .extend(shared.iter().map(|(name, value)| format!("--set={name}={value}")));
         }
         let temporary = std::env::temp_dir();
         // The image has no /tmp, but a volume for data.
@@ -71,7 +68,16 @@ impl Members {
             .map_err(|error| format!("no temporary directory, set TMPDIR: {error}"))?;
         let processes = Mutex::new((0..stage.size).map(|_| None).collect());
         let stage = stage.clone();
-        Ok(Self { stage, binary, client_ports, peer_ports, variables, processes, dir })
+        Ok(Self {
+            stage,
+            system,
+            binary,
+            client_ports,
+            _peer_ports: peer_ports,
+            arguments,
+            processes,
+            dir,
+        })
     }
 
     /// A connection that does not pass the proxy.
@@ -92,16 +98,19 @@ impl Members {
     pub async fn start(&self, member: usize) -> Result<(), String> {
         let log = self.data_dir(member).with_extension("log");
         let address = self.client_ports[member].address;
-        let peer_ports = self.peer_ports.iter().map(|port| port.address.port());
         let mut command = Command::new(std::env::current_exe().map_err(|why| why.to_string())?);
         command
             .args(["member", "--with-parent", "--binary"])
             .args([&self.binary, &"--data-dir".into(), &self.data_dir(member)])
-            .args([format!("--client-port={}", address.port()), format!("--index={member}")])
-            .args(peer_ports.map(|port| format!("--peer-ports={port}")))
-            .args(self.variables[member].iter().map(|variable| format!("--set={variable}")))
+            .args(&self.arguments[member])
             // Ctrl-C is for the lab alone.
             .process_group(0);
+        // etcd refuses a variable beside the flag of the same name.
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"ETCD_") {
+                command.env_remove(name);
+            }
+        }
         let process = Process::spawn_logged(&mut command, &log).map_err(|why| why.to_string())?;
         self.processes()[member] = Some(process);
         let deadline = Instant::now() + PATIENCE;
@@ -114,6 +123,11 @@ impl Members {
         }
         self.stage.listening.send_modify(|listening| listening[member] = true);
         Ok(())
+    }
+
+    pub async fn start_all(&self) -> Result<(), String> {
+        let starts = (0..self.stage.size).map(|member| self.start(member));
+        futures_util::future::try_join_all(starts).await.map(drop)
     }
 
     fn has_exited(&self, member: usize) -> bool {
@@ -153,4 +167,43 @@ impl Members {
         let lines = (0..self.stage.size).map(|at| format!("{}: {}", member_name(at), tail(at)));
         lines.collect::<Vec<_>>().join("\n")
     }
+}
+
+fn reserve() -> Result<Port, String> {
+    let port = Port::reserve(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    port.map_err(|error| format!("no free port: {error}"))
+}
+
+fn peer_list(ports: &[Port]) -> String {
+    let ports: Vec<String> = ports.iter().map(|port| port.address.port().to_string()).collect();
+    format!("--peer-ports={}", ports.join(","))
+}
+
+/// Gives each member a port of the proxy for each other member. Returns the members' arguments.
+fn connect_nodes(stage: &Arc<Stage>, peer_ports: &[Port]) -> Result<Vec<Vec<String>>, String> {
+    let connect = |member: usize| {
+        let mut overrides = Vec::new();
+        for (to, peer) in peer_ports.iter().enumerate().filter(|(to, _)| *to != member) {
+            let port = reserve()?;
+            overrides.push(format!("{}={}", to + 1, port.address));
+            let route = Route { from: Caller::Member(member), to, target: peer.address };
+            tokio::spawn(proxy::serve(port, route, stage.clone()));
+        }
+        let overrides = format!("--set=RAFT_PEER_OVERRIDES={}", overrides.join(","));
+        Ok(vec![peer_list(peer_ports), overrides])
+    };
+    (0..stage.size).map(connect).collect()
+}
+
+/// All of etcd's members dial a member at the same address, which is one of the `fronts`.
+fn connect_etcds(stage: &Arc<Stage>, peer_ports: &[Port], fronts: Vec<Port>) -> Vec<Vec<String>> {
+    let list = peer_list(&fronts);
+    let from = Caller::Etcd(fronts.iter().map(|port| port.address.port()).collect());
+    let connect = |(to, front): (usize, Port)| {
+        let target = peer_ports[to].address;
+        tokio::spawn(proxy::serve(front, Route { from: from.clone(), to, target }, stage.clone()));
+        let listen = format!("--peer-listen-port={}", target.port());
+        vec!["--system=etcd".to_owned(), list.clone(), listen]
+    };
+    fronts.into_iter().enumerate().map(connect).collect()
 }

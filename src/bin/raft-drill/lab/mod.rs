@@ -2,23 +2,28 @@
 //!
 //! The `members` are processes, and every connection to them passes the `proxy`. The `testbed`
 //! begins and ends each `fault`, for the `server` or for the `schedule` of a `run`. The `wire` and
-//! the `monitor` fill the `record`, from which the `judge` makes the findings of the `report`.
+//! the `monitor` fill the `record`, in which the `judge` finds mistakes. The `verdict` weighs them,
+//! and the `report` shows it.
 
+mod application;
+mod changer;
 mod fault;
 mod judge;
 mod load;
 mod members;
 mod monitor;
 mod proxy;
+mod ready;
 mod record;
 mod report;
 mod run;
 mod schedule;
 mod server;
 mod testbed;
+mod verdict;
 mod wire;
 
-use crate::drill::member::variable;
+use crate::drill::member::{System, variable};
 use crate::{bulk, output};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum};
@@ -26,7 +31,6 @@ use load::Load;
 use members::Members;
 use proxy::Port;
 use record::Stage;
-use report::Verdict;
 use server::Site;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -34,6 +38,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use testbed::Testbed;
 use tokio::signal::unix::{SignalKind, signal};
+use verdict::Outcome;
 
 /// The page's port, and the members' client ports as in the compose file.
 const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
@@ -102,6 +107,9 @@ struct Setup {
     /// The members' binary [default: raft-node beside this program]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// Run this binary of etcd as the members
+    #[arg(long, value_name = "FILE", conflicts_with = "binary")]
+    etcd: Option<PathBuf>,
     /// A variable for all members
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
     variables: Vec<(String, String)>,
@@ -109,22 +117,22 @@ struct Setup {
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     let outcome = match command {
-        None => serve(&setup, load).map(|()| Verdict::Passed),
+        None => serve(&setup, load).map(|()| Outcome::Passed),
         Some(Command::Run { setup, run }) => judge(&setup, &run),
         Some(Command::Fault { request, url }) => {
             let body = serde_json::to_string(&request).expect("plain fields");
             server::call(&url, "POST", &body).map(|fault| {
                 let target = fault["target"].as_str().unwrap_or_default();
                 output::line(&format!("{} {target}", request.kind.name()));
-                Verdict::Passed
+                Outcome::Passed
             })
         }
-        Some(Command::Heal { url }) => server::call(&url, "DELETE", "").map(|_| Verdict::Passed),
+        Some(Command::Heal { url }) => server::call(&url, "DELETE", "").map(|_| Outcome::Passed),
     };
     match outcome {
-        Ok(Verdict::Passed) => ExitCode::SUCCESS,
-        Ok(Verdict::Failed) => ExitCode::FAILURE,
-        Ok(Verdict::Void) => ExitCode::from(crate::verdict::VOID),
+        Ok(Outcome::Passed) => ExitCode::SUCCESS,
+        Ok(Outcome::Failed) => ExitCode::FAILURE,
+        Ok(Outcome::Void) => ExitCode::from(crate::verdict::VOID),
         Err(why) => {
             output::progress(&format!("raft-drill: {why}"));
             ExitCode::FAILURE
@@ -144,10 +152,10 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     })
 }
 
-fn judge(setup: &Setup, args: &run::RunArgs) -> Result<Verdict, String> {
+fn judge(setup: &Setup, args: &run::RunArgs) -> Result<Outcome, String> {
     let stage = Arc::new(Stage::new(setup.members, true));
     let runtime = bulk::runtime();
-    let outcome = runtime.block_on(async {
+    runtime.block_on(async {
         let interrupted = interruption()?;
         let (site, url) = setup.start(stage.clone()).await?;
         output::progress(&format!("The lab is ready at {url}"));
@@ -155,7 +163,7 @@ fn judge(setup: &Setup, args: &run::RunArgs) -> Result<Verdict, String> {
     })?;
     // Ends the members, and the connections, which record what is still open.
     drop(runtime);
-    args.conclude(&stage.record(), outcome)
+    args.conclude(&stage.record(), setup.system())
 }
 
 /// Ends with the first signal that asks the lab to stop.
@@ -174,6 +182,26 @@ fn interruption() -> Result<impl Future<Output = ()>, String> {
 }
 
 impl Setup {
+    fn system(&self) -> System {
+        if self.etcd.is_some() { System::Etcd } else { System::RaftNode }
+    }
+
+    fn binary(&self) -> Result<PathBuf, String> {
+        if let Some(etcd) = &self.etcd {
+            let path = std::env::var_os("PATH").unwrap_or_default();
+            let installed = std::env::split_paths(&path).map(|folder| folder.join(etcd));
+            let found = [etcd.clone()].into_iter().chain(installed).find(|file| file.is_file());
+            let missing = || format!("--etcd {}: there is no such program", etcd.display());
+            return found.and_then(|file| std::path::absolute(file).ok()).ok_or_else(missing);
+        }
+        let beside = || std::env::current_exe().map(|own| own.with_file_name("raft-node"));
+        let binary = self.binary.clone().map_or_else(beside, Ok).map_err(|why| why.to_string())?;
+        if !binary.is_file() {
+            return Err(format!("{} is missing: build it, or give --binary", binary.display()));
+        }
+        Ok(binary)
+    }
+
     /// The page's port, then those of the members.
     fn reserve(&self, is_judged: bool) -> Result<Vec<Port>, String> {
         let reserve = |ports: Ports| -> Result<Vec<Port>, String> {
@@ -196,11 +224,7 @@ impl Setup {
 
     /// Returns the page's URL too.
     async fn start(&self, stage: Arc<Stage>) -> Result<(Site, String), String> {
-        let beside = || std::env::current_exe().map(|own| own.with_file_name("raft-node"));
-        let binary = self.binary.clone().map_or_else(beside, Ok).map_err(|why| why.to_string())?;
-        if !binary.is_file() {
-            return Err(format!("{} is missing: build it, or give --binary", binary.display()));
-        }
+        let binary = self.binary()?;
         let is_judged = stage.record().is_judged;
         let mut ports = self.reserve(is_judged)?;
         let page = ports.remove(0);
@@ -219,7 +243,7 @@ impl Setup {
         let endpoints: Vec<String> = ports.iter().map(advertised).collect();
         let targets = ports.iter().map(|port| local(port).parse()).collect::<Result<_, _>>()?;
         let public = ports.into_iter().zip(endpoints.clone()).collect();
-        let members = Members::prepare(&stage, binary, public, &self.variables)?;
+        let members = Members::prepare(&stage, self.system(), binary, public, &self.variables)?;
         let testbed = Testbed::start(stage.clone(), members).await?;
         let host = self.advertise.clone().unwrap_or_default();
         let site = Site { testbed, load: Load::default(), endpoints, host };

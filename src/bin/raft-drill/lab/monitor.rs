@@ -3,12 +3,12 @@
 use super::fault::{Ms, member_name};
 use super::record::{Change, Election, Record, Role, Stage};
 use crate::drill::survey;
-use crate::grpc::{self, Link};
+use crate::grpc::{self, CallError, Link};
 use prost::Message as _;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::etcdserverpb::{
-    LeaseLeasesRequest, LeaseLeasesResponse, MemberListRequest, MemberListResponse,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -42,7 +42,11 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
 async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: Views) {
     loop {
         let asked = stage.now();
-        let view = survey::status(&link).await.map(|status| (status.leader, status.raft_term));
+        let status = survey::status(&link).await;
+        if let Some(head) = status.as_ref().and_then(|status| status.header) {
+            stage.record().ids[member] = head.member_id;
+        }
+        let view = status.map(|status| (status.leader, status.raft_term));
         {
             let mut views = views.lock().expect("nothing panics with this lock");
             views[member] = view;
@@ -55,7 +59,8 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
 }
 
 fn note_role(record: &mut Record, views: &[Option<(u64, u64)>], member: usize, at: Ms) {
-    let claims = |member: usize| views[member].filter(|(id, _)| *id == member as u64 + 1);
+    let ids = record.ids.clone();
+    let claims = |member: usize| views[member].filter(|(id, _)| *id == ids[member]);
     let role = match views[member] {
         None => Role::Unreachable,
         Some((0, _)) => Role::Leaderless,
@@ -75,15 +80,23 @@ fn note_role(record: &mut Record, views: &[Option<(u64, u64)>], member: usize, a
     }
 }
 
+/// A linearizable read.
+pub async fn read(link: &Link) -> Result<RangeResponse, CallError> {
+    let read = RangeRequest { key: vec![0].into(), ..RangeRequest::default() };
+    link.unary(grpc::RANGE, &read, DEADLINE).await
+}
+
 /// Notes when the cluster serves: between two reads that succeed in a row, and in one term.
 async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut previous = None;
     loop {
         sleep(PROBE_INTERVAL).await;
         let Some(leader) = stage.record().leader else { continue };
-        let read = MemberListRequest { linearizable: true };
-        let answer = links[leader].unary::<MemberListResponse>(grpc::MEMBER_LIST, &read, DEADLINE);
-        let term = answer.await.ok().and_then(|answer| answer.header).map(|head| head.raft_term);
+        let term = read(&links[leader])
+            .await
+            .ok()
+            .and_then(|answer| answer.header)
+            .map(|head| head.raft_term);
         let is_same_term = std::mem::replace(&mut previous, term) == term;
         let (now, mut record) = (stage.now(), stage.record());
         match record.serving.last_mut() {
@@ -103,8 +116,16 @@ async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
         let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id).collect();
         let now = stage.now();
         let record = &mut *stage.record();
-        if record.is_judged {
-            record.lease_ends.extend(record.leases.difference(&leases).map(|id| (*id, now)));
+        let ended: Vec<i64> = record.leases.difference(&leases).copied().collect();
+        for id in ended {
+            record.ttls_s.remove(&id);
+            if record.admits(size_of::<(i64, Ms)>()) {
+                record.lease_ends.insert(id, now);
+            }
+        }
+        // A leader that has just started may not have applied every grant yet.
+        for id in leases.difference(&record.leases) {
+            record.lease_ends.remove(id);
         }
         record.leases = leases;
     }
@@ -146,13 +167,16 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
         }
         let mut record = stage.record();
         if response.canceled {
-            record.blind_spot = Some("the lab may not watch the keys: turn authentication off");
+            record.go_blind(super::wire::LOGIN);
             return None;
         }
         for event in response.events {
             let is_delete = event.r#type != 0;
-            let (revision, key) = event.kv.map(|kv| (kv.mod_revision, kv.key.to_vec()))?;
-            record.changes.push(Change { at: stage.now(), revision, key, is_delete });
+            let kv = event.kv?;
+            let (revision, key, lease) = (kv.mod_revision, kv.key.to_vec(), kv.lease);
+            if record.admits(size_of::<Change>() + key.len()) {
+                record.changes.push(Change { at: stage.now(), revision, key, is_delete, lease });
+            }
             *next = revision + 1;
         }
     }

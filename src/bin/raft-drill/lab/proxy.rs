@@ -6,6 +6,8 @@ use super::wire::Tap;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -43,11 +45,29 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// Who dials a port.
+#[derive(Clone)]
+pub enum Caller {
+    Client,
+    Member(usize),
+    /// Any of etcd's members, which advertise these peer ports.
+    Etcd(Arc<[u16]>),
+}
+
+/// The member of etcd that `request` names as its sender. All requests with Raft's messages do.
+fn sender(request: &[u8], ports: &[u16]) -> Option<usize> {
+    const HEADER: &[u8] = b"\r\nx-peerurls: http://127.0.0.1:";
+    let head = &request[..request.len().min(1024)];
+    let at = head.windows(HEADER.len()).position(|text| text.eq_ignore_ascii_case(HEADER))?;
+    let digits = head[at + HEADER.len()..].split(|byte| !byte.is_ascii_digit()).next()?;
+    let port: u16 = str::from_utf8(digits).ok()?.parse().ok()?;
+    ports.iter().position(|own| *own == port)
+}
+
 /// The way to one of a member's ports.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct Route {
-    /// The member that dials; none for clients.
-    pub from: Option<usize>,
+    pub from: Caller,
     pub to: usize,
     pub target: SocketAddr,
 }
@@ -60,7 +80,9 @@ pub async fn serve(port: Port, route: Route, stage: Arc<Stage>) {
             let Ok(listener) = port.listen() else { return sleep(BACKOFF).await };
             loop {
                 match listener.accept().await {
-                    Ok((caller, _)) => drop(tokio::spawn(relay(caller, route, stage.clone()))),
+                    Ok((caller, _)) => {
+                        drop(tokio::spawn(relay(caller, route.clone(), stage.clone())))
+                    }
                     Err(_) => sleep(BACKOFF).await,
                 }
             }
@@ -90,9 +112,19 @@ async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::
     caller.set_nodelay(true)?;
     member.set_nodelay(true)?;
     let tap = Mutex::new(Tap::new(stage.clone(), caller.peer_addr()?.ip(), to));
-    let (out, back) = match from {
-        Some(from) => (Hop::Peers { from, to }, Hop::Peers { from: to, to: from }),
-        None => (Hop::Request(to), Hop::Response(to)),
+    // Until one of etcd's members has named itself, only the faults of the dialled member apply.
+    let peer = AtomicUsize::new(if let Caller::Member(from) = from { from } else { to });
+    let is_client = matches!(from, Caller::Client);
+    let out = |fresh: &[u8]| {
+        if let Caller::Etcd(ports) = &from
+            && let Some(sender) = sender(fresh, ports)
+        {
+            peer.store(sender, Relaxed);
+        }
+        if is_client { Hop::Request(to) } else { Hop::Peers { from: peer.load(Relaxed), to } }
+    };
+    let back = |_: &[u8]| {
+        if is_client { Hop::Response(to) } else { Hop::Peers { from: to, to: peer.load(Relaxed) } }
     };
     let (from_caller, mut to_caller) = caller.split();
     let (from_member, mut to_member) = member.split();
@@ -108,7 +140,7 @@ async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::
             Kind::Compact => lock(&tap).has_watches(),
             _ => false,
         };
-        is_hit && from.is_none() && fault.id >= earlier_faults
+        is_hit && is_client && fault.id >= earlier_faults
     };
     let reset = async {
         drop(stage.active.subscribe().wait_for(|active| active.iter().any(resets)).await);
@@ -126,23 +158,25 @@ fn lock(tap: &Mutex<Tap>) -> MutexGuard<'_, Tap> {
     tap.lock().expect("nothing panics with this lock")
 }
 
-/// Copies one direction until its end, which also waits while the bytes are held back.
+/// Copies one direction until its end, which also waits while the bytes are held back. `hop` says
+/// which direction that is, in view of the bytes that have just come.
 ///
 /// The tap sees a request when the client sends it, and a response when the client gets it.
 async fn pump(
     mut from: ReadHalf<'_>,
     to: &mut WriteHalf<'_>,
-    hop: Hop,
+    hop: impl Fn(&[u8]) -> Hop,
     stage: &Stage,
     tap: &Mutex<Tap>,
 ) -> io::Result<()> {
-    let is_request = matches!(hop, Hop::Request(_));
     let mut active = stage.active.subscribe();
     let mut queue: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
     let (mut buffer, mut read, mut queued, mut end) = (vec![0; READ_BYTES], 0, 0, None);
     loop {
-        let delay = passage(&active.borrow_and_update(), hop, stage.size);
         let fresh = &buffer[..std::mem::take(&mut read)];
+        let hop = hop(fresh);
+        let is_request = matches!(hop, Hop::Request(_));
+        let delay = passage(&active.borrow_and_update(), hop, stage.size);
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
         if !fresh.is_empty() {
             queued += fresh.len();
@@ -183,5 +217,20 @@ async fn pump(
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
             _ = active.changed() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_of_etcd_is_known_by_its_peer_url() {
+        let of = |header: &str| {
+            sender(format!("POST /raft HTTP/1.1\r\n{header}\r\n\r\n").as_bytes(), &[238, 2380])
+        };
+        assert_eq!(of("X-Peerurls: http://127.0.0.1:2380"), Some(1));
+        assert_eq!(of("X-Peerurls: http://127.0.0.1:23800"), None);
+        assert_eq!(of("Host: 127.0.0.1:2380"), None);
     }
 }

@@ -5,11 +5,13 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 use tokio::sync::watch;
 
-/// Bounds the memory of a run, at about a gigabyte.
-const CALLS_MAX: usize = 3_000_000;
+/// Bounds the calls, watches, events and changes of a run.
+const BYTES_MAX: usize = 512 << 20;
+
+const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
 
 /// The state that all tasks of a lab share.
 pub struct Stage {
@@ -26,6 +28,8 @@ impl Stage {
     pub fn new(size: usize, is_judged: bool) -> Self {
         let record = Record {
             is_judged,
+            began: Some(SystemTime::now()),
+            ids: vec![0; size],
             lanes: vec![Vec::new(); size],
             requests: vec![0; size],
             open_watches: vec![0; size],
@@ -57,8 +61,13 @@ impl Stage {
 pub struct Record {
     /// Only a lab that gives a verdict keeps calls, watches and changes.
     pub is_judged: bool,
+    /// The wall clock at the time 0.
+    pub began: Option<SystemTime>,
     pub faults: Vec<Fault>,
+    pub course: Course,
 
+    /// The members' ids, once they have answered.
+    pub ids: Vec<u64>,
     /// For each member, when its role changed.
     pub lanes: Vec<Vec<(Ms, Role)>>,
     pub elections: Vec<Election>,
@@ -76,20 +85,63 @@ pub struct Record {
     pub open_watches: Vec<u64>,
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
-    /// The writes whose replies the present fault has dropped, and the leases that it starves.
+    /// The time to live of each lease that a client has been told of, until the lease ends.
+    pub ttls_s: BTreeMap<i64, i64>,
+    /// The prefixes under which clients queue for a lock or an election.
+    pub queues: BTreeSet<Vec<u8>>,
+    /// The keys that clients have ever watched.
+    pub watched: BTreeSet<Keys>,
+    /// When the client of a silent connection sent a ping.
+    pub pings: BTreeSet<(Connection, Ms)>,
+    pub connections: u64,
+    /// The writes whose replies the present fault has dropped.
     pub lost_replies: BTreeSet<u64>,
-    pub starved_leases: BTreeSet<i64>,
     /// Why the record is incomplete, and so proves nothing.
     pub blind_spot: Option<&'static str>,
-    /// When the command ended, or was told to.
+    pub bytes: usize,
+    /// When the faults were over, or the run was cut short; 0 until then.
     pub end: Ms,
 }
 
+/// What became of the command and the schedule of a run.
+#[derive(Default)]
+pub struct Course {
+    /// The number of faults in the schedule.
+    pub planned: usize,
+    /// The faults of the scenario that the members do not survive.
+    pub omitted: Vec<Kind>,
+    /// When the command had exited with 0, and was started again.
+    pub restarts: Vec<Ms>,
+    /// How the command, `--ready` or `--verify` failed.
+    pub failure: Option<String>,
+    /// Why the lab could not go on.
+    pub obstacle: Option<String>,
+    pub notes: Vec<String>,
+}
+
 impl Record {
+    /// Whether something of this size is to be kept. If so, it counts towards the bound.
+    pub fn admits(&mut self, bytes: usize) -> bool {
+        if self.is_judged {
+            self.bytes += bytes;
+        }
+        if self.bytes > BYTES_MAX {
+            self.go_blind(TOO_MUCH);
+        }
+        self.is_judged && self.bytes <= BYTES_MAX
+    }
+
+    /// What happens after the end of a run is not judged, and so hides nothing.
+    pub fn go_blind(&mut self, why: &'static str) {
+        if self.end == 0 {
+            self.blind_spot.get_or_insert(why);
+        }
+    }
+
     pub fn add_call(&mut self, call: Call) {
-        if self.calls.len() >= CALLS_MAX {
-            self.blind_spot = Some("the application made more than 3 million calls");
-        } else if self.is_judged {
+        let reads: usize = call.reads.iter().map(Keys::bytes).sum();
+        let is_late = self.end != 0 && call.sent >= self.end;
+        if !is_late && self.admits(size_of::<Call>() + call.client.len() + call.key.len() + reads) {
             self.calls.push(call);
         }
     }
@@ -119,17 +171,22 @@ pub struct Election {
     pub term: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Change {
     /// When the lab learned of it.
     pub at: Ms,
     pub revision: i64,
     pub key: Vec<u8>,
     pub is_delete: bool,
+    /// The lease of a put, or 0.
+    pub lease: i64,
 }
 
+/// The number of an HTTP/2 connection. In HTTP/1, a connection says little about who calls.
+pub type Connection = u64;
+
 /// A key, or a range as etcd's requests give it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Keys {
     pub key: Vec<u8>,
     pub end: Vec<u8>,
@@ -148,16 +205,22 @@ impl Keys {
         }
     }
 
-    pub fn overlaps(&self, other: &Self) -> bool {
-        self.contains(&other.key) || other.contains(&self.key)
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len() + self.end.len()
     }
 }
 
-/// The methods that the lab follows. Others, such as `Lock`, may rightly take any time.
+/// The part of `key` up to its last slash.
+pub fn directory(key: &[u8]) -> &[u8] {
+    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
+}
+
+/// The methods that the lab records. Others, such as `Lock`, may rightly take any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Method {
     #[default]
     Range,
+    RangeStream,
     Put,
     Delete,
     Txn,
@@ -165,6 +228,23 @@ pub enum Method {
     Revoke,
     KeepAlive,
     Watch,
+}
+
+impl Method {
+    /// As in etcd's API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Range => "Range",
+            Self::RangeStream => "RangeStream",
+            Self::Put => "Put",
+            Self::Delete => "DeleteRange",
+            Self::Txn => "Txn",
+            Self::Grant => "LeaseGrant",
+            Self::Revoke => "LeaseRevoke",
+            Self::KeepAlive => "LeaseKeepAlive",
+            Self::Watch => "Watch",
+        }
+    }
 }
 
 /// How a call or a watch ended.
@@ -189,31 +269,58 @@ pub enum Ending {
 pub struct Call {
     /// The user agent and the address.
     pub client: Arc<str>,
+    pub connection: Option<Connection>,
     pub member: usize,
     pub method: Method,
+    /// The key that the request writes, or else the first that it reads.
+    pub key: Vec<u8>,
     pub sent: Ms,
     pub ended: Ms,
     pub ending: Ending,
-    /// That of the response.
+    /// That of the response, or the earlier one at which the keys were read.
     pub revision: i64,
+    /// The keys whose state the response has told the client.
     pub reads: Vec<Keys>,
-    /// A hash of the request.
-    pub digest: u64,
-    /// A key that the request puts without a comparison.
-    pub unguarded: Option<Vec<u8>>,
+    /// The request lets the member answer from its own state.
+    pub is_serializable: bool,
+    pub write: Option<Write>,
     pub lease: i64,
     pub ttl_s: i64,
+    /// The stream of this keep-alive has carried an earlier one.
+    pub is_streamed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Write {
+    /// A hash of the request.
+    pub digest: u64,
+    /// A hash of the key and the value without their digits, which tells writers apart.
+    pub shape: u64,
+    /// The write depends on a comparison.
+    pub is_guarded: bool,
+    pub is_delete: bool,
 }
 
 impl Call {
     pub fn is_served(&self) -> bool {
         matches!(self.ending, Ending::Answered | Ending::Refused)
     }
+
+    pub fn is_unary(&self) -> bool {
+        !matches!(self.method, Method::KeepAlive | Method::Watch)
+    }
+
+    /// The write, if it was applied without a comparison, and to a key without a lease.
+    pub fn plain_write(&self) -> Option<Write> {
+        let is_applied = matches!(self.ending, Ending::Answered | Ending::ReplyLost);
+        self.write.filter(|write| is_applied && !write.is_guarded && self.lease == 0)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     pub client: Arc<str>,
+    pub connection: Option<Connection>,
     pub member: usize,
     pub keys: Keys,
     pub omits_puts: bool,
@@ -225,13 +332,31 @@ pub struct Watch {
     pub created: Option<Ms>,
     pub ended: Ms,
     pub ending: Ending,
-    /// When the events of each revision were passed to the client.
-    pub delivered: BTreeMap<i64, Ms>,
+    /// The revisions whose events were passed to the client, in order, and when.
+    pub delivered: Vec<(i64, Ms)>,
 }
 
 impl Watch {
     pub fn wants(&self, change: &Change) -> bool {
-        let is_omitted = if change.is_delete { self.omits_deletes } else { self.omits_puts };
-        !is_omitted && change.revision >= self.first && self.keys.contains(&change.key)
+        !if change.is_delete { self.omits_deletes } else { self.omits_puts }
+    }
+
+    /// The revision from which the watch has to be resumed.
+    pub fn position(&self) -> i64 {
+        self.delivered.last().map_or(self.first, |(revision, _)| revision + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_stops_at_its_bound() {
+        let mut record = Record { is_judged: true, bytes: BYTES_MAX - 1000, ..Record::default() };
+        record.add_call(Call::default());
+        assert_eq!((record.calls.len(), record.blind_spot), (1, None));
+        record.add_call(Call { key: vec![0; 1000], ..Call::default() });
+        assert_eq!((record.calls.len(), record.blind_spot), (1, Some(TOO_MUCH)));
     }
 }

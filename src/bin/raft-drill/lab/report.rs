@@ -1,197 +1,204 @@
-//! The verdict of a run: as a table, as one HTML page, and as `JUnit` XML.
+//! The verdict of a run: as text, as one HTML page, and as `JUnit` XML.
 
-use super::fault::{Ms, member_name};
-use super::judge::{self, Finding, Recovery, Rule, seconds};
+use super::fault::{Fault, Ms, member_name};
+use super::judge::{self, Recovery, Rule, quoted, seconds};
 use super::record::{Record, Role};
+use super::verdict::{Charge, Outcome, Verdict};
 use crate::game_day::page::PAGE;
-use crate::game_day::plot::{STYLE, escaped};
+use crate::game_day::plot::{self, STYLE};
 use crate::output;
+use chrono::{DateTime, Local, SecondsFormat};
+use clap::ValueEnum as _;
+use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
+use std::time::{Duration, UNIX_EPOCH};
 
-/// Whether the application passed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Passed,
-    Failed,
-    /// The lab could not judge.
-    Void,
-}
+/// Has the colours of the lab's page.
+const OWN_STYLE: &str = include_str!("report.css");
+
+const CAPTION: &str =
+    "The wait is the longest of any client for a success, while the cluster served.";
 
 pub struct Report<'r> {
-    record: &'r Record,
+    pub record: &'r Record,
+    pub verdict: &'r Verdict,
     /// The command, the scenario and the seed.
-    title: String,
+    pub title: String,
     /// Where the manual's pages are.
-    manual: &'r str,
-    clients: Vec<(String, Vec<Recovery>)>,
-    /// The first finding of each client and rule, and how many there are.
-    findings: Vec<(Finding, usize)>,
-    pub command_failure: Option<String>,
-    /// Why the run proves nothing.
-    pub obstacle: Option<String>,
-    pub notes: Vec<String>,
+    pub manual: Option<&'r str>,
 }
 
-impl<'r> Report<'r> {
-    pub fn new(
-        record: &'r Record,
-        limit: Ms,
-        tolerated: &[Rule],
-        title: String,
-        manual: &'r str,
-    ) -> Self {
-        let mut findings: Vec<(Finding, usize)> = Vec::new();
-        for mut new in judge::judge(record, limit) {
-            new.doubt = new.doubt.or(tolerated.contains(&new.rule).then_some("see --tolerate"));
-            let is_like = |(old, _): &&mut (Finding, usize)| {
-                (old.rule, &old.client, old.doubt) == (new.rule, &new.client, new.doubt)
-            };
-            match findings.iter_mut().find(is_like) {
-                Some((_, count)) => *count += 1,
-                None => findings.push((new, 1)),
-            }
-        }
-        findings.sort_by_key(|(finding, _)| finding.doubt.is_some());
-        let clients = judge::recoveries(record).into_iter();
-        let is_clean = findings.iter().all(|(finding, _)| finding.doubt.is_some());
-        let starved = (is_clean && judge::is_starved(record, limit))
-            .then_some("the cluster served for less than half of the time: is this host too busy?");
-        Self {
-            record,
-            title,
-            manual: manual.trim_end_matches('/'),
-            clients: clients.map(|(name, recoveries)| (name.to_string(), recoveries)).collect(),
-            findings,
-            command_failure: None,
-            obstacle: record.blind_spot.or(starved).map(str::to_owned),
-            notes: Vec::new(),
-        }
-    }
+/// Also replaces the characters that XML has no way to write.
+fn escaped(text: &str) -> String {
+    let is_illegal =
+        |one: char| one.is_control() && one != '\n' || matches!(one, '\u{fffe}' | '\u{ffff}');
+    plot::escaped(&text.replace(is_illegal, "\u{fffd}"))
+}
 
-    fn failures(&self) -> usize {
-        self.findings.iter().filter(|(finding, _)| finding.doubt.is_none()).count()
-    }
-
-    pub fn verdict(&self) -> Verdict {
-        match (&self.obstacle, &self.command_failure) {
-            (Some(_), _) => Verdict::Void,
-            (None, None) if self.failures() == 0 => Verdict::Passed,
-            (None, _) => Verdict::Failed,
-        }
+impl Report<'_> {
+    fn wall_clock(&self, at: Ms) -> DateTime<Local> {
+        (self.record.began.unwrap_or(UNIX_EPOCH) + Duration::from_millis(at)).into()
     }
 
     fn conclusion(&self) -> String {
-        let (failures, faults) = (self.failures(), self.record.faults.len());
-        let warnings = self.findings.len() - failures;
+        let Verdict { outcome, reason, charges, .. } = self.verdict;
+        let failures = charges.iter().filter(|charge| charge.fails).count();
+        let (faults, warnings) = (self.record.faults.len(), charges.len() - failures);
         let counts = format!("faults: {faults}, findings: {failures}, warnings: {warnings}");
-        match (&self.obstacle, &self.command_failure) {
-            (Some(why), _) => format!("Void: {why}"),
-            (None, Some(why)) => format!("Failed: {why} ({counts})"),
-            (None, None) if failures > 0 => format!("Failed ({counts})"),
-            (None, None) => format!("Passed ({counts})"),
+        match (outcome, reason) {
+            (Outcome::Void, why) => format!("Void: {}", why.as_deref().unwrap_or_default()),
+            (Outcome::Failed, Some(why)) => format!("Failed: {why} ({counts})"),
+            (Outcome::Failed, None) => format!("Failed ({counts})"),
+            (Outcome::Passed, _) => format!("Passed ({counts})"),
         }
     }
 
-    /// The heading, what happened, and the remedy.
-    fn wording(&self, finding: &Finding, count: usize) -> [String; 3] {
+    /// What was put to the test, and what was not.
+    fn coverage(&self) -> Vec<String> {
+        let (tally, course) = (&self.verdict.tally, &self.record.course);
+        if self.record.blind_spot.is_some() || self.record.faults.is_empty() {
+            return course.notes.clone();
+        }
+        let mut lines = vec![format!(
+            "Tested: faults: {} of {}; calls: {}, failed: {}; watches broken: {}, resumed: {}; \
+             leases ended: {}; holders deposed: {}; lost replies: {}.",
+            self.record.faults.len(),
+            course.planned,
+            tally.calls,
+            tally.calls_failed,
+            tally.watches_broken,
+            tally.watches_resumed,
+            tally.leases_ended,
+            tally.holders_deposed,
+            tally.replies_lost,
+        )];
+        let mut lacks: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for (rule, why) in &self.verdict.untested {
+            lacks.entry(why).or_default().push(rule.name());
+        }
+        for kind in &course.omitted {
+            lacks.entry("etcd does not survive that fault").or_default().push(kind.name());
+        }
+        let untested =
+            |(why, names): (_, Vec<_>)| format!("Not tested: {}: {why}.", names.join(", "));
+        lines.extend(lacks.into_iter().map(untested));
+        if let restarts @ 1.. = course.restarts.len() {
+            lines.push(format!(
+                "The command exited with 0, and was started again. Restarts: {restarts}."
+            ));
+        }
+        lines.extend(course.notes.iter().cloned());
+        lines
+    }
+
+    /// The heading, the place, what happened, and the remedy.
+    fn wording(&self, Charge { finding, count, fails }: &Charge) -> [String; 4] {
         let fault = judge::fault_at(self.record, finding.at).map_or_else(
             || "before the first fault".to_owned(),
             |fault| format!("at fault {}, {}", fault.id + 1, fault.title()),
         );
-        let level = if finding.doubt.is_some() { "warning" } else { "FAILED" };
-        let again = if count > 1 { format!(" ({count} times in all)") } else { String::new() };
-        let doubt = finding.doubt.map(|why| format!(" This does not fail the run: {why}."));
+        let level = if *fails { "FAILED" } else { "warning" };
+        let again = if *count > 1 { format!(" ({count} times in all)") } else { String::new() };
+        let weight = if *fails { "fails only under --strict" } else { "does not fail the run" };
+        let doubt = finding.doubt.map(|why| format!(" This {weight}: {why}."));
+        let time = self.wall_clock(finding.at).to_rfc3339_opts(SecondsFormat::Millis, true);
+        let key =
+            if finding.key.is_empty() { "without a key".into() } else { quoted(&finding.key) };
         [
             format!("{level} {}: {}, {fault}{again}", finding.rule.name(), finding.client),
+            format!("{time} {} {key}", finding.method.name()),
             format!("{}{}", finding.what, doubt.unwrap_or_default()),
             finding.rule.remedy().to_owned(),
         ]
     }
 
-    fn text(&self, finding: &Finding, count: usize) -> String {
-        let link = format!("{}/{}", self.manual, finding.rule.page());
-        format!("{}\n  {link}", self.wording(finding, count).join("\n  "))
+    fn link(&self, rule: Rule) -> Option<String> {
+        self.manual.map(|manual| format!("{}/{}", manual.trim_end_matches('/'), rule.page()))
     }
 
-    /// A row for each fault, with a column for each client.
-    fn table(&self) -> (Vec<String>, Vec<Vec<String>>) {
-        let mut head = ["fault", "at", "lasted"].map(str::to_owned).to_vec();
-        head.extend((1..=self.clients.len()).map(|number| format!("client {number}")));
-        head.push("note".to_owned());
-        let rows = self.record.faults.iter().map(|fault| {
-            let lasted = fault.to.min(self.record.end).saturating_sub(fault.from);
-            let title = format!("{:>2} {}", fault.id + 1, fault.title());
-            let mut row = vec![title, seconds(fault.from), seconds(lasted)];
-            row.extend(self.clients.iter().map(|(_, recoveries)| match recoveries[fault.id] {
-                Recovery::Idle => "-".to_owned(),
-                Recovery::After(ms) => format!("{ms} ms"),
-                Recovery::Never => "never".to_owned(),
-            }));
-            row.push(fault.note.clone());
-            row
-        });
-        (head, rows.collect())
+    fn text(&self, charge: &Charge) -> String {
+        let lines = self.wording(charge).into_iter().chain(self.link(charge.finding.rule));
+        lines.collect::<Vec<_>>().join("\n  ")
     }
 
-    fn legend(&self) -> impl Iterator<Item = String> {
-        let name = |((name, _), number): (&(String, _), usize)| format!("client {number}: {name}");
-        let caption = "A client's column has its longest wait for a success while the cluster \
-                       served; `-` if it sent nothing, and `never` if the run ended first.";
-        let names = self.clients.iter().zip(1..).map(name);
-        [caption.to_owned()].into_iter().chain(names).chain(self.notes.iter().cloned())
+    const HEAD: [&'static str; 6] = ["fault", "began", "lasted", "wait", "client", "note"];
+
+    fn row(&self, fault: &Fault) -> Vec<String> {
+        let (wait, client) = match &self.verdict.slowest[fault.id] {
+            None => ("-".to_owned(), ""),
+            Some((Recovery::After(ms), client)) => (format!("{ms} ms"), &**client),
+            Some((Recovery::Never, client)) => ("never".to_owned(), &**client),
+        };
+        vec![
+            format!("{:>2} {}", fault.id + 1, fault.title()),
+            self.wall_clock(fault.from).time().to_string().chars().take(12).collect(),
+            seconds(fault.to.min(self.record.end).saturating_sub(fault.from)),
+            wait,
+            // A library appends its own name to the application's.
+            client.split(' ').next().unwrap_or_default().to_owned(),
+            fault.note.clone(),
+        ]
     }
 
     pub fn print(&self) {
         output::line(&format!("\n{}\n", self.title));
-        let (head, rows) = self.table();
-        output::table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows);
-        output::line(&format!("\n{}\n", self.legend().collect::<Vec<_>>().join("\n")));
-        for (finding, count) in &self.findings {
-            output::line(&format!("{}\n", self.text(finding, *count)));
+        if !self.record.faults.is_empty() {
+            let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
+            output::table(&Self::HEAD, &rows);
+            output::line(&format!("\n{CAPTION}\n"));
+        }
+        for charge in &self.verdict.charges {
+            output::line(&format!("{}\n", self.text(charge)));
+        }
+        for line in self.coverage() {
+            output::line(&line);
         }
         output::line(&self.conclusion());
     }
 
     pub fn html(&self, out: &mut String) -> fmt::Result {
-        let colour = match self.verdict() {
-            Verdict::Passed => "good",
-            Verdict::Failed => "bad",
-            Verdict::Void => "warn",
+        let colour = match self.verdict.outcome {
+            Outcome::Passed => "good",
+            Outcome::Failed => "bad",
+            Outcome::Void => "warn",
         };
+        let coverage: Vec<String> = self.coverage().iter().map(|line| escaped(line)).collect();
         writeln!(
             out,
             "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-             <title>Lab report</title>\n<style>\n{STYLE}{PAGE}figure {{ overflow-x: auto; }} \
-             td, th {{ white-space: nowrap; }} a {{ color: var(--accent); }}</style>\n</head>\n\
+             <title>Lab report</title>\n<style>\n{STYLE}{PAGE}{OWN_STYLE}</style>\n</head>\n\
              <body>\n<h1>Lab report</h1>\n<p class=\"verdict {colour}\">{}</p>\n\
-             <p class=\"faint\">{}</p>\n<h2>Findings</h2>\n<ol>",
+             <p class=\"faint\">{}</p>\n<p>{}</p>\n<h2>Findings</h2>\n<ol>",
             escaped(&self.conclusion()),
             escaped(&self.title),
+            coverage.join("<br>\n"),
         )?;
-        for (finding, count) in &self.findings {
-            let [head, what, remedy] = self.wording(finding, *count).map(|text| escaped(&text));
-            let colour = if finding.doubt.is_some() { "warn" } else { "bad" };
-            let (manual, page) = (escaped(self.manual), finding.rule.page());
+        for charge in &self.verdict.charges {
+            let [head, place, what, remedy] = self.wording(charge).map(|text| escaped(&text));
+            let colour = if charge.fails { "bad" } else { "warn" };
+            let link = self.link(charge.finding.rule);
+            let link = link.map(|url| format!(" <a href=\"{}\">More</a>", escaped(&url)));
             writeln!(
                 out,
-                "<li><header class=\"{colour}\">{head}</header><p>{what}</p>\
-                 <p class=\"faint\">{remedy} <a href=\"{manual}/{page}\">{page}</a></p></li>"
+                "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
+                 <p>{what}</p><p class=\"faint\">{remedy}{}</p></li>",
+                link.unwrap_or_default()
             )?;
         }
-        let none = if self.findings.is_empty() { "<li>None.</li>" } else { "" };
+        let none = if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" };
         writeln!(out, "{none}</ol>\n<h2>Members and faults</h2>\n<figure>")?;
         self.lanes(out)?;
-        writeln!(out, "</figure>\n<h2>Recovery</h2>\n<figure><table>")?;
-        let (head, rows) = self.table();
-        for (tag, row) in [("th", &head)].into_iter().chain(rows.iter().map(|row| ("td", row))) {
-            write!(out, "<tr>")?;
-            row.iter().try_for_each(|cell| write!(out, "<{tag}>{}</{tag}>", escaped(cell)))?;
-            writeln!(out, "</tr>")?;
+        write!(out, "</figure>\n<h2>Recovery</h2>\n<figure><table><tr>")?;
+        Self::HEAD.iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;
+        for fault in &self.record.faults {
+            let mut row = self.row(fault);
+            let note = row.pop().filter(|note| !note.is_empty()).map(|note| format!("; {note}"));
+            row.push(fault.kind.help() + &note.unwrap_or_default());
+            write!(out, "</tr>\n<tr>")?;
+            row.iter().try_for_each(|cell| write!(out, "<td>{}</td>", escaped(cell)))?;
         }
-        let legend: Vec<String> = self.legend().map(|line| escaped(&line)).collect();
-        let legend = legend.join("<br>\n");
-        writeln!(out, "</table></figure>\n<p class=\"faint\">{legend}</p>\n</body>\n</html>")
+        writeln!(out, "</tr></table></figure>\n<p class=\"faint\">{CAPTION}</p>\n</body>\n</html>")
     }
 
     fn lanes(&self, out: &mut String) -> fmt::Result {
@@ -214,10 +221,10 @@ impl<'r> Report<'r> {
             writeln!(out, "<text y=\"{}\">{}</text>", y + 13, member_name(member))?;
             for (role, time) in self.record.periods(member, end) {
                 let class = match role {
-                    Role::Leader => "leads",
-                    Role::Follower => "ready",
-                    Role::Leaderless => "unready",
-                    Role::Unreachable => "silent",
+                    Role::Leader => "leader",
+                    Role::Follower => "follower",
+                    Role::Leaderless => "leaderless",
+                    Role::Unreachable => "unreachable",
                 };
                 let (left, width) = (x(time.start), x(time.end).saturating_sub(x(time.start)));
                 let place = format!("x=\"{left}\" width=\"{width}\" y=\"{y}\" height=\"18\"");
@@ -226,50 +233,47 @@ impl<'r> Report<'r> {
         }
         writeln!(
             out,
-            "<text x=\"50\" y=\"{}\"><tspan class=\"leads\">■</tspan> leader \
-             <tspan class=\"ready\">■</tspan> follower <tspan class=\"unready\">■</tspan> no \
-             leader <tspan class=\"silent\">■</tspan> unreachable</text></svg>",
+            "<text x=\"50\" y=\"{}\"><tspan class=\"leader\">■</tspan> leader \
+             <tspan class=\"follower\">■</tspan> follower <tspan class=\"leaderless\">■</tspan> no \
+             leader <tspan class=\"unreachable\">■</tspan> unreachable</text></svg>",
             bottom + 16
         )
     }
 
-    /// A test case for each rule, and one for the command.
+    /// A test case for each rule, and one for the user's commands.
     pub fn junit(&self, out: &mut String) -> fmt::Result {
-        let texts = |rule: Rule, is_doubted: bool| {
-            let found = self.findings.iter().filter(|(finding, _)| {
-                finding.rule == rule && finding.doubt.is_some() == is_doubted
-            });
-            found.map(|(finding, count)| self.text(finding, *count)).collect::<Vec<_>>().join("\n")
+        let Verdict { outcome, reason, charges, untested, .. } = self.verdict;
+        let texts = |rule: Rule, fails: bool| {
+            let own = charges.iter().filter(|one| one.finding.rule == rule && one.fails == fails);
+            own.map(|charge| self.text(charge)).collect::<Vec<_>>().join("\n")
         };
-        let mut cases =
-            Rule::ALL.map(|rule| (rule.name(), texts(rule, false), texts(rule, true))).to_vec();
-        cases.push((
-            "command",
-            self.command_failure.clone().unwrap_or_default(),
-            self.notes.join("\n"),
-        ));
-        let failures = cases.iter().filter(|(_, failure, _)| !failure.is_empty()).count();
-        let (failures, errors) =
-            if self.obstacle.is_some() { (0, cases.len()) } else { (failures, 0) };
+        let result = |failure: String, lack: Option<&&str>| match reason {
+            Some(why) if *outcome == Outcome::Void => Some(("error", why.clone())),
+            _ if !failure.is_empty() => Some(("failure", failure)),
+            _ => lack.map(|why| ("skipped", (*why).to_owned())),
+        };
+        let case = |rule: &Rule| {
+            (rule.name(), result(texts(*rule, true), untested.get(rule)), texts(*rule, false))
+        };
+        let mut cases: Vec<_> = Rule::value_variants().iter().map(case).collect();
+        let command = result(reason.clone().unwrap_or_default(), None);
+        cases.push(("command".to_owned(), command, self.coverage().join("\n")));
+        let [failures, errors, skipped] = ["failure", "error", "skipped"].map(|tag| {
+            cases.iter().filter_map(|case| case.1.as_ref()).filter(|(own, _)| *own == tag).count()
+        });
         writeln!(
             out,
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{}\" \
-             failures=\"{failures}\" errors=\"{errors}\" time=\"{:.1}\">",
+             failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.1}\">",
             escaped(&self.title),
             cases.len(),
             self.record.end as f64 / 1000.0
         )?;
-        for (name, failure, remarks) in &cases {
+        for (name, result, remarks) in &cases {
             write!(out, "<testcase classname=\"lab\" name=\"{name}\">")?;
-            if let Some(why) = &self.obstacle {
-                write!(out, "<error message=\"{}\"/>", escaped(why))?;
-            } else if let Some(first) = failure.lines().next() {
-                write!(
-                    out,
-                    "<failure message=\"{}\">{}</failure>",
-                    escaped(first),
-                    escaped(failure)
-                )?;
+            if let Some((tag, text)) = result {
+                let message = escaped(text.lines().next().unwrap_or_default());
+                write!(out, "<{tag} message=\"{message}\">{}</{tag}>", escaped(text))?;
             }
             writeln!(out, "<system-out>{}</system-out></testcase>", escaped(remarks))?;
         }
@@ -279,31 +283,40 @@ impl<'r> Report<'r> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fault::{Fault, Kind};
+    use super::super::fault::Kind;
+    use super::super::judge::tests::{call, read, record};
     use super::super::record::{Call, Ending, Method};
+    use super::super::verdict::{Standard, decide};
     use super::*;
 
     #[test]
-    fn only_the_tolerated_finding_becomes_a_warning() {
-        let put = |sent: Ms, ending| {
-            let unguarded = Some(b"a".to_vec());
-            Call {
-                method: Method::Put,
-                sent,
-                ended: sent + 1,
-                ending,
-                unguarded,
-                ..Call::default()
+    fn finding_stands_by_itself_and_idle_rules_are_skipped() {
+        let failed =
+            Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
+        let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
+        let record = &Record { calls, ..record(Kind::Reset) };
+        let verdict =
+            &decide(record, &Standard { limit: 11_000, tolerated: &[], is_strict: false });
+        for manual in [None, Some("https://example.org/")] {
+            let report = Report { record, verdict, title: "\u{fffe}\u{1b}".to_owned(), manual };
+            let (mut html, mut junit) = (String::new(), String::new());
+            report.html(&mut html).and(report.junit(&mut junit)).unwrap();
+            for text in [&html, &junit] {
+                assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));
+                assert!(text.contains(Rule::NeverRecovered.remedy()));
+                assert!(text.contains("Not tested: watch-abandoned: no watch broke."));
+                assert!(!text.contains(['\u{fffe}', '\u{1b}']));
             }
-        };
-        let record = Record {
-            faults: vec![Fault::sample(Kind::LoseReply, None, 1000, 3000)],
-            calls: vec![put(1000, Ending::ReplyLost), put(1100, Ending::Answered)],
-            end: 5000,
-            ..Record::default()
-        };
-        let verdict = |rule| Report::new(&record, 11_000, &[rule], String::new(), "").verdict();
-        assert_eq!(verdict(Rule::WriteRepeated), Verdict::Passed);
-        assert_eq!(verdict(Rule::Stalled), Verdict::Failed);
+            assert_eq!(html.contains("href"), manual.is_some());
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="10""#), "{junit}");
+        }
+    }
+
+    #[test]
+    fn colours_are_those_of_the_page() {
+        let page = include_str!("../../../admin/console/console.css");
+        let colours =
+            OWN_STYLE.split(['{', ';']).map(str::trim).filter(|one| one.starts_with("--"));
+        assert_eq!(colours.filter(|colour| page.contains(colour)).count(), 8);
     }
 }

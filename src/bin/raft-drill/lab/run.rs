@@ -1,55 +1,72 @@
 //! `lab run`: plays a schedule of faults against a command.
 
-use super::fault::Ms;
-use super::judge::Rule;
-use super::record::Record;
-use super::report::{Report, Verdict};
+use super::application::{Application, failure};
+use super::changer;
+use super::fault::{Fault, Kind, Ms, Request};
+use super::judge::{Rule, backoff_end};
+use super::ready::Readiness;
+use super::record::{Record, Stage};
+use super::report::Report;
 use super::schedule::{self, REST, Scenario, Schedule};
 use super::testbed::Testbed;
-use crate::launch::Process;
+use super::verdict::{self, Outcome, Standard};
+use crate::drill::member::System;
 use crate::output;
 use clap::Args;
-use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Added to the patience, so that a client whose timeout equals it is in time.
 const MARGIN: Ms = 1000;
-/// The command may have to compile first.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_mins(5);
+/// For the start of the application, and for `--verify`. Either may have to compile first.
+const COMMAND_WITHIN: Duration = Duration::from_mins(5);
 /// Lets the command open its watches and leases before the first fault.
 const WARM_UP: Duration = Duration::from_secs(2);
-const EXIT_WITHIN: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const READY_INTERVAL: Duration = Duration::from_millis(500);
+/// On a busy host, an election can get in the way of a fault.
+const ATTEMPTS: usize = 3;
+/// A client that has called this shortly before an outage is expected back.
+const ACTIVE_WITHIN: Ms = 2000;
 
-const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
-                              endpoints in ETCD_ENDPOINTS";
-const NO_FAULT: &str = "no fault was played: keep the command running, in the foreground";
+const INTERRUPTED: &str = "the run was interrupted";
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// all, members, network, clients, protocol or a fault; or several, with commas
-    #[arg(long, default_value = "all", value_name = "NAME")]
+    /// usual, all, members, network, clients, protocol or a fault; or several, with commas
+    #[arg(long, default_value = "usual", value_name = "NAME")]
     scenario: Scenario,
     /// Decides the order, the targets and the durations of the faults
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// How long a client may take to recover; the long faults last 3 s more
+    /// How long a client may take to recover; the long faults last 5 s more
     #[arg(long, default_value_t = 10, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     patience_s: u64,
-    /// Findings that are only warnings, because the application intends that behaviour
+    /// Hold the faults back until this shell command succeeds, or this URL answers with 2xx
+    #[arg(long, value_name = "COMMAND|URL")]
+    ready: Option<Readiness>,
+    /// A shell command that must succeed after the faults, while the application still runs
+    #[arg(long, value_name = "COMMAND")]
+    verify: Option<String>,
+    /// Keep changing the keys that the application watches
+    #[arg(long)]
+    change_watched: bool,
+    /// Let warnings fail the run
+    #[arg(long)]
+    strict: bool,
+    /// Findings that never fail the run, because the application intends that behaviour
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
     tolerate: Vec<Rule>,
     /// Where report.html and junit.xml are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
     report: PathBuf,
-    /// The address of the manual, for the links of findings [default: docs/ of the source tree]
+    /// The address of the manual, to which the findings then link
     #[arg(long, value_name = "URL")]
     manual: Option<String>,
     /// The application, with its arguments
@@ -57,101 +74,119 @@ pub struct RunArgs {
     command: Vec<OsString>,
 }
 
-/// How a run ended.
-pub struct Outcome {
-    /// The command's exit, if that came by itself.
-    exit: Option<ExitStatus>,
-    /// The command's exit after it was told to end.
-    late_exit: Option<ExitStatus>,
-    obstacle: Option<String>,
-    planned: usize,
-    /// A line for each fault that could not begin.
-    skipped: Vec<String>,
-}
-
-/// The command, in a process group that ends with this.
-struct Application(Process);
-
-impl Application {
-    /// Leaves the process unreaped, so that its id still names its group and no other.
-    async fn exited(&self) {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        while matches!(waitid(WaitId::Pid(self.0.pid()), options), Ok(None)) {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn end(mut self) -> Option<ExitStatus> {
-        kill_process_group(self.0.pid(), Signal::TERM).ok();
-        timeout(EXIT_WITHIN, self.exited()).await.ok();
-        kill_process_group(self.0.pid(), Signal::KILL).ok();
-        self.0.try_wait().ok().flatten()
-    }
-}
-
 impl RunArgs {
     fn limit(&self) -> Ms {
         self.patience_s * 1000 + MARGIN
     }
 
-    /// Runs the command until the schedule ends, it exits, or the lab is `interrupted`.
+    /// Runs the command until the schedule ends, it fails, or the lab is `interrupted`.
     pub async fn run(
         &self,
         testbed: &Arc<Testbed>,
         endpoints: &str,
         interrupted: impl Future<Output = ()>,
-    ) -> Result<Outcome, String> {
+    ) -> Result<(), String> {
         let unwritable = |why| format!("--report {}: {why}", self.report.display());
         std::fs::create_dir_all(&self.report).map_err(unwritable)?;
-        let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).process_group(0);
-        command.env("ETCDCTL_ENDPOINTS", endpoints).env("ETCD_ENDPOINTS", endpoints);
-        let unstartable = |why| format!("cannot start {}: {why}", self.command[0].display());
-        let application = Application(Process::spawn(&mut command).map_err(unstartable)?);
-        let schedule = schedule::plan(&self.scenario, self.seed, self.limit());
-        let mut skipped = Vec::new();
-        let (has_exited, obstacle) = tokio::select! {
-            played = play(testbed, &schedule, &mut skipped) => (false, played.err()),
-            () = application.exited() => (true, None),
-            () = interrupted => (false, Some("the run was interrupted".to_owned())),
+        let (stage, mut interrupted) = (&testbed.stage, pin!(interrupted));
+        let (kinds, omitted): (Vec<Kind>, _) =
+            self.scenario.kinds.iter().partition(|kind| testbed.bears(**kind));
+        if kinds.is_empty() {
+            return Err("no fault of this scenario applies to etcd".to_owned());
+        }
+        let schedule = schedule::plan(&kinds, self.seed, self.limit());
+        stage.record().course.planned = kinds.len();
+        stage.record().course.omitted = omitted;
+        let mut application = Some(Application::start(&self.command, endpoints)?);
+        let mut ending = tokio::select! {
+            played = self.play(testbed, &schedule, endpoints) => played,
+            exit = self.keep_running(&mut application, stage, endpoints) => exit,
+            () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
+            () = &mut interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
         };
-        testbed.stage.record().end = testbed.stage.now();
+        stage.record().end = stage.now();
         testbed.heal();
-        let status = application.end().await;
-        let (exit, late_exit) = if has_exited { (status, None) } else { (None, status) };
-        Ok(Outcome { exit, late_exit, obstacle, planned: schedule.faults.len(), skipped })
+        if let (Ending::Played, Some(script)) = (&ending, &self.verify) {
+            ending = tokio::select! {
+                verified = verify(script, endpoints) => verified,
+                () = interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
+            };
+        }
+        let status = if let Some(running) = application { running.end().await } else { None };
+        let course = &mut stage.record().course;
+        match ending {
+            Ending::Played if self.verify.is_some() => course.notes.push("--verify passed.".into()),
+            Ending::Played | Ending::CutShort => {}
+            Ending::Failure(why) => course.failure = Some(why),
+            Ending::Obstacle(why) => course.obstacle = Some(why),
+        }
+        if let Some(code @ 1..128) = status.and_then(|status| status.code()) {
+            course.notes.push(format!("After the lab's SIGTERM, the command exited with {code}."));
+        }
+        Ok(())
+    }
+
+    /// Starts the command again whenever it has done its work, as a test suite does.
+    async fn keep_running(
+        &self,
+        application: &mut Option<Application>,
+        stage: &Stage,
+        endpoints: &str,
+    ) -> Ending {
+        while let Some(running) = application {
+            running.exited().await;
+            let exited = stage.now();
+            let status = application.take().expect("it has just exited").end().await;
+            if let Some(how) = failure(status) {
+                return Ending::Failure(format!("the command {how}"));
+            }
+            if !has_traffic(&stage.record()) {
+                break;
+            }
+            stage.record().course.restarts.push(exited);
+            sleep(POLL_INTERVAL).await;
+            match Application::start(&self.command, endpoints) {
+                Ok(started) => *application = Some(started),
+                Err(why) => return Ending::Failure(why),
+            }
+        }
+        Ending::CutShort
+    }
+
+    async fn play(&self, testbed: &Arc<Testbed>, schedule: &Schedule, endpoints: &str) -> Ending {
+        if let Some(ready) = &self.ready {
+            output::progress("The faults wait for --ready");
+            let mut answer = "did not end".to_owned();
+            let asking = async {
+                while let Err(why) = ready.ask(endpoints).await {
+                    answer = why;
+                    sleep(READY_INTERVAL).await;
+                }
+            };
+            if timeout(COMMAND_WITHIN, asking).await.is_err() {
+                return Ending::Failure(format!("after 5 minutes, --ready still {answer}"));
+            }
+        }
+        if timeout(COMMAND_WITHIN, until(|| has_traffic(&testbed.stage.record()))).await.is_err() {
+            return Ending::CutShort;
+        }
+        tokio::select! {
+            played = inject_all(testbed, schedule) => played.map_or_else(Ending::Obstacle, |()| Ending::Played),
+            never = changer::run(testbed), if self.change_watched => match never {},
+        }
     }
 
     /// Prints the verdict, and writes the reports.
-    pub fn conclude(&self, record: &Record, outcome: Outcome) -> Result<Verdict, String> {
+    pub fn conclude(&self, record: &Record, system: System) -> Result<Outcome, String> {
         let words =
             self.command.iter().map(|word| word.to_string_lossy().replace(char::is_control, " "));
         let command = words.collect::<Vec<_>>().join(" ");
-        let title = format!("{command}: scenario {}, seed {}", self.scenario.name, self.seed);
-        // Inside the source tree, the link works from the report's directory too.
-        let beside = std::fs::canonicalize("docs/clients.md").ok();
-        let beside = beside.and_then(|page| Some(page.parent()?.display().to_string()));
-        let manual = self.manual.clone().or(beside).unwrap_or_else(|| "docs".to_owned());
-        let mut report = Report::new(record, self.limit(), &self.tolerate, title, &manual);
-        report.notes = outcome.skipped;
-        report.obstacle = outcome.obstacle.or(report.obstacle.take());
-        let failed = outcome.exit.filter(|status| !status.success());
-        report.command_failure = failed.map(|status| format!("the command ended with {status}"));
-        if record.calls.is_empty() && report.obstacle.is_none() {
-            report.command_failure.get_or_insert_with(|| SILENT_COMMAND.to_owned());
-        }
-        if report.command_failure.is_some() {
-            report.notes.extend(report.obstacle.take().map(|why| format!("Also, {why}")));
-        } else if record.faults.is_empty() {
-            report.obstacle.get_or_insert_with(|| NO_FAULT.to_owned());
-        }
-        if outcome.exit.is_some() {
-            let (played, planned) = (record.faults.len(), outcome.planned);
-            report.notes.push(format!("The command ended after {played} of {planned} faults."));
-        }
-        if let Some(code @ 1..128) = outcome.late_exit.and_then(|status| status.code()) {
-            report.notes.push(format!("After the lab's SIGTERM, the command exited with {code}."));
-        }
+        let on = if system == System::Etcd { ", on etcd" } else { "" };
+        let title = format!("{command}: scenario {}, seed {}{on}", self.scenario.name, self.seed);
+        let standard =
+            Standard { limit: self.limit(), tolerated: &self.tolerate, is_strict: self.strict };
+        let verdict = verdict::decide(record, &standard);
+        let report = Report { record, verdict: &verdict, title, manual: self.manual.as_deref() };
         report.print();
         let (mut html, mut junit) = (String::new(), String::new());
         report.html(&mut html).and(report.junit(&mut junit)).expect("a string takes any text");
@@ -160,42 +195,94 @@ impl RunArgs {
             std::fs::write(&file, text).map_err(|why| format!("{}: {why}", file.display()))?;
         }
         output::progress(&format!("The reports are in {}", self.report.display()));
-        Ok(report.verdict())
+        Ok(verdict.outcome)
     }
 }
 
-async fn play(
-    testbed: &Arc<Testbed>,
-    schedule: &Schedule,
-    skipped: &mut Vec<String>,
-) -> Result<(), String> {
-    let first_request = async {
-        while testbed.stage.record().requests.iter().all(|count| *count == 0) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    if timeout(FIRST_REQUEST_WITHIN, first_request).await.is_err() {
-        return Ok(());
+enum Ending {
+    Played,
+    /// The record shows why.
+    CutShort,
+    /// By the user's commands.
+    Failure(String),
+    Obstacle(String),
+}
+
+async fn until(mut holds: impl FnMut() -> bool) {
+    while !holds() {
+        sleep(POLL_INTERVAL).await;
     }
+}
+
+fn has_traffic(record: &Record) -> bool {
+    !record.calls.is_empty() || record.requests.iter().any(|count| *count > 0)
+}
+
+async fn verify(script: &str, endpoints: &str) -> Ending {
+    match timeout(COMMAND_WITHIN, Application::shell(script, endpoints, false)).await {
+        Ok(Ok(())) => Ending::Played,
+        Ok(Err(how)) => Ending::Failure(format!("--verify {how}")),
+        Err(_) => Ending::Failure("--verify did not end in 5 minutes".to_owned()),
+    }
+}
+
+async fn inject_all(testbed: &Arc<Testbed>, schedule: &Schedule) -> Result<(), String> {
+    let stage = &testbed.stage;
     sleep(WARM_UP).await;
     for request in &schedule.faults {
-        testbed.settle().await?;
-        match testbed.inject(request).await {
-            Ok((fault, task)) => {
-                let (number, count) = (fault.id + 1, schedule.faults.len() - skipped.len());
-                output::progress(&format!("fault {number} of {count}: {}", fault.title()));
-                task.await.map_err(|stopped| stopped.to_string())?;
-            }
-            // On a busy host, an election can get in the way of one fault.
-            Err(why) => {
-                let line = format!("The fault {} was skipped: {why}", request.kind.name());
-                output::progress(&line);
-                skipped.push(line);
-            }
+        if request.kind != Kind::WithholdKeepAlives {
+            await_return(stage).await;
         }
+        inject(testbed, request, schedule.faults.len()).await?;
         testbed.settle().await?;
         sleep(Duration::from_millis(REST)).await;
     }
-    sleep(Duration::from_millis(schedule.tail)).await;
+    let backoffs = stage.record().faults.iter().filter_map(backoff_end).max();
+    let backoff = backoffs.unwrap_or_default().saturating_sub(stage.now());
+    sleep(Duration::from_millis(backoff + schedule.tail)).await;
     Ok(())
+}
+
+/// Plays one fault to its end.
+async fn inject(testbed: &Arc<Testbed>, request: &Request, planned: usize) -> Result<(), String> {
+    let (earlier, mut refusal) = (testbed.stage.record().faults.len(), String::new());
+    for _ in 0..ATTEMPTS {
+        testbed.settle().await?;
+        match testbed.inject(request).await {
+            Ok((fault, task)) => {
+                output::progress(&format!(
+                    "fault {} of {planned}: {}",
+                    fault.id + 1,
+                    fault.title()
+                ));
+                return task.await.map_err(|stopped| stopped.to_string());
+            }
+            Err(why) => refusal = why,
+        }
+        if testbed.stage.record().faults.len() > earlier {
+            break;
+        }
+    }
+    Err(format!("the fault {} could not begin: {refusal}", request.kind.name()))
+}
+
+/// Waits for the clients that still back off after an outage, since a fault would miss them.
+async fn await_return(stage: &Stage) {
+    let outage = |fault: &Fault| Some((fault.from, fault.to, backoff_end(fault)?));
+    let Some((from, to, end)) = stage.record().faults.iter().rev().find_map(outage) else { return };
+    let (mut absent, mut seen) = (BTreeSet::new(), 0);
+    until(|| {
+        let record = stage.record();
+        // Calls are in the order of their ends.
+        for call in &record.calls[seen..] {
+            if call.ended >= to {
+                absent.remove(&call.client);
+            } else if call.ended + ACTIVE_WITHIN >= from {
+                absent.insert(call.client.clone());
+            }
+        }
+        seen = record.calls.len();
+        absent.is_empty() || stage.now() >= end
+    })
+    .await;
 }

@@ -7,15 +7,21 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 /// The time between two faults, once the members are ready again.
-pub const REST: Ms = 800;
-/// How much longer than the client's limit a long fault lasts.
-const OVERTIME: Ms = 2000;
+pub const REST: Ms = 600;
+/// How much longer than the client's limit a long fault lasts: an election of etcd fits in.
+const OVERTIME: Ms = 4000;
+/// How much longer than the client's limit the run goes on after a fault.
+const AFTERMATH: Ms = 2000;
+/// Outlasts the default session of etcd's Go client, which lives for 60 s.
+const WITHHOLDING_MIN: Ms = 66_000;
+/// To a client, these look like other faults, so the scenario `usual` saves their time.
+const RARE: [Kind; 4] = [Kind::LoseDisk, Kind::HandOver, Kind::Bridge, Kind::PeerDelay];
 
 /// A name, and its faults.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: String,
-    kinds: Vec<Kind>,
+    pub kinds: Vec<Kind>,
 }
 
 impl std::str::FromStr for Scenario {
@@ -24,6 +30,7 @@ impl std::str::FromStr for Scenario {
     fn from_str(name: &str) -> Result<Self, String> {
         let has = |kind: &Kind, part: &str| match part {
             "all" => true,
+            "usual" => !RARE.contains(kind),
             "members" => kind.group() == Group::Members,
             "network" => kind.group() == Group::Network,
             "clients" => kind.group() == Group::Clients,
@@ -35,7 +42,7 @@ impl std::str::FromStr for Scenario {
             let before = kinds.len();
             kinds.extend(Kind::value_variants().iter().filter(|kind| has(kind, part)));
             if kinds.len() == before {
-                let known = "all, members, network, clients, protocol, or a fault of `lab fault`";
+                let known = "usual, all, members, network, clients, protocol, or a fault";
                 return Err(format!("{part:?} is no scenario: choose {known}"));
             }
         }
@@ -51,21 +58,29 @@ pub struct Schedule {
 }
 
 /// `limit` is the time from which a client that has not recovered is blamed.
-pub fn plan(scenario: &Scenario, seed: u64, limit: Ms) -> Schedule {
+pub fn plan(kinds: &[Kind], seed: u64, limit: Ms) -> Schedule {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let mut kinds = scenario.kinds.clone();
+    let mut kinds = kinds.to_vec();
     kinds.shuffle(&mut random);
-    // The long partition is last, and so is also the time to recover from all other faults.
-    kinds.sort_by_key(|kind| *kind == Kind::Partition);
-    let tail = if kinds.last() == Some(&Kind::Partition) { OVERTIME } else { limit + OVERTIME };
+    // Clients back off during the outage, and return while the lab waits for leases to end. The
+    // long faults come last, and so are also the time to recover from all others.
+    kinds.sort_by_cached_key(|kind| match kind {
+        Kind::Outage => 1,
+        Kind::WithholdKeepAlives => 2,
+        Kind::Silent => 4,
+        Kind::Partition => 5,
+        _ => 3 * random.random_range(0..2_u8),
+    });
+    let tail = if kinds.last() == Some(&Kind::Partition) { OVERTIME } else { limit + AFTERMATH };
     let request = |kind: Kind| {
         let member =
             ["leader", "leader", "busiest", "follower"][random.random_range(0..4_u8) as usize];
         let short = random.random_range(800..1600);
         let (target, duration) = match kind {
             Kind::Partition => ("watched", limit + OVERTIME),
-            Kind::Silent => ("busiest", limit + OVERTIME),
-            Kind::WithholdKeepAlives => ("all", 3 * limit),
+            Kind::Silent => ("pinned", limit + OVERTIME),
+            Kind::Outage => ("all", kind.default_duration().max(2 * limit)),
+            Kind::WithholdKeepAlives => ("all", WITHHOLDING_MIN.max(5 * limit)),
             Kind::HandOver | Kind::Reset => (kind.default_target(), kind.default_duration()),
             Kind::LoseReply | Kind::Compact => ("all", short + 800),
             _ if kind.needs_member() => (member, short),
@@ -83,12 +98,22 @@ mod tests {
 
     #[test]
     fn seed_decides_the_schedule_of_every_kind() {
-        let all: Scenario = "all".parse().unwrap();
+        let all = "all".parse::<Scenario>().unwrap().kinds;
         assert_eq!(plan(&all, 7, 11_000), plan(&all, 7, 11_000));
         assert_ne!(plan(&all, 7, 11_000), plan(&all, 8, 11_000));
         let faults = plan(&all, 7, 11_000).faults;
         for kind in Kind::value_variants() {
             assert_eq!(faults.iter().filter(|fault| fault.kind == *kind).count(), 1);
+        }
+    }
+
+    #[test]
+    fn usual_schedule_leaves_room_in_three_minutes() {
+        let usual = "usual".parse::<Scenario>().unwrap().kinds;
+        for seed in 0..100 {
+            let Schedule { faults, tail } = plan(&usual, seed, 11_000);
+            let time: Ms = faults.iter().map(|fault| fault.duration_ms.unwrap() + REST).sum();
+            assert!(time + tail < 155_000, "seed {seed}: {time}");
         }
     }
 

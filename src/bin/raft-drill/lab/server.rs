@@ -139,11 +139,12 @@ async fn state(State(site): State<Site>) -> Json<Value> {
     };
     Json(json!({
         "now_ms": now,
+        "system": site.testbed.system(),
         "leader": record.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
         "elections": latest(&record.elections),
         "faults": latest(&record.faults),
-        "kinds": Kind::value_variants().iter().map(kind).collect::<Vec<_>>(),
+        "kinds": Kind::value_variants().iter().filter(|kind| site.testbed.bears(**kind)).map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
 }

@@ -1,9 +1,11 @@
 //! A running cluster, in which faults begin and end.
 
-use super::fault::{Fault, Group, Kind, Ms, Request, member_name};
+use super::fault::{FAILED, Fault, Group, Kind, Ms, Request, member_name};
 use super::members::Members;
 use super::monitor;
-use super::record::Stage;
+use super::record::{Record, Stage};
+use super::wire::LOGIN;
+use crate::drill::member::System;
 use crate::drill::survey;
 use crate::grpc::{self, Link};
 use prost::Message;
@@ -11,7 +13,7 @@ use raft_node::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, MoveLeaderRequest, PutRequest,
 };
 use rustix::process::Signal;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -36,8 +38,7 @@ pub struct Testbed {
 impl Testbed {
     /// Starts the members, and waits until all of them serve.
     pub async fn start(stage: Arc<Stage>, members: Members) -> Result<Arc<Self>, String> {
-        let starts = (0..stage.size).map(|member| members.start(member));
-        futures_util::future::try_join_all(starts).await?;
+        members.start_all().await?;
         let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
         monitor::start(&stage, &links);
         let testbed = Self { stage, members, links };
@@ -45,9 +46,22 @@ impl Testbed {
         Ok(Arc::new(testbed))
     }
 
+    pub fn system(&self) -> System {
+        self.members.system
+    }
+
+    /// Whether the members survive `kind`. etcd panics if a known member returns without its log.
+    pub fn bears(&self, kind: Kind) -> bool {
+        kind != Kind::LoseDisk || self.members.system != System::Etcd
+    }
+
     async fn is_settled(&self) -> bool {
         for link in &self.links {
-            if !survey::is_serving(link, "ready").await.unwrap_or(false) {
+            let is_ready = match self.members.system {
+                System::RaftNode => survey::is_serving(link, "ready").await.unwrap_or(false),
+                System::Etcd => monitor::read(link).await.is_ok(),
+            };
+            if !is_ready {
                 return false;
             }
         }
@@ -60,11 +74,15 @@ impl Testbed {
     pub async fn settle(&self) -> Result<(), String> {
         let settled = async {
             while !self.is_settled().await {
+                if self.stage.record().blind_spot == Some(LOGIN) {
+                    return Err(LOGIN.to_owned());
+                }
                 sleep(POLL_INTERVAL).await;
             }
+            Ok(())
         };
         let late = |_| format!("the members are not ready:\n{}", self.members.last_words());
-        timeout(SETTLE_WITHIN, settled).await.map_err(late)
+        timeout(SETTLE_WITHIN, settled).await.map_err(late)?
     }
 
     /// The leader, after an election that may be under way.
@@ -86,20 +104,21 @@ impl Testbed {
         let size = self.stage.size;
         let most =
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
-        let (busiest, watched) = {
+        let (busiest, watched, pinned) = {
             let record = self.stage.record();
-            (most(&record.requests), most(&record.open_watches))
+            (most(&record.requests), most(&record.open_watches), most(&pinned_calls(&record)))
         };
         let found = match target {
             "all" => return Ok(None),
             "leader" => None,
             "follower" => Some((self.leader().await? + 1) % size),
             "busiest" => busiest.or(watched),
-            "watched" => watched.or(busiest),
+            "watched" => watched.or(pinned).or(busiest),
+            "pinned" => pinned.or(watched).or(busiest),
             name => Some((0..size).find(|member| member_name(*member) == name).ok_or_else(|| {
                 format!(
                     "there is no target {name:?}: choose node1 to node{size}, leader, follower, \
-                     busiest, watched or all"
+                     busiest, watched, pinned or all"
                 )
             })?),
         };
@@ -113,6 +132,9 @@ impl Testbed {
         let delay = request.delay_ms.unwrap_or(DELAY);
         if !DURATIONS.contains(&duration) || delay > DELAY_MAX {
             return Err(format!("a duration is {DURATIONS:?} ms, a delay at most {DELAY_MAX} ms"));
+        }
+        if !self.bears(kind) {
+            return Err(format!("a member of etcd does not start again after {name}"));
         }
         let member =
             self.resolve(request.target.as_deref().unwrap_or(kind.default_target())).await?;
@@ -129,7 +151,8 @@ impl Testbed {
         let occupies = |kind: Kind| kind.group() == Group::Members && kind != Kind::HandOver;
         let clashes = |other: &&Fault| {
             let both_lose_disks = kind == Kind::LoseDisk && other.kind == kind;
-            occupies(kind) && occupies(other.kind) && (other.member == member || both_lose_disks)
+            let is_shared = member.is_none_or(|member| other.concerns(member));
+            occupies(kind) && occupies(other.kind) && (is_shared || both_lose_disks)
         };
         let mut record = self.stage.record();
         if let Some(other) = record.faults.iter().filter(|other| !other.ended).find(clashes) {
@@ -163,6 +186,7 @@ impl Testbed {
     }
 
     async fn play(self: Arc<Self>, fault: Fault, begun: oneshot::Sender<Result<(), String>>) {
+        let leases = self.mortal_leases(&fault);
         let beginning = self.begin(&fault).await;
         begun.send(beginning.clone()).ok();
         if beginning.is_ok() {
@@ -173,17 +197,21 @@ impl Testbed {
             tokio::select! {
                 () = sleep(Duration::from_millis(fault.to.saturating_sub(self.stage.now()))) => {}
                 () = healed => {}
-                () = self.starve(), if fault.kind == Kind::WithholdKeepAlives => {}
+                () = self.starve(&leases), if fault.kind == Kind::WithholdKeepAlives => {}
             }
         }
-        let outcome = self.finish(&fault).await;
-        let note = beginning.and(outcome).unwrap_or_else(|why| format!("failed: {why}"));
+        let outcome = self.finish(&fault, &leases).await;
+        let note = beginning.and(outcome).unwrap_or_else(|why| format!("{FAILED}{why}"));
         self.stage.active.send_modify(|active| active.retain(|one| one.id != fault.id));
         let id = fault.id;
         self.stage.record().faults[id] = Fault { to: self.stage.now(), ended: true, note, ..fault };
     }
 
     async fn begin(&self, fault: &Fault) -> Result<(), String> {
+        if fault.kind == Kind::Outage {
+            let ends = (0..self.stage.size).map(|member| self.members.end(member, Signal::KILL));
+            futures_util::future::join_all(ends).await;
+        }
         let Some(member) = fault.member else { return Ok(()) };
         match fault.kind {
             Kind::Stop => self.members.end(member, Signal::TERM).await,
@@ -196,7 +224,7 @@ impl Testbed {
             Kind::HandOver => {
                 let is_leader = self.leader().await? == member;
                 let heir = (member + usize::from(is_leader)) % self.stage.size;
-                let request = MoveLeaderRequest { target_id: heir as u64 + 1 };
+                let request = MoveLeaderRequest { target_id: self.stage.record().ids[heir] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
             _ => {}
@@ -204,25 +232,27 @@ impl Testbed {
         Ok(())
     }
 
-    /// Waits until the leases have ended that exist now, and whose keep-alives are withheld.
-    async fn starve(&self) {
+    /// The clients' leases that end during `fault`, if nobody renews them.
+    fn mortal_leases(&self, fault: &Fault) -> BTreeSet<i64> {
+        let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
+        let record = self.stage.record();
+        record.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
+    }
+
+    /// Waits until `leases` have ended.
+    async fn starve(&self, leases: &BTreeSet<i64>) {
         // The monitor may not know the newest lease yet.
         sleep(Duration::from_millis(500)).await;
-        let earlier = self.stage.record().leases.clone();
-        let goes_on = || {
-            let record = self.stage.record();
-            let starved: BTreeSet<i64> = &record.starved_leases & &earlier;
-            !record.leases.is_disjoint(if starved.is_empty() { &earlier } else { &starved })
-        };
-        while goes_on() {
+        while !self.stage.record().leases.is_disjoint(leases) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns the fault's note.
-    async fn finish(&self, fault: &Fault) -> Result<String, String> {
+    /// Returns the fault's note. `leases` are those that were mortal at its beginning.
+    async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
         match (fault.kind, fault.member) {
             (Kind::Stop | Kind::Kill | Kind::LoseDisk, Some(at)) => self.members.start(at).await?,
+            (Kind::Outage, _) => self.members.start_all().await?,
             (Kind::Freeze, Some(member)) => self.members.signal(member, Signal::CONT),
             (Kind::Compact, _) => return self.compact().await,
             (Kind::LoseReply, _) => {
@@ -230,9 +260,10 @@ impl Testbed {
                 return Ok(format!("replies lost: {}", lost.len()));
             }
             (Kind::WithholdKeepAlives, _) => {
-                let mut record = self.stage.record();
-                let starved = std::mem::take(&mut record.starved_leases);
-                return Ok(format!("leases ended: {}", starved.difference(&record.leases).count()));
+                // Of a lease that was revoked at once, the monitor has seen no end.
+                let record = self.stage.record();
+                let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
+                return Ok(format!("leases ended: {}", ended.count()));
             }
             _ => {}
         }
@@ -251,7 +282,7 @@ impl Testbed {
 
     /// Calls the leader, and returns the revision of its response. A busy host or an election can
     /// spoil an attempt.
-    async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
+    pub async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let link = &self.links[self.leader().await?];
@@ -263,4 +294,19 @@ impl Testbed {
             }
         }
     }
+}
+
+/// For each member, the calls of the clients that have never called another member.
+fn pinned_calls(record: &Record) -> Vec<u64> {
+    let mut homes: BTreeMap<&str, Option<(usize, u64)>> = BTreeMap::new();
+    for call in record.calls.iter().filter(|call| call.is_unary()) {
+        let home = homes.entry(&call.client).or_insert(Some((call.member, 0)));
+        *home = home.filter(|(at, _)| *at == call.member).map(|(at, calls)| (at, calls + 1));
+    }
+    let mut counts = vec![0; record.requests.len()];
+    // A client that has made only a few calls may have been lucky, or be gone.
+    for (member, calls) in homes.into_values().flatten().filter(|(_, calls)| *calls >= 10) {
+        counts[member] += calls;
+    }
+    counts
 }

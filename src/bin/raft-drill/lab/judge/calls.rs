@@ -1,33 +1,39 @@
-//! Clients that are slow to succeed again, and writes that were applied twice.
+//! Clients that are slow to succeed again, or never do.
 
-use super::{Case, Finding, Rule, quoted, seconds};
-use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Ending, Method, Record};
-use std::collections::BTreeMap;
+use super::{Case, Finding, Judgement, Rule, seconds};
+use crate::lab::fault::{Fault, Kind, Ms};
+use crate::lab::record::Call;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A client that sends nothing for longer is idle, not stalled.
-const RETRY_PAUSE_MAX: Ms = 1500;
+/// A call that takes longer was held up.
+const SLOW: Ms = 1500;
+/// A client is busy if its latest calls, up to this many, are spread over `BUSY_FOR`.
+const LATEST_CALLS: usize = 50;
+const BUSY_FOR: Ms = 900;
 
 /// A client's longest wait for a success after a fault, while the cluster served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Recovery {
-    /// It sent nothing.
-    Idle,
     After(Ms),
     Never,
 }
 
 /// One client's calls by the time they were sent, and the times of its successes.
-#[derive(Default)]
-struct History<'r> {
-    calls: Vec<&'r Call>,
+struct History<'c, 'r> {
+    calls: &'c [&'r Call],
     successes: Vec<Ms>,
 }
 
-impl History<'_> {
-    fn during(&self, time: &Range<Ms>) -> impl Iterator<Item = &Call> {
+impl<'c, 'r> History<'c, 'r> {
+    fn new(calls: &'c [&'r Call]) -> Self {
+        let served = calls.iter().filter(|call| call.is_served());
+        let mut successes: Vec<Ms> = served.map(|call| call.ended).collect();
+        successes.sort_unstable();
+        Self { calls, successes }
+    }
+
+    fn during(&self, time: &Range<Ms>) -> impl Iterator<Item = &'r Call> {
         self.calls.iter().copied().filter(|call| call.sent < time.end && call.ended >= time.start)
     }
 
@@ -36,115 +42,117 @@ impl History<'_> {
     }
 }
 
-fn histories(record: &Record) -> BTreeMap<Arc<str>, History<'_>> {
-    let mut histories: BTreeMap<Arc<str>, History> = BTreeMap::new();
-    for call in record.calls.iter().filter(|call| call.sent < record.end) {
-        let history = histories.entry(call.client.clone()).or_default();
-        history.calls.push(call);
-        history.successes.extend(call.is_served().then_some(call.ended));
-    }
-    for history in histories.values_mut() {
-        history.calls.sort_by_key(|call| call.sent);
-        history.successes.sort_unstable();
-    }
-    histories
-}
-
-/// From each fault to the next.
-fn windows(record: &Record) -> impl Iterator<Item = Range<Ms>> {
-    let ends = record.faults.iter().skip(1).map(|next| next.from).chain([record.end]);
-    record.faults.iter().zip(ends).map(|(fault, end)| fault.from..end)
-}
-
-/// For each client, its recovery from each fault.
-pub fn recoveries(record: &Record) -> BTreeMap<Arc<str>, Vec<Recovery>> {
-    let case = Case { record, limit: 0 };
-    let recovery = |history: &History, window: Range<Ms>| {
-        let mut longest = None;
-        for call in history.during(&window) {
-            let from = call.sent.max(window.start);
-            match history.next_success(from) {
-                // The next fault answers for the rest of this call.
-                Some(success) if call.ended > window.end => {
-                    longest = longest.max(Some(case.served(from..success.min(window.end))));
-                }
-                Some(success) => longest = longest.max(Some(case.served(from..success))),
-                // The end of the run has cut this call short.
-                None if record.end.saturating_sub(from) < RETRY_PAUSE_MAX => {}
-                None => return Recovery::Never,
-            }
-        }
-        longest.map_or(Recovery::Idle, Recovery::After)
-    };
-    let of = |history: &History| windows(record).map(|window| recovery(history, window)).collect();
-    histories(record).into_iter().map(|(client, history)| (client, of(&history))).collect()
-}
-
 impl Case<'_> {
-    /// Clients that waited or retried beyond the limit, without a success. Keep-alives and watches
-    /// may wait longer without harm, and have rules of their own.
-    pub(super) fn stalls(&self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for (client, history) in histories(self.record) {
-            for window in windows(self.record) {
-                let is_unary =
-                    |call: &&Call| !matches!(call.method, Method::KeepAlive | Method::Watch);
-                let (mut effort, mut longest) = (0..0, 0);
-                for call in history.during(&window).filter(is_unary) {
-                    let sent = call.sent.max(window.start);
-                    let succeeded = history.next_success(effort.start).is_some_and(|at| at <= sent);
-                    if succeeded || effort.end == 0 || sent > effort.end + RETRY_PAUSE_MAX {
-                        effort = sent..sent;
-                    }
-                    effort.end = effort.end.max(call.ended.min(window.end));
-                    let success = history.next_success(effort.start).unwrap_or(Ms::MAX);
-                    longest = longest.max(self.served(effort.start..effort.end.min(success)));
-                }
-                if longest > self.limit {
-                    let what = format!(
-                        "No call succeeded for {}, although the cluster served.",
-                        seconds(longest)
-                    );
-                    let is_bad = |call: &&Call| {
-                        !call.is_served() || call.ended.saturating_sub(call.sent) > RETRY_PAUSE_MAX
-                    };
-                    let bad: Vec<&Call> =
-                        history.during(&window).filter(is_unary).filter(is_bad).collect();
-                    let doubt = (!self.clings(&bad)).then_some("it failed at a healthy member too");
-                    let (client, at) = (client.clone(), window.start);
-                    findings.push(Finding { rule: Rule::Stalled, client, at, what, doubt });
-                }
+    /// Each fault, with the time until the next.
+    fn windows(&self) -> impl Iterator<Item = (&Fault, Range<Ms>)> {
+        let faults = &self.record.faults;
+        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
+        faults.iter().zip(ends).map(|(fault, end)| (fault, fault.from..end))
+    }
+
+    pub(super) fn slowest(&self) -> Vec<Option<(Recovery, Arc<str>)>> {
+        let histories: Vec<History> = self.calls.values().map(|own| History::new(own)).collect();
+        let recovery = |history: &History, window: &Range<Ms>, call: &Call| {
+            let from = call.sent.max(window.start);
+            // The next fault answers for the rest of a call that lasts into it.
+            let end = if call.ended > window.end { window.end } else { Ms::MAX };
+            match history.next_success(from) {
+                Some(success) => Some(Recovery::After(self.served.during(from..success.min(end)))),
+                None => (self.chance_since(from) > self.limit).then_some(Recovery::Never),
             }
+        };
+        let slowest = |window: Range<Ms>| {
+            let waits = histories.iter().filter_map(|history| {
+                let calls = history.during(&window);
+                let longest = calls.filter_map(|call| recovery(history, &window, call)).max()?;
+                Some((longest, history.calls[0].client.clone()))
+            });
+            waits.max()
+        };
+        self.windows().map(|(_, window)| slowest(window)).collect()
+    }
+
+    /// Keep-alives and watches may wait longer without harm, and have rules of their own.
+    pub(super) fn judge_calls(&self, judgement: &mut Judgement) {
+        for calls in self.calls.values() {
+            let history = History::new(calls);
+            let unary: Vec<&Call> = calls.iter().copied().filter(|call| call.is_unary()).collect();
+            for call in unary.iter().filter(|call| call.ended >= self.first_fault()) {
+                judgement.tally.calls += 1;
+                judgement.tally.calls_failed +=
+                    usize::from(!call.is_served() && call.ended < self.record.end);
+            }
+            let stalls =
+                self.windows().filter_map(|(fault, time)| self.stall(&history, fault, &time));
+            judgement.findings.extend(stalls.chain(self.death(&unary, &history)));
         }
-        findings
     }
 
-    pub(super) fn repeats(&self) -> Vec<Finding> {
-        let lost = self.record.calls.iter().filter(|call| call.ending == Ending::ReplyLost);
-        lost.filter_map(|first| self.repeat(first)).collect()
+    /// A client that waited or retried beyond the limit, without a success.
+    fn stall(&self, history: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
+        let clock = if fault.kind == Kind::Outage { &self.fair } else { &self.served };
+        let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
+        let bad: Vec<&Call> =
+            history.during(window).filter(|call| call.is_unary()).filter(is_bad).collect();
+        let success_after = |call: &Call| history.next_success(call.sent.max(window.start));
+        let length = |effort: &[&Call]| {
+            let last = effort.iter().map(|call| call.ended).max().unwrap_or_default();
+            // A client that has paused between its attempts is still at it during the next pause.
+            let pauses = effort.windows(2).map(|pair| pair[1].sent.saturating_sub(pair[0].ended));
+            let pause = if effort.len() > 2 { pauses.max().unwrap_or_default() } else { 0 };
+            let end = last.max(fault.to.min(last + 2 * pause)).min(window.end);
+            let end = end.min(success_after(effort[0]).unwrap_or(Ms::MAX));
+            clock.during(effort[0].sent.max(window.start)..end)
+        };
+        let efforts = bad.chunk_by(|one, next| success_after(one) == success_after(next));
+        let effort = efforts.max_by_key(|effort| length(effort))?;
+        let time = Some(length(effort)).filter(|time| *time > self.limit)?;
+        let what = format!("No call succeeded for {}, although the cluster served.", seconds(time));
+        let doubt = (!self.clings(effort)).then_some("it failed at a healthy member too");
+        let finding = Finding::at_call(Rule::Stalled, effort[0], what, doubt);
+        Some(Finding { at: finding.at.max(window.start), ..finding })
     }
 
-    fn repeat(&self, first: &Call) -> Option<Finding> {
-        let key = first.unguarded.as_ref()?;
-        let is_copy = |call: &&Call| call.digest == first.digest && call.ending == Ending::Answered;
-        let mut copies = self.calls_of(&first.client).filter(is_copy);
-        // A write that the client makes more often, such as a heartbeat, is no retry.
-        let (second, None) = (copies.next()?, copies.next()) else { return None };
-        let between = first.ended..=second.sent;
-        let has_looked = self.calls_of(&first.client).any(|call| {
-            between.contains(&call.sent) && call.reads.iter().any(|keys| keys.contains(key))
-        });
-        if second.sent < first.ended || second.sent > first.ended + self.limit || has_looked {
+    /// A client that was busy, met a fault, and had no `unary` call served ever after.
+    fn death(&self, unary: &[&Call], history: &History) -> Option<Finding> {
+        let end = unary.iter().rposition(|call| call.is_served())?;
+        let (last, later) = (unary[end], &unary[end + 1..]);
+        let served = unary[..=end].iter().rev().filter(|call| call.is_served());
+        // Of a burst, one call counts.
+        let mut times: Vec<Ms> = served.map(|call| call.sent).collect();
+        times.dedup_by(|earlier, kept| *kept - *earlier < 50);
+        times.truncate(LATEST_CALLS);
+        let mut pauses: Vec<Ms> = times.windows(2).map(|pair| pair[0] - pair[1]).collect();
+        pauses.sort_unstable();
+        let pause = *pauses.get(pauses.len() / 2)?;
+        let absence = self.chance_since(last.sent);
+        if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {
             return None;
         }
+        // Of calls side by side, an earlier one may have been the one to fail.
+        let is_failure = |call: &&&Call| !call.is_served() && call.ended >= last.sent;
+        let failure =
+            later.first().or_else(|| unary.iter().rev().take(LATEST_CALLS).find(is_failure));
+        let doubt = match failure {
+            Some(call) if self.is_disturbed(call.ended) || self.is_disturbed(call.sent) => None,
+            None if self.may_have_refused(last.member, last.ended, last.ended + 2 * pause) => {
+                let lives = history.next_success(last.ended + self.limit).is_some();
+                // Without a rhythm, nothing shows that a call was due.
+                if lives && pauses.len() < 5 {
+                    return None;
+                }
+                lives.then_some("no call was seen to fail, and its leases or watches went on")
+            }
+            _ => return None,
+        };
         let what = format!(
-            "The put of {} was applied at revision {}, and after the lost reply again at {}.",
-            quoted(key),
-            first.revision,
-            second.revision
+            "The client was busy until the fault. In the {} of service that followed, none of its \
+             reads or writes succeeded.",
+            seconds(absence)
         );
-        let doubt = (first.lease != 0).then_some("a key with a lease usually has only one writer");
-        let (client, at) = (first.client.clone(), first.ended);
-        Some(Finding { rule: Rule::WriteRepeated, client, at, what, doubt })
+        let call = failure.copied().unwrap_or(last);
+        let finding = Finding::at_call(Rule::NeverRecovered, call, what, doubt);
+        let hit = self.record.faults.iter().find(|fault| fault.to >= call.sent);
+        Some(Finding { at: call.sent.max(hit.map_or(0, |fault| fault.from)), ..finding })
     }
 }

@@ -1,90 +1,164 @@
-//! Leases that expired while their client wanted them, and keep-alives that did not resume.
+//! Leases that expired while their client wanted them, judged by what came of that: did the client
+//! get another lease, and did its keys return?
 
-use super::{Case, Finding, Rule, fault_at, seconds};
+use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
+use super::{Case, Finding, Judgement, Rule, fault_at, seconds};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::record::{Call, Ending, Method};
-use std::collections::BTreeMap;
+use crate::lab::record::{Call, Ending, Method, directory};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The lab notices the end of a lease up to this much later.
-const NOTICED_WITHIN: Ms = 500;
 /// The least time in which a client can be expected to give up on a member, and renew at another.
 const FAILOVER: Ms = 3000;
 
+/// What a client has done with leases.
+#[derive(Default)]
+struct Habits {
+    last_grant: Ms,
+    last_call: Ms,
+    /// It sends keep-alives on a lasting stream, which takes no deadline for one of them.
+    streams: bool,
+}
+
 impl Case<'_> {
-    pub(super) fn leases(&self) -> Vec<Finding> {
-        let mut by_lease: BTreeMap<i64, Vec<&Call>> = BTreeMap::new();
-        for call in self.record.calls.iter().filter(|call| is_of_lease(call)) {
-            by_lease.entry(call.lease).or_default().push(call);
+    pub(super) fn judge_leases(&self, holdings: &Holdings, judgement: &mut Judgement) {
+        let Judgement { findings, tally, .. } = judgement;
+        let habits: BTreeMap<&str, Habits> =
+            self.calls.iter().map(|(client, calls)| (*client, habits(calls))).collect();
+        let mut losses: BTreeMap<i64, Vec<(&Holding, bool)>> = BTreeMap::new();
+        for (holding, has_returned) in self.losses(holdings) {
+            losses.entry(holding.put.lease).or_default().push((holding, has_returned));
+            tally.keys_lost += 1;
         }
-        let judge = |(id, calls): (i64, Vec<&Call>)| {
-            let expiry = *self.record.lease_ends.get(&id).filter(|at| **at < self.record.end)?;
-            if calls.iter().any(|call| call.method == Method::Revoke) {
-                return None;
-            }
-            let renewals = calls.iter().filter(|call| call.ttl_s > 0);
-            let renewed = renewals.max_by_key(|call| call.ended)?;
-            let is_later = |call: &&Call| {
-                call.method == Method::KeepAlive && call.ttl_s <= 0 && call.ended >= renewed.ended
+        for (id, lease) in &holdings.leases {
+            let is_tested = lease.calls.last().is_some_and(|call| call.ended >= self.first_fault());
+            tally.leases_kept += usize::from(is_tested && lease.is_kept());
+            let Some(expiry) = lease.expiry else { continue };
+            tally.leases_ended += usize::from(lease.is_kept());
+            let habits = &habits[&*lease.renewed.client];
+            let keys = losses.get(id).map_or(&[][..], Vec::as_slice);
+            let found = [
+                self.stopped(lease, expiry, habits),
+                self.unregistered(lease, keys),
+                self.lost(lease, expiry, habits),
+            ];
+            // Where the keys have a new holder, nobody needs this client's next lease.
+            let is_healed = !keys.is_empty() && keys.iter().all(|(_, has_returned)| *has_returned);
+            let is_moot = |one: &Finding| {
+                is_healed && one.rule == Rule::KeepAliveStopped && one.doubt.is_some()
             };
-            let attempts: Vec<&Call> = calls.iter().copied().filter(is_later).collect();
-            let found =
-                [Self::lost, Self::stopped].map(|rule| rule(self, renewed, &attempts, expiry));
-            let found = found.into_iter().chain([self.end_ignored(&attempts)]);
-            found.flatten().min_by_key(|finding| finding.doubt.is_some())
-        };
-        by_lease.into_iter().filter_map(judge).collect()
+            let found = found.into_iter().flatten().filter(|one| !is_moot(one));
+            if let Some(mut finding) = found.min_by_key(|finding| finding.doubt.is_some()) {
+                if let Some((holding, _)) = keys.first().filter(|_| finding.key.is_empty()) {
+                    finding.key.clone_from(&holding.put.key);
+                }
+                findings.push(finding);
+            }
+        }
     }
 
-    /// `attempts` are the keep-alives without success since the lease was last `renewed`.
-    fn stopped(&self, renewed: &Call, attempts: &[&Call], expiry: Ms) -> Option<Finding> {
-        let last = attempts.iter().map(|call| call.sent).max().unwrap_or(renewed.ended);
-        let time = self.served_since(last);
-        let was_kept = renewed.method == Method::KeepAlive || !attempts.is_empty();
-        if !was_kept || time <= self.limit {
-            return None;
+    /// The keys that a fault has cost their client, each with whether it returned.
+    ///
+    /// A key that is named after its lease returns under a new name. Each new name stands for one
+    /// lost key, so that a replica that registers again does not hide one that does not.
+    fn losses<'h, 'r>(&self, holdings: &'h Holdings<'r>) -> Vec<(&'h Holding<'r>, bool)> {
+        let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
+        for put in self.record.changes.iter().filter(|change| !change.is_delete) {
+            last_puts.insert(&put.key, put.revision);
         }
-        if self.calls_of(&renewed.client).any(|call| is_of_lease(call) && call.sent > last) {
+        // New names by their directory, and by the client that keeps them alive.
+        let (mut names, mut nearby, mut own) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let owner = |holding: &Holding| {
+            let lease = holdings.leases.get(&holding.put.lease).filter(|lease| lease.is_kept());
+            lease.map(|lease| lease.renewed.client.as_bytes())
+        };
+        for (index, holding) in holdings.all.iter().enumerate() {
+            if names.insert(&holding.put.key) {
+                nearby.insert((directory(&holding.put.key), holding.put.at, index));
+                own.extend(owner(holding).map(|client| (client, holding.put.at, index)));
+            }
+        }
+        let (mut kept, mut losses) = (BTreeSet::new(), Vec::new());
+        for holding in &holdings.all {
+            let key = &holding.put.key[..];
+            let Some(lease) = holdings.leases.get(&holding.put.lease) else { continue };
+            // A key that was once kept alive is meant to stay, also under its next lease.
+            let is_wanted = if lease.is_kept() { self.is_hit(lease) } else { kept.contains(key) };
+            kept.extend(lease.is_kept().then_some(key));
+            let Some(end) = holding.end.filter(|_| holding.is_lost && is_wanted) else { continue };
+            let since = lease.renewed.sent.max(holding.put.at + 1);
+            let pools = [(&nearby, directory(key)), (&own, lease.renewed.client.as_bytes())];
+            let heir = pools.into_iter().find_map(|(pool, name)| {
+                pool.range((name, since, 0)..(name, Ms::MAX, 0)).next().map(|(.., index)| *index)
+            });
+            let is_back = last_puts[key] > end.revision;
+            if let Some(index) = heir.filter(|_| !is_back) {
+                let heir = &holdings.all[index];
+                nearby.remove(&(directory(&heir.put.key), heir.put.at, index));
+                own.remove(&(owner(heir).unwrap_or_default(), heir.put.at, index));
+            }
+            losses.push((holding, is_back || heir.is_some()));
+        }
+        losses
+    }
+
+    /// Whether a fault got in the way of the keep-alive that was due next.
+    fn is_hit(&self, lease: &Lease) -> bool {
+        let (member, last) = (lease.renewed.member, lease.renewed.ended);
+        !lease.attempts.is_empty() || self.may_have_refused(member, last, last + lease.ttl() / 2)
+    }
+
+    fn unregistered(&self, lease: &Lease, keys: &[(&Holding, bool)]) -> Option<Finding> {
+        let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
+        let (holding, _) = gone.min_by_key(|(holding, _)| holding.is_queued)?;
+        let at = holding.end?.at;
+        let time = self.fair.during(at..self.exit_after(lease.renewed.sent));
+        let has_recovered = keys.iter().any(|(_, has_returned)| *has_returned);
+        if time <= self.limit || has_recovered && holding.is_queued {
             return None;
         }
         let what = format!(
-            "Lease {:x} expired. In {} of service the client sent no keep-alive, and asked for no \
-             new lease.",
+            "The key was deleted when lease {:x} expired. In the {} of service that followed, it \
+             was not put again.",
+            holding.put.lease,
+            seconds(time)
+        );
+        let doubt = has_recovered.then_some("other keys of that lease have returned");
+        let doubt = doubt.or(holding.is_queued.then_some("it may need this lock no more"));
+        let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
+        Some(Finding { key: holding.put.key.clone(), ..finding })
+    }
+
+    fn stopped(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
+        let Lease { renewed, attempts, .. } = lease;
+        // A client that tried until the end knows that the lease is gone.
+        let is_final = |call: &&&Call| {
+            call.ending == Ending::Answered || call.sent + 2 * NOTICED_WITHIN >= expiry
+        };
+        let told = attempts.iter().find(is_final);
+        let last = told.or(attempts.last()).map_or(renewed.ended, |call| call.sent);
+        let time = self.fair.during(last..self.exit_after(renewed.sent));
+        let goes_on = if told.is_some() {
+            habits.last_grant > renewed.ended
+        } else {
+            habits.last_call > last
+        };
+        if !lease.is_kept() || !self.is_hit(lease) || time <= self.limit || goes_on {
+            return None;
+        }
+        let what = format!(
+            "Lease {:x} expired. In {} of service, the client neither renewed it nor asked for a \
+             new one.",
             renewed.lease,
             seconds(time)
         );
-        let failure =
-            attempts.iter().find(|call| !call.is_served() && self.is_disturbed(call.sent));
-        // A client that tried until the end knows that the lease is gone.
-        let has_persisted = attempts.iter().any(|call| {
-            call.ending == Ending::Answered || call.sent + 2 * NOTICED_WITHIN >= expiry
-        });
+        let failure = attempts.iter().find(|call| self.is_disturbed(call.ended));
         let doubt = match failure {
-            _ if has_persisted => Some("the client saw the lease end, and may need no other"),
-            None => Some("no fault hit a keep-alive, so the client may have let it end"),
+            _ if told.is_some() => Some("the client saw the lease end, and may need no other"),
+            None => Some("no keep-alive was seen to fail, so the client may have let it end"),
             Some(_) => None,
         };
-        let (client, at) = (renewed.client.clone(), failure.map_or(last, |call| call.sent));
-        Some(Finding { rule: Rule::KeepAliveStopped, client, at, what, doubt })
-    }
-
-    /// Keep-alives that go on, although their answers say that the lease has ended.
-    fn end_ignored(&self, attempts: &[&Call]) -> Option<Finding> {
-        let answered = || attempts.iter().filter(|call| call.ending == Ending::Answered);
-        let first = answered().min_by_key(|call| call.ended)?;
-        let time = self.served(first.ended..answered().map(|call| call.sent).max()?);
-        let is_grant = |call: &Call| call.method == Method::Grant && call.sent >= first.sent;
-        if time <= self.limit || self.calls_of(&first.client).any(is_grant) {
-            return None;
-        }
-        let what = format!(
-            "Lease {:x} expired. The client was told so, and renewed it for another {} instead of \
-             asking for a new lease.",
-            first.lease,
-            seconds(time)
-        );
-        let doubt = Some("the client may need no other lease");
-        let (client, at) = (first.client.clone(), first.sent);
-        Some(Finding { rule: Rule::KeepAliveStopped, client, at, what, doubt })
+        let at = failure.map_or(last, |call| call.ended.min(expiry));
+        Some(of_lease(Rule::KeepAliveStopped, lease, at, what, doubt))
     }
 
     fn is_withheld(&self, expiry: Ms) -> bool {
@@ -94,35 +168,52 @@ impl Case<'_> {
         })
     }
 
-    fn lost(&self, renewed: &Call, attempts: &[&Call], expiry: Ms) -> Option<Finding> {
+    fn lost(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
+        let Lease { renewed, attempts, .. } = lease;
         let is_wanted = attempts.iter().any(|call| call.ended + NOTICED_WITHIN >= expiry);
-        let ttl = renewed.ttl_s.unsigned_abs().saturating_mul(1000);
-        let life = expiry.saturating_sub(ttl)..expiry;
-        if !is_wanted || self.is_withheld(expiry) || self.served(life) < ttl / 5 * 4 {
+        let life = self.served.during(expiry.saturating_sub(lease.ttl())..expiry);
+        let mut timely = attempts.clone();
+        timely.retain(|call| call.sent + NOTICED_WITHIN < expiry);
+        let first = timely.first()?.sent;
+        let time =
+            self.served.during(first..timely.iter().map(|call| call.ended).max()?.min(expiry));
+        let is_fair = !self.is_withheld(expiry) && life >= lease.ttl() / 5 * 4 && time >= FAILOVER;
+        let chance = self.fair.during(expiry..self.exit_after(renewed.sent));
+        let may_recover = habits.last_grant > renewed.ended || chance <= self.limit;
+        if !is_wanted || !is_fair || !self.clings(&timely) || may_recover && habits.streams {
             return None;
         }
-        let first = attempts.iter().map(|call| call.sent).min()?;
         let what = format!(
-            "Lease {:x} ({} s) expired while the client wanted it. After the first attempt to \
-             renew it, the cluster served for {}.",
+            "Lease {:x} ({} s) expired while its keep-alives waited for {} at a faulty member.",
             renewed.lease,
             renewed.ttl_s,
-            seconds(self.served(first..expiry))
+            seconds(time)
         );
-        let mut timely = attempts.to_vec();
-        timely.retain(|call| call.sent + NOTICED_WITHIN < expiry);
-        let doubt = match timely.iter().map(|call| call.ended.min(expiry)).max() {
-            None => Some("no keep-alive came in time, so the client may have let it end"),
-            Some(last) if self.served(first..last) < FAILOVER || !self.clings(&timely) => {
-                Some("the client did not stay with a faulty member for 3 s")
-            }
-            Some(_) => None,
-        };
-        let (client, at) = (renewed.client.clone(), first.min(expiry));
-        Some(Finding { rule: Rule::LeaseLost, client, at, what, doubt })
+        let doubt = may_recover.then_some("the client may go on with a new lease");
+        Some(of_lease(Rule::LeaseLost, lease, first, what, doubt))
     }
 }
 
-fn is_of_lease(call: &Call) -> bool {
-    matches!(call.method, Method::Grant | Method::KeepAlive | Method::Revoke)
+fn habits(calls: &[&Call]) -> Habits {
+    let mut habits = Habits::default();
+    for call in calls.iter().filter(|call| matches!(call.method, Method::Grant | Method::KeepAlive))
+    {
+        habits.last_call = call.sent;
+        habits.streams |= call.is_streamed;
+        if call.method == Method::Grant {
+            habits.last_grant = call.sent;
+        }
+    }
+    habits
+}
+
+fn of_lease(
+    rule: Rule,
+    lease: &Lease,
+    at: Ms,
+    what: String,
+    doubt: Option<&'static str>,
+) -> Finding {
+    let client = lease.renewed.client.clone();
+    Finding { rule, client, at, method: Method::KeepAlive, key: Vec::new(), what, doubt }
 }

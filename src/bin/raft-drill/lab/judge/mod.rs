@@ -1,164 +1,186 @@
 //! Finds a client's mistakes in the record. Pure.
 //!
 //! A correct client must never be blamed. So time counts only while the cluster served, whatever
-//! may have informed the client excuses it, and a suspicion without proof is only a warning.
+//! has informed the client excuses it, and a suspicion without proof is only a warning.
 
 mod calls;
+mod clock;
+mod holdings;
+mod knowledge;
 mod leases;
+mod locks;
+mod reads;
+mod rule;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 mod watches;
+mod writes;
 
 use super::fault::{Fault, Kind, Ms};
-use super::record::{Call, Record};
-use std::ops::Range;
+use super::record::{Call, Method, Record};
+use clock::Clock;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use calls::{Recovery, recoveries};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Rule {
-    Stalled,
-    WatchAbandoned,
-    EventsSkipped,
-    WatchStranded,
-    LeaseLost,
-    KeepAliveStopped,
-    WriteRepeated,
-}
-
-impl Rule {
-    pub const ALL: [Self; 7] = [
-        Self::Stalled,
-        Self::WatchAbandoned,
-        Self::EventsSkipped,
-        Self::WatchStranded,
-        Self::LeaseLost,
-        Self::KeepAliveStopped,
-        Self::WriteRepeated,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Stalled => "stalled",
-            Self::WatchAbandoned => "watch-abandoned",
-            Self::EventsSkipped => "events-skipped",
-            Self::WatchStranded => "watch-stranded",
-            Self::LeaseLost => "lease-lost",
-            Self::KeepAliveStopped => "keep-alive-stopped",
-            Self::WriteRepeated => "write-repeated",
-        }
-    }
-
-    pub fn remedy(self) -> &'static str {
-        match self {
-            Self::Stalled => "Give every call a deadline, and repeat it at another member.",
-            Self::WatchAbandoned => {
-                "When a watch ends, watch again from the last event's revision plus one. If that \
-                 is compacted, read the keys again."
-            }
-            Self::EventsSkipped => {
-                "Resume from the last event's revision plus one. If that is compacted, read the \
-                 keys again."
-            }
-            Self::WatchStranded => {
-                "Require a leader for the watch (`hasleader: true`), and resume at another member."
-            }
-            Self::LeaseLost => {
-                "Give a keep-alive a deadline well below the time to live, and repeat it at \
-                 another member."
-            }
-            Self::KeepAliveStopped => {
-                "Go on with keep-alives after an error. If the lease has ended, get a new one."
-            }
-            Self::WriteRepeated => {
-                "Put the write into a transaction that compares the key's revision."
-            }
-        }
-    }
-
-    /// The place in the manual.
-    pub fn page(self) -> &'static str {
-        match self {
-            Self::Stalled => "clients.md#connect",
-            Self::WatchAbandoned | Self::EventsSkipped | Self::WatchStranded => {
-                "clients.md#watches"
-            }
-            Self::LeaseLost | Self::KeepAliveStopped => "clients.md#leases",
-            Self::WriteRepeated => "clients.md#what-to-retry",
-        }
-    }
-}
+pub use calls::Recovery;
+pub use rule::Rule;
 
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub rule: Rule,
     pub client: Arc<str>,
     pub at: Ms,
+    pub method: Method,
+    /// Empty for a lease without keys.
+    pub key: Vec<u8>,
     pub what: String,
-    /// Why this may be no mistake. Such a finding is a warning, and does not fail the run.
+    /// Why this may be no mistake. Such a finding is a warning.
     pub doubt: Option<&'static str>,
 }
 
-/// The findings in order of time. `limit` is the time that a client may take to recover.
-pub fn judge(record: &Record, limit: Ms) -> Vec<Finding> {
-    if record.blind_spot.is_some() {
-        return Vec::new();
+impl Finding {
+    fn at_call(rule: Rule, call: &Call, what: String, doubt: Option<&'static str>) -> Self {
+        let (client, key) = (call.client.clone(), call.key.clone());
+        Self { rule, client, at: call.sent, method: call.method, key, what, doubt }
     }
-    let case = Case { record, limit };
-    let mut findings = [case.stalls(), case.repeats(), case.watches(), case.leases()].concat();
-    findings.sort_by_key(|finding| finding.at);
-    findings
+}
+
+/// How often the faults gave the rules something to judge.
+#[derive(Clone, Debug, Default)]
+pub struct Tally {
+    /// Calls other than keep-alives and watches, since the first fault.
+    pub calls: usize,
+    pub calls_failed: usize,
+    pub watches_broken: usize,
+    pub watches_resumed: usize,
+    /// Watches on a member that was cut off or silent for longer than the limit.
+    pub watches_cut_off: usize,
+    /// Leases that were kept alive since the first fault.
+    pub leases_kept: usize,
+    /// Those of them that expired.
+    pub leases_ended: usize,
+    /// The keys that went with these leases.
+    pub keys_lost: usize,
+    /// Holders of a lock who lost it with their lease, and had a successor.
+    pub holders_deposed: usize,
+    pub replies_lost: usize,
+    pub serializable_reads: usize,
+}
+
+#[derive(Default)]
+pub struct Judgement {
+    /// In order of time.
+    pub findings: Vec<Finding>,
+    pub tally: Tally,
+    /// For each fault, the client that took longest to recover.
+    pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+}
+
+/// `limit` is the time that a client may take to recover.
+pub fn judge(record: &Record, limit: Ms) -> Judgement {
+    if record.blind_spot.is_some() {
+        return Judgement { slowest: vec![None; record.faults.len()], ..Judgement::default() };
+    }
+    let case = Case::new(record, limit);
+    let mut judgement = Judgement { slowest: case.slowest(), ..Judgement::default() };
+    case.judge_calls(&mut judgement);
+    case.judge_writes(&mut judgement);
+    case.judge_reads(&mut judgement);
+    case.judge_watches(&mut judgement);
+    let holdings = holdings::Holdings::new(&case);
+    case.judge_leases(&holdings, &mut judgement);
+    case.judge_locks(&holdings, &mut judgement);
+    judgement.findings.sort_by_key(|finding| finding.at);
+    judgement
 }
 
 /// Whether the cluster served too little for the lack of findings to mean anything.
-pub fn is_starved(record: &Record, limit: Ms) -> bool {
+pub fn is_starved(record: &Record) -> bool {
     let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
-    let length = time.end.saturating_sub(time.start);
-    length > 10_000 && (Case { record, limit }).served_without(time, &[]) < length / 2
+    let outages = record.faults.iter().filter(|fault| fault.kind == Kind::Outage);
+    let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
+    let length = time.end.saturating_sub(time.start).saturating_sub(planned);
+    length > 10_000 && Clock::new(record, []).during(time) < length / 2
+}
+
+/// Until when a correct client may sleep after an outage: a pause that doubles with each attempt
+/// grows as long as the outage itself.
+pub fn backoff_end(fault: &Fault) -> Option<Ms> {
+    (fault.kind == Kind::Outage).then(|| fault.to + (fault.to - fault.from))
 }
 
 /// The latest fault that began before `at`.
 pub fn fault_at(record: &Record, at: Ms) -> Option<&Fault> {
-    record.faults.iter().rfind(|fault| fault.from <= at)
+    record.faults[..record.faults.partition_point(|fault| fault.from <= at)].last()
 }
 
 pub fn seconds(ms: Ms) -> String {
     format!("{:.1} s", ms as f64 / 1000.0)
 }
 
+pub fn quoted(key: &[u8]) -> String {
+    let more = if key.len() > 80 { "..." } else { "" };
+    format!("\"{}{more}\"", key[..key.len().min(80)].escape_ascii())
+}
+
 struct Case<'r> {
     record: &'r Record,
     limit: Ms,
+    /// Runs while some member would have served any request.
+    served: Clock,
+    /// Runs while a client that stays away has no excuse. An attempt at a silent member may not
+    /// show on the wire.
+    fair: Clock,
+    /// Each client's calls, by the time they were sent.
+    calls: BTreeMap<&'r str, Vec<&'r Call>>,
 }
 
-impl Case<'_> {
-    /// The part of `time` in which some member would have served any request.
-    fn served(&self, time: Range<Ms>) -> Ms {
-        self.served_without(time, &[Kind::WithholdKeepAlives, Kind::Compact])
-    }
-
-    /// The time in which a client could have come back since `from`. An attempt at a member that is
-    /// silent may not show on the wire.
-    fn served_since(&self, from: Ms) -> Ms {
-        let unfair = [Kind::WithholdKeepAlives, Kind::Compact, Kind::Silent, Kind::Freeze];
-        self.served_without(from..self.record.end, &unfair)
-    }
-
-    /// The faults of a run do not overlap.
-    fn served_without(&self, time: Range<Ms>, kinds: &[Kind]) -> Ms {
-        let served = |from: Ms, to: Ms| -> Ms {
-            let (from, to) = (from.max(time.start), to.min(time.end).min(self.record.end));
-            let parts = self.record.serving.iter();
-            parts.map(|part| part.end.min(to).saturating_sub(part.start.max(from))).sum()
+impl<'r> Case<'r> {
+    fn new(record: &'r Record, limit: Ms) -> Self {
+        let times = |kinds: [Kind; 2]| {
+            let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
+            faults.map(|fault| fault.from..fault.to)
         };
-        let faults = self.record.faults.iter().filter(|fault| kinds.contains(&fault.kind));
-        served(0, Ms::MAX).saturating_sub(faults.map(|fault| served(fault.from, fault.to)).sum())
+        let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
+        let backoffs = record.faults.iter().filter_map(|one| Some(one.from..backoff_end(one)?));
+        let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(backoffs);
+        let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
+        for call in record.calls.iter().filter(|call| call.sent < record.end) {
+            calls.entry(&call.client).or_default().push(call);
+        }
+        for own in calls.values_mut() {
+            own.sort_by_key(|call| call.sent);
+        }
+        let (served, fair) = (Clock::new(record, withheld), Clock::new(record, unfair));
+        Self { record, limit, served, fair, calls }
+    }
+
+    fn first_fault(&self) -> Ms {
+        self.record.faults.first().map_or(self.record.end, |fault| fault.from)
+    }
+
+    /// When the process ended that ran at `at`. The next one owes nothing to its watches or leases.
+    fn exit_after(&self, at: Ms) -> Ms {
+        let restarts = &self.record.course.restarts;
+        let next = restarts.get(restarts.partition_point(|exit| *exit < at));
+        next.copied().unwrap_or(self.record.end)
+    }
+
+    /// The time in which the process that ran at `from` could have come back.
+    fn chance_since(&self, from: Ms) -> Ms {
+        self.fair.during(from..self.exit_after(from))
     }
 
     /// Whether a fault lasted at `at`, or had just ended.
     fn is_disturbed(&self, at: Ms) -> bool {
         fault_at(self.record, at).is_some_and(|fault| at <= fault.to + 1000)
+    }
+
+    /// Whether a call to `member` between `from` and `to` could have failed without a trace.
+    fn may_have_refused(&self, member: usize, from: Ms, to: Ms) -> bool {
+        self.record.faults.iter().any(|fault| {
+            fault.kind.refuses() && fault.concerns(member) && fault.from <= to && from <= fault.to
+        })
     }
 
     /// Whether all `calls` went to one member, which a fault had hit. Calls that fail elsewhere too
@@ -171,13 +193,16 @@ impl Case<'_> {
         };
         calls.iter().all(|call| call.member == calls[0].member) && calls.iter().any(is_hit)
     }
-
-    fn calls_of(&self, client: &str) -> impl Iterator<Item = &Call> {
-        self.record.calls.iter().filter(move |call| *call.client == *client)
-    }
 }
 
-fn quoted(key: &[u8]) -> String {
-    let more = if key.len() > 80 { "..." } else { "" };
-    format!("\"{}{more}\"", key[..key.len().min(80)].escape_ascii())
+/// What keys have in common that a program writes for one purpose: their directory, or else their
+/// name without the digits of a counter or an id.
+fn family(key: &[u8]) -> Vec<u8> {
+    match super::record::directory(key) {
+        [] | [b'/'] if key.iter().any(u8::is_ascii_digit) => {
+            key.iter().copied().filter(|byte| !byte.is_ascii_hexdigit()).collect()
+        }
+        [] | [b'/'] => key.to_vec(),
+        directory => directory.to_vec(),
+    }
 }

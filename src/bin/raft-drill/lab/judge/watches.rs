@@ -1,160 +1,284 @@
-//! Watches that were not resumed, resumed with a gap, or left on a member without a leader.
+//! Watches that were not resumed, resumed at a wrong revision, or left on a member without news.
 
-use super::{Case, Finding, Rule, quoted, seconds};
+use super::knowledge::{Knowledge, changes_by_keys};
+use super::{Case, Finding, Judgement, Rule, fault_at, quoted, seconds};
 use crate::lab::fault::{Fault, Kind, Ms, member_name};
-use crate::lab::record::{Change, Ending, Watch};
+use crate::lab::record::{Change, Ending, Keys, Method, Watch, directory};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A client may not have read the confirmation of a watch that broke sooner. Then it does not know
 /// from where to resume.
 const CONFIRMED_AFTER: Ms = 1000;
+/// The same for an event, which may also wait in the client's queue.
+const CONSUMED_AFTER: Ms = 2000;
+/// A client that closes a watch sooner after an event has acted on that event, not on a timeout.
+const QUIET: Ms = 300;
+/// The proxy may see the end of a watch this much later than the beginning of the next.
+const CLOSED_WITHIN: Ms = 100;
 
-const NO_CHANGE: &str = "no change of these keys was missed";
+const NO_CHANGE: &str = "these keys did not change";
+const READ_BY_OTHERS: &str = "another client read the keys, and may have passed them on";
 
-impl Case<'_> {
-    pub(super) fn watches(&self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        for watch in &self.record.watches {
-            let Some(created) = watch.created else { continue };
-            findings.extend(self.abandoned(watch));
-            findings.extend(self.skipped(watch, created));
-            let cuts = self.record.faults.iter();
-            findings.extend(cuts.filter_map(|fault| self.stranded(watch, created, fault)));
+/// All that one run of a client has done to watch the same keys.
+struct Series<'c, 'r> {
+    case: &'c Case<'r>,
+    knowledge: &'c Knowledge<'r>,
+    /// By the time of their request, refused ones too.
+    watches: Vec<&'r Watch>,
+    changes: &'c [&'r Change],
+    /// The revisions that the client has written itself.
+    own_writes: &'c BTreeSet<(&'r str, i64)>,
+    exit: Ms,
+}
+
+impl<'r> Case<'r> {
+    pub(super) fn judge_watches(&self, judgement: &mut Judgement) {
+        let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
+        for watch in self.record.watches.iter().filter(|watch| watch.requested < self.record.end) {
+            let exit = self.exit_after(watch.requested);
+            all.entry((&watch.client, &watch.keys, exit)).or_default().push(watch);
         }
-        findings
+        if all.is_empty() {
+            return;
+        }
+        let knowledge = &Knowledge::new(self);
+        let changes = changes_by_keys(self.record, all.keys().map(|(_, keys, _)| *keys));
+        let writes = self.record.calls.iter().filter(|call| call.write.is_some());
+        let own_writes = &writes.map(|call| (&*call.client, call.revision)).collect();
+        for ((_, keys, exit), mut watches) in all {
+            watches.sort_by_key(|watch| watch.requested);
+            let changes = &changes[keys];
+            Series { case: self, knowledge, watches, changes, own_writes, exit }.judge(judgement);
+        }
+    }
+}
+
+/// Whether the watch ever ran. A retry that is refused, or names a compacted revision, does not.
+fn has_run(watch: &Watch) -> bool {
+    let is_futile = matches!(watch.ending, Ending::Compacted | Ending::Refused);
+    watch.created.is_some() && !(is_futile && watch.delivered.is_empty())
+}
+
+/// For how long the watch had had no event when it ended.
+fn quiet_for(watch: &Watch) -> Ms {
+    watch.ended.saturating_sub(watch.delivered.last().map_or(watch.requested, |(_, at)| *at))
+}
+
+impl<'r> Series<'_, 'r> {
+    fn judge(&self, Judgement { findings, tally, .. }: &mut Judgement) {
+        let is_broken = |watch: &&&Watch| has_run(watch) && self.is_broken(watch);
+        tally.watches_broken += self.watches.iter().filter(is_broken).count();
+        findings.extend(self.abandoned());
+        for (watch, next) in self.resumptions() {
+            let is_tested = next.requested >= self.case.first_fault() && !self.changes.is_empty();
+            tally.watches_resumed += usize::from(is_tested);
+            findings.extend(self.skipped(watch, next).or_else(|| Self::repeated(watch, next)));
+        }
+        for fault in &self.case.record.faults {
+            let is_long = self.case.served.during(fault.from..fault.to) > self.case.limit;
+            if !is_long || !matches!(fault.kind, Kind::Partition | Kind::OneWay | Kind::Silent) {
+                continue;
+            }
+            let is_during = |watch: &&Watch| watch.requested < fault.to && watch.ended > fault.from;
+            let (here, elsewhere): (Vec<&Watch>, Vec<_>) = (self.watches.iter().copied())
+                .filter(is_during)
+                .partition(|watch| fault.concerns(watch.member));
+            tally.watches_cut_off += usize::from(!here.is_empty());
+            findings.extend(self.stranded(fault, &here, &elsewhere));
+        }
     }
 
-    /// The client's other watches of some of the same keys.
-    fn relatives<'w>(&'w self, watch: &'w Watch) -> impl Iterator<Item = &'w Watch> {
-        self.record.watches.iter().filter(move |other| {
-            !std::ptr::eq(*other, watch)
-                && other.client == watch.client
-                && other.keys.overlaps(&watch.keys)
-        })
+    fn is_broken(&self, watch: &Watch) -> bool {
+        watch.ending == Ending::Compacted
+            || watch.ending == Ending::Failed
+                && watch.ended < self.exit
+                && self.case.is_disturbed(watch.ended)
     }
 
-    /// The first change that `watch` wants and `among` accepts, and of which the client has not
-    /// learned by `deadline`. Any read counts: an application may be several clients.
+    /// The changes that `watch` has not delivered, and that its client has not learned of otherwise
+    /// by the time `by`, up to the first change that is not `due`.
     fn missed(
         &self,
         watch: &Watch,
-        deadline: Ms,
-        among: impl Fn(&Change) -> bool,
-    ) -> Option<&Change> {
-        let watches: Vec<&Watch> = self.relatives(watch).chain([watch]).collect();
-        let answered = self.record.calls.iter().filter(|call| call.ending == Ending::Answered);
-        let reads: Vec<_> = answered
-            .filter(|call| call.sent <= deadline && call.revision >= watch.first)
-            .flat_map(|call| call.reads.iter().map(move |keys| (keys, call.revision)))
-            .filter(|(keys, _)| keys.overlaps(&watch.keys))
-            .collect();
-        let is_known = |change: &Change| {
-            let was_sent = |one: &&Watch| {
-                let at = one.delivered.get(&change.revision);
-                at.is_some_and(|at| *at <= deadline) && one.keys.contains(&change.key)
-            };
-            watches.iter().any(was_sent)
-                || reads.iter().rev().any(|(keys, revision)| {
-                    *revision >= change.revision && keys.contains(&change.key)
-                })
-        };
-        let mut changes = self.record.changes.iter();
-        changes.find(|change| watch.wants(change) && among(change) && !is_known(change))
+        by: Ms,
+        due: impl Fn(&Change) -> bool,
+    ) -> impl Iterator<Item = &'r Change> {
+        let from = self.changes.partition_point(|change| change.revision < watch.position());
+        let due = self.changes[from..].iter().copied().take_while(move |change| due(change));
+        due.filter(move |one| watch.wants(one) && !self.knowledge.knows(&watch.client, one, by))
     }
 
-    fn abandoned(&self, watch: &Watch) -> Option<Finding> {
-        let is_broken = watch.ending == Ending::Compacted
-            || watch.ending == Ending::Failed && self.is_disturbed(watch.ended);
-        let time = self.served_since(watch.ended);
-        if !is_broken || time <= self.limit {
+    /// The first of the `missed` changes that nobody has read by the time `by`; or else the first,
+    /// with a doubt.
+    fn worst(
+        &self,
+        missed: impl Iterator<Item = &'r Change>,
+        by: Ms,
+    ) -> Option<(&'r Change, Option<&'static str>)> {
+        let mut missed = missed.peekable();
+        let first = *missed.peek()?;
+        let unread = missed.find(|change| !self.knowledge.was_read(change, by));
+        Some(unread.map_or((first, Some(READ_BY_OTHERS)), |change| (change, None)))
+    }
+
+    fn has_changed_since(&self, watch: &Watch) -> bool {
+        let mut later =
+            self.changes.iter().rev().take_while(|one| one.revision >= watch.position());
+        later.any(|change| watch.wants(change))
+    }
+
+    /// Whether the client closed `watch` while a fault kept a change from it.
+    fn has_timed_out(&self, watch: &Watch) -> bool {
+        let is_hit = fault_at(self.case.record, watch.ended)
+            .is_some_and(|fault| fault.member == Some(watch.member) && watch.ended <= fault.to);
+        let is_overdue = |change: &Change| change.at + QUIET < watch.ended;
+        watch.ending == Ending::Cancelled
+            && is_hit
+            && self.missed(watch, watch.ended, is_overdue).next().is_some()
+    }
+
+    fn abandoned(&self) -> Option<Finding> {
+        let Self { case, knowledge, .. } = self;
+        let watches = || self.watches.iter().copied();
+        let last = watches().filter(|watch| has_run(watch)).max_by_key(|watch| watch.ended);
+        let watch = last.or_else(|| watches().find(|watch| watch.ending == Ending::Compacted))?;
+        let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
+        // A contender watches the key ahead of its own, and may leave the queue.
+        let is_queued = watch.keys.end.is_empty() && case.record.queues.contains(directory(key));
+        let has_timed_out = self.has_timed_out(watch);
+        if !(self.is_broken(watch) || has_timed_out) || time <= case.limit || is_queued {
             return None;
         }
-        let is_replaced = self.relatives(watch).any(|other| {
-            let is_futile = other.ending == Ending::Compacted && other.delivered.is_empty();
-            !is_futile
-                && (other.requested >= watch.ended || other.ended > watch.ended + CONFIRMED_AFTER)
-        });
-        let mut later = self.record.calls.iter().filter(|call| call.ended >= watch.ended);
-        if is_replaced || later.any(|call| call.reads.iter().any(|keys| keys.overlaps(&watch.keys)))
-        {
-            return None;
-        }
-        let how = if watch.ending == Ending::Compacted { "met a compaction" } else { "broke" };
-        let what = format!(
-            "The watch of {} {how}. In {} of service no other watch took its place, and the keys \
-             were not read again.",
-            quoted(&watch.keys.key),
-            seconds(time)
-        );
-        let missed = self.missed(watch, Ms::MAX, |change| change.at < self.record.end);
-        let doubt = match missed {
+        let reads_of = |key| knowledge.reads_since(&watch.client, key, watch.ended);
+        let is_old = |change: &Change| case.served.during(change.at..self.exit) > case.limit / 2;
+        // A client that reads the key again and again polls instead.
+        let missed = self.missed(watch, Ms::MAX, is_old).filter(|one| reads_of(&one.key) < 2);
+        let how = match watch.ending {
+            Ending::Compacted => "met a compaction",
+            Ending::Cancelled => "timed out",
+            _ => "broke",
+        };
+        let mut what =
+            format!("The watch {how}. In {} of service, no other took its place.", seconds(time));
+        let doubt = match self.worst(missed, Ms::MAX) {
+            Some((change, doubt)) => {
+                what = format!("{what} {}", miss(change));
+                // Only a watch that stayed open after an event is known to be meant to last.
+                let is_lasting = watches().any(|watch| !watch.delivered.is_empty());
+                let doubt = doubt.or((!is_lasting).then_some("it may have waited for one event"));
+                doubt.or(has_timed_out.then_some("the client closed the watch itself"))
+            }
+            None if self.has_changed_since(watch) || reads_of(key) > 0 => return None,
             None => Some(NO_CHANGE),
-            // Only a watch that stayed open after an event is known to be meant to last.
-            Some(_) if watch.delivered.is_empty() => Some("it may have been a wait for one event"),
-            Some(_) => None,
         };
         Some(finding(Rule::WatchAbandoned, watch, watch.ended, what, doubt))
     }
 
-    fn skipped(&self, watch: &Watch, created: Ms) -> Option<Finding> {
-        let is_interrupted = match watch.ending {
-            Ending::Compacted => true,
-            Ending::Failed => self.is_disturbed(watch.ended),
-            _ => false,
-        };
-        let knows_position = watch.names_revision || watch.ended >= created + CONFIRMED_AFTER;
-        if !is_interrupted || !knows_position {
+    /// Each watch that has ended, with the one that continues it. A client may have several watches
+    /// of the same keys at once, so each new watch continues the one that it fits best.
+    fn resumptions(&self) -> Vec<(&'r Watch, &'r Watch)> {
+        let running: Vec<&Watch> =
+            self.watches.iter().copied().filter(|one| has_run(one)).collect();
+        let (mut open, mut ended) = (BTreeSet::new(), BTreeSet::new());
+        let mut pairs = Vec::new();
+        for (index, next) in running.iter().enumerate() {
+            let closed = ..(next.requested + CLOSED_WITHIN, 0);
+            let closed: Vec<(Ms, usize)> = open.extract_if(closed, |_| true).collect();
+            ended.extend(closed.into_iter().map(|(_, at)| (running[at].position(), at)));
+            let fit = ended.range(..(next.first + 1, 0)).next_back().or(ended.first()).copied();
+            if let Some(fit) = fit {
+                ended.remove(&fit);
+                pairs.push((running[fit.1], *next));
+            }
+            open.insert((next.ended, index));
+        }
+        pairs
+    }
+
+    fn skipped(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
+        let Self { case, knowledge, .. } = self;
+        let knows_position = watch.names_revision
+            || watch.created.is_some_and(|created| watch.ended >= created + CONFIRMED_AFTER);
+        let is_new = case.fair.during(watch.ended..next.requested) > case.limit;
+        let is_interrupted = self.is_broken(watch) || self.has_timed_out(watch);
+        let is_quiet = quiet_for(watch) >= QUIET;
+        let was_for_one_event = !is_quiet && watch.delivered.len() == 1;
+        if !knows_position || !is_interrupted && (is_new || was_for_one_event) {
             return None;
         }
-        let is_successor = |other: &&Watch| {
-            other.keys == watch.keys && other.requested >= watch.ended && other.created.is_some()
-        };
-        let next = self.relatives(watch).filter(is_successor).min_by_key(|one| one.requested)?;
         // A client may read the keys after it has resumed, and needs the time for that.
-        if next.first <= watch.first || self.served(next.requested..Ms::MAX) <= self.limit {
-            return None;
-        }
-        let mut deadline = next.requested + self.limit;
-        deadline += self.limit - self.served(next.requested..deadline);
-        let change = self.missed(watch, deadline, |change| change.revision < next.first)?;
-        let what = format!(
-            "The watch of {} was resumed at revision {}. The change of {} at revision {} was \
-             neither delivered nor read.",
-            quoted(&watch.keys.key),
-            next.first,
-            quoted(&change.key),
-            change.revision
-        );
-        let is_new = self.served(watch.ended..next.requested) > self.limit;
-        let doubt = is_new.then_some("after so long, the second watch may have another purpose");
+        let by = case.served.after(next.requested, case.limit).filter(|by| *by < self.exit)?;
+        let is_own = |change: &Change| self.own_writes.contains(&(&*watch.client, change.revision));
+        let missed = self.missed(watch, by, |change| change.revision < next.first).filter(|one| {
+            // Between two of its own watches, a test may well change the keys.
+            (is_interrupted || is_quiet || !is_own(one))
+                && !(next.names_revision && knowledge.was_read_at(&one.key, next.first - 1))
+        });
+        let (change, doubt) = self.worst(missed, by)?;
+        let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
+        let may_be_other = is_new || !is_interrupted && (!is_quiet || is_own(change));
+        let doubt = doubt.or(may_be_other.then_some("the second watch may have another purpose"));
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
 
-    fn stranded(&self, watch: &Watch, created: Ms, fault: &Fault) -> Option<Finding> {
-        if !matches!(fault.kind, Kind::Partition | Kind::OneWay) || !fault.concerns(watch.member) {
+    fn repeated(watch: &Watch, next: &Watch) -> Option<Finding> {
+        let (revision, _) = next.delivered.first()?;
+        let from = watch.delivered.partition_point(|(own, _)| own < revision);
+        let is_consumed = |(_, at): &&(i64, Ms)| at + CONSUMED_AFTER <= watch.ended;
+        let is_again = |(own, _): &&(i64, Ms)| *own < next.position();
+        let count = watch.delivered[from..].iter().take_while(is_consumed).filter(is_again).count();
+        let what = format!(
+            "The watch was resumed at revision {}, and got at least {count} of its events again.",
+            next.first
+        );
+        let doubt = Some("the client may drop them");
+        (count > 0).then(|| finding(Rule::EventsRepeated, watch, watch.ended, what, doubt))
+    }
+
+    /// Of the watches and attempts during `fault`, those `here` were at its member.
+    fn stranded(&self, fault: &Fault, here: &[&Watch], elsewhere: &[&Watch]) -> Option<Finding> {
+        let case = self.case;
+        let watch = here.iter().find(|watch| has_run(watch))?;
+        let from = watch.requested.max(fault.from);
+        let stay = here.iter().map(|watch| watch.ended).max()?;
+        let stay = if here.len() > 2 { stay + (stay - from) / here.len() as Ms } else { stay };
+        let to = elsewhere.iter().map(|watch| watch.requested).fold(stay.min(fault.to), Ms::min);
+        let time = case.served.during(from..to);
+        let is_waiting = fault.kind == Kind::Silent && here.len() == 1;
+        // Pings right after the last data only measure the bandwidth.
+        let pings = |own| case.record.pings.range((own, from + 1000)..=(own, fault.to + 1000));
+        let has_pinged = watch.connection.is_some_and(|own| pings(own).next().is_some());
+        if time <= case.limit || fault.kind == Kind::Silent && has_pinged {
             return None;
         }
-        let (from, to) = (created.max(fault.from), watch.ended.min(fault.to));
-        let time = self.served(from..to);
-        let has_twin = |other: &Watch| {
-            other.member != watch.member && other.requested < to && other.ended > from
-        };
-        if time <= self.limit || self.relatives(watch).any(has_twin) {
-            return None;
-        }
-        let is_old =
-            |change: &Change| change.at >= from && self.served(change.at..to) > self.limit / 2;
+        let state = if fault.kind == Kind::Silent { "silent" } else { "cut off" };
         let mut what = format!(
-            "The watch of {} stayed on {} for {}, while that member was cut off.",
-            quoted(&watch.keys.key),
+            "The watch stayed on {} for {}, while that member was {state}.",
             member_name(watch.member),
             seconds(time)
         );
-        let missed = self.missed(watch, to, is_old);
-        if let Some(change) = missed {
-            what = format!("{what} It did not get the change at revision {}.", change.revision);
-        }
-        Some(finding(Rule::WatchStranded, watch, from, what, missed.is_none().then_some(NO_CHANGE)))
+        let is_old = |change: &Change| case.served.during(change.at..to) > case.limit / 2;
+        // What the watch has delivered after the fault does not count.
+        let early = watch.delivered.iter().copied().take_while(|(_, at)| *at < to).collect();
+        let until_then = Watch { delivered: early, ..(*watch).clone() };
+        let doubt = match self.worst(self.missed(&until_then, to.saturating_sub(1), is_old), to) {
+            Some((change, doubt)) => {
+                what = format!("{what} {}", miss(change));
+                doubt.or(is_waiting.then_some("its pings or its timeout may be slower than that"))
+            }
+            None if fault.kind == Kind::Silent => return None,
+            None if self.changes.iter().any(|change| (from..to).contains(&change.at)) => {
+                return None;
+            }
+            None => Some(NO_CHANGE),
+        };
+        Some(finding(Rule::WatchStranded, watch, from, what, doubt))
     }
+}
+
+fn miss(change: &Change) -> String {
+    let (key, revision) = (quoted(&change.key), change.revision);
+    format!("The client neither got nor read the change of {key} at revision {revision}.")
 }
 
 fn finding(
@@ -164,5 +288,6 @@ fn finding(
     what: String,
     doubt: Option<&'static str>,
 ) -> Finding {
-    Finding { rule, client: watch.client.clone(), at, what, doubt }
+    let (client, key) = (watch.client.clone(), watch.keys.key.clone());
+    Finding { rule, client, at, method: Method::Watch, key, what, doubt }
 }

@@ -14,6 +14,7 @@ import { choice, pending, problem } from "../../../../admin/console/lib/widgets.
 /**
  * @typedef {object} State
  * @property {number} now_ms
+ * @property {string} system the program that the members run
  * @property {string | null} leader
  * @property {{name: string, endpoint: string, periods: (Time & {role: Role})[]}[]} members
  * @property {{at_ms: number, leader: string, term: number}[]} elections
@@ -164,7 +165,7 @@ mount(() => {
     h("header.top", {},
       h("h1.brand", {},
         h("img", { src: "admin/console/icon.svg", alt: "", width: 22, height: 22 }),
-        "raft-node lab"),
+        state?.system === "etcd" ? "raft-node lab, with etcd" : "raft-node lab"),
       h("code", {}, state?.members.map(({ endpoint }) => endpoint).join(",")),
       h("span.state", { id: "verdict", class: leader ? "good" : "bad", role: "status" }, verdict)),
     h("main", {}, state

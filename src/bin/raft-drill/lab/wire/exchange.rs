@@ -2,24 +2,24 @@
 
 use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
+use super::requests::{conclude, describe};
 use crate::grpc;
-use crate::lab::fault::Kind;
-use crate::lab::record::{Call, Ending, Keys, Method, Stage, Watch};
-use prost::Message;
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::record::{Call, Connection, Ending, Keys, Method, Stage, Watch};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
 use raft_node::proto::etcdserverpb::watch_create_request::FilterType;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node::proto::v3lockpb::LockRequest;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{DefaultHasher, Hasher as _};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The path in gRPC, and the end of the path in JSON.
 const METHODS: [(Method, &str, &str); 9] = [
     (Method::Range, grpc::RANGE, "/kv/range"),
-    (Method::Range, "/etcdserverpb.KV/RangeStream", "/kv/range"),
+    (Method::RangeStream, "/etcdserverpb.KV/RangeStream", "/kv/range"),
     (Method::Put, grpc::PUT, "/kv/put"),
     (Method::Delete, grpc::DELETE_RANGE, "/kv/deleterange"),
     (Method::Txn, grpc::TXN, "/kv/txn"),
@@ -29,17 +29,36 @@ const METHODS: [(Method, &str, &str); 9] = [
     (Method::Watch, grpc::WATCH, "/watch"),
 ];
 
+/// The same for the calls that join a queue.
+const QUEUEING: [(&str, &str); 2] = [
+    ("/v3lockpb.Lock/Lock", "/lock/lock"),
+    ("/v3electionpb.Election/Campaign", "/election/campaign"),
+];
+const AUTH_ENABLE: (&str, &str) = ("/etcdserverpb.Auth/AuthEnable", "/auth/enable");
+
 const UNDECODED: &str = "a message was compressed, or could not be decoded";
+pub const LOGIN: &str =
+    "a client turned authentication on, and the lab has no login: leave authentication off";
+
+/// A request without a response.
+struct Pending {
+    call: Call,
+    /// If the request is for keys.
+    request: Option<Request>,
+    watch: Option<Watch>,
+}
 
 pub struct Exchange {
     stage: Arc<Stage>,
     client: Arc<str>,
+    connection: Option<Connection>,
     member: usize,
-    method: Method,
+    /// None for a call that joins a queue. Only the queue's name is of interest.
+    method: Option<Method>,
     requests: Messages,
     responses: Messages,
-    /// The requests without a response, oldest first. Members answer a stream in that order.
-    pending: VecDeque<(Call, Option<Watch>)>,
+    /// Oldest first. Members answer a stream in that order.
+    pending: VecDeque<Pending>,
     watches: BTreeMap<i64, Watch>,
     /// The leases that this stream has kept alive.
     leases: BTreeSet<i64>,
@@ -58,18 +77,31 @@ pub enum Progress {
 
 impl Exchange {
     /// None for a method that the lab does not follow.
-    pub fn open(stage: &Arc<Stage>, head: &Headers, from: IpAddr, member: usize) -> Option<Self> {
+    pub fn open(
+        stage: &Arc<Stage>,
+        head: &Headers,
+        from: IpAddr,
+        connection: Option<Connection>,
+        member: usize,
+    ) -> Option<Self> {
         let path = header(head, ":path")?.split('?').next()?;
         let is_json = path.contains("/v3/") || path.contains("/v3beta/");
-        let (method, ..) = METHODS
-            .into_iter()
-            .find(|(_, grpc, json)| if is_json { path.ends_with(json) } else { path == *grpc })?;
+        let is =
+            |(grpc, json): (&str, &str)| if is_json { path.ends_with(json) } else { path == grpc };
+        if is(AUTH_ENABLE) {
+            stage.record().go_blind(LOGIN);
+        }
+        let method = METHODS.into_iter().find(|(_, grpc, json)| is((grpc, json))).map(|row| row.0);
+        if method.is_none() && !QUEUEING.into_iter().any(is) {
+            return None;
+        }
         let agent = header(head, "user-agent").filter(|agent| !agent.is_empty());
         let agent = agent.unwrap_or("unnamed").as_bytes().escape_ascii();
         let place = if from.is_loopback() { String::new() } else { format!(" at {from}") };
         Some(Self {
             stage: stage.clone(),
             client: format!("{agent}{place}").into(),
+            connection,
             member,
             method,
             requests: Messages::new(is_json),
@@ -93,8 +125,8 @@ impl Exchange {
     /// Whether a fault keeps this call's requests from the member.
     pub fn is_withheld(&self) -> bool {
         match self.method {
-            Method::KeepAlive => self.stage.is_active(Kind::WithholdKeepAlives, self.member),
-            Method::Watch => self.stage.is_active(Kind::Compact, self.member),
+            Some(Method::KeepAlive) => self.stage.is_active(Kind::WithholdKeepAlives, self.member),
+            Some(Method::Watch) => self.stage.is_active(Kind::Compact, self.member),
             _ => false,
         }
     }
@@ -107,54 +139,46 @@ impl Exchange {
         }
     }
 
-    fn call(&self) -> Call {
-        let (client, method, sent) = (self.client.clone(), self.method, self.stage.now());
-        Call { client, member: self.member, method, sent, ..Call::default() }
+    fn call(&self, method: Method) -> Call {
+        let (client, connection, sent) = (self.client.clone(), self.connection, self.stage.now());
+        Call { client, connection, member: self.member, method, sent, ..Call::default() }
+    }
+
+    fn note_queue(&self, prefix: Vec<u8>) {
+        let mut record = self.stage.record();
+        if !record.queues.contains(&prefix) && record.admits(prefix.len() + size_of::<Keys>()) {
+            record.queues.insert(prefix);
+        }
     }
 
     fn begin(&mut self, payload: &Payload) -> Option<()> {
-        let (mut call, mut watch) = (self.call(), None);
-        match self.method {
-            Method::Range => {
-                let range: pb::RangeRequest = payload.decode("RangeRequest")?;
-                call.reads.push(Keys::new(&range.key, &range.range_end));
+        let Some(method) = self.method else {
+            // A campaign begins with the same fields.
+            let lock: LockRequest = payload.decode("v3lockpb.LockRequest")?;
+            self.note_queue([&lock.name[..], b"/"].concat());
+            return Some(());
+        };
+        let (mut call, mut request, mut watch) = (self.call(method), None, None);
+        match method {
+            Method::Range | Method::RangeStream => {
+                request = Some(Request::RequestRange(payload.decode("RangeRequest")?));
             }
-            Method::Put => {
-                let put: pb::PutRequest = payload.decode("PutRequest")?;
-                (call.digest, call.lease) = (digest(&put), put.lease);
-                call.unguarded = Some(put.key.to_vec());
-            }
+            Method::Put => request = Some(Request::RequestPut(payload.decode("PutRequest")?)),
             Method::Delete => {
-                let delete: pb::DeleteRangeRequest = payload.decode("DeleteRangeRequest")?;
-                call.digest = digest(&delete);
+                request = Some(Request::RequestDeleteRange(payload.decode("DeleteRangeRequest")?));
             }
-            Method::Txn => {
-                let txn: pb::TxnRequest = payload.decode("TxnRequest")?;
-                call.digest = digest(&txn);
-                describe(&txn, false, &mut call);
-            }
+            Method::Txn => request = Some(Request::RequestTxn(payload.decode("TxnRequest")?)),
             Method::Grant => {}
             Method::Revoke | Method::KeepAlive => {
                 // Both requests are only an id.
                 call.lease = payload.decode::<pb::LeaseRevokeRequest>("LeaseRevokeRequest")?.id;
-                if self.is_withheld() {
-                    self.stage.record().starved_leases.insert(call.lease);
-                }
+                call.is_streamed = !self.leases.is_empty();
             }
             Method::Watch => {
                 match payload.decode::<pb::WatchRequest>("WatchRequest")?.request_union? {
                     RequestUnion::CreateRequest(create) => {
-                        watch = Some(Watch {
-                            client: self.client.clone(),
-                            member: self.member,
-                            keys: Keys::new(&create.key, &create.range_end),
-                            omits_puts: create.filters().any(|one| one == FilterType::Noput),
-                            omits_deletes: create.filters().any(|one| one == FilterType::Nodelete),
-                            names_revision: create.start_revision != 0,
-                            first: create.start_revision,
-                            requested: call.sent,
-                            ..Watch::default()
-                        });
+                        call.key = create.key.to_vec();
+                        watch = Some(self.watch(&create, call.sent));
                     }
                     RequestUnion::CancelRequest(cancel) => {
                         let watch = self.watches.remove(&cancel.watch_id)?;
@@ -165,8 +189,31 @@ impl Exchange {
                 }
             }
         }
-        self.pending.push_back((call, watch));
+        for prefix in request.iter().flat_map(|request| describe(request, &mut call)) {
+            self.note_queue(prefix);
+        }
+        self.pending.push_back(Pending { call, request, watch });
         Some(())
+    }
+
+    fn watch(&self, create: &pb::WatchCreateRequest, requested: Ms) -> Watch {
+        let keys = Keys::new(&create.key, &create.range_end);
+        let mut record = self.stage.record();
+        if !record.watched.contains(&keys) && record.admits(keys.bytes()) {
+            record.watched.insert(keys.clone());
+        }
+        Watch {
+            client: self.client.clone(),
+            connection: self.connection,
+            member: self.member,
+            keys,
+            omits_puts: create.filters().any(|one| one == FilterType::Noput),
+            omits_deletes: create.filters().any(|one| one == FilterType::Nodelete),
+            names_revision: create.start_revision != 0,
+            first: create.start_revision,
+            requested,
+            ..Watch::default()
+        }
     }
 
     pub fn response(&mut self, part: &Part, is_last: bool) -> Progress {
@@ -190,24 +237,27 @@ impl Exchange {
                     match self.answer(&payload) {
                         Some(Progress::Continues) => {}
                         Some(progress) => return progress,
-                        None => self.stage.record().blind_spot = Some(UNDECODED),
+                        None => self.stage.record().go_blind(UNDECODED),
                     }
                 }
             }
             Part::Reset => ending = Some(Ending::Cancelled),
-            Part::Framing => {}
+            Part::Ping | Part::Framing => {}
         }
         let Some(ending) = ending.or(is_last.then_some(Ending::Answered)) else {
             return Progress::Continues;
         };
-        self.ending = ending;
+        // Only the client may end a watch, so a stream that a member closes in good order is broken.
+        let is_closed = self.method == Some(Method::Watch) && ending == Ending::Answered;
+        self.ending = if is_closed { Ending::Failed } else { ending };
         Progress::Ends
     }
 
     /// None if the response, or its request, could not be decoded.
     fn answer(&mut self, payload: &Payload) -> Option<Progress> {
-        let (mut is_write, mut lease) = (matches!(self.method, Method::Put | Method::Delete), None);
-        let head = match self.method {
+        let Some(method) = self.method else { return Some(Progress::Ends) };
+        let (mut lease, mut response) = (None, None);
+        let head = match method {
             Method::Watch => return self.answer_watch(&payload.decode("WatchResponse")?),
             Method::Grant | Method::KeepAlive => {
                 // The response to a keep-alive has the same fields.
@@ -215,26 +265,49 @@ impl Exchange {
                 lease = Some((granted.id, granted.ttl));
                 granted.header
             }
+            Method::Range => {
+                let found: pb::RangeResponse = payload.decode("RangeResponse")?;
+                let head = found.header;
+                response = Some(Response::ResponseRange(found));
+                head
+            }
+            Method::RangeStream => {
+                let part: pb::RangeStreamResponse = payload.decode("RangeStreamResponse")?;
+                // One of the parts has the header.
+                let Some(found) = part.range_response.filter(|part| part.header.is_some()) else {
+                    return Some(Progress::Continues);
+                };
+                let head = found.header;
+                response = Some(Response::ResponseRange(found));
+                head
+            }
             Method::Txn => {
                 let txn: pb::TxnResponse = payload.decode("TxnResponse")?;
-                is_write = has_written(&txn);
-                txn.header
+                let head = txn.header;
+                response = Some(Response::ResponseTxn(txn));
+                head
             }
             // Its only field is the header, with which every response begins.
             _ => payload.decode::<pb::CompactionResponse>("CompactionResponse")?.header,
         };
-        let (mut call, _) = self.pending.pop_front()?;
-        // The first part of a streamed range may lack the header.
-        call.revision = head.map_or(i64::MAX, |head| head.revision);
-        (call.lease, call.ttl_s) = lease.unwrap_or((call.lease, 0));
-        let is_lost = is_write
-            && self.stage.is_active(Kind::LoseReply, self.member)
-            && self.stage.record().lost_replies.insert(call.digest);
-        if self.method == Method::KeepAlive {
+        let Pending { mut call, request, .. } = self.pending.pop_front()?;
+        call.revision = head.map_or(0, |head| head.revision);
+        if request.zip(response).is_some_and(|(asked, got)| !conclude(&asked, &got, &mut call)) {
+            call.write = None;
+        }
+        if let Some((id, ttl_s)) = lease {
+            (call.lease, call.ttl_s) = (id, ttl_s);
+            self.stage.record().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
+        }
+        let is_lost = call.write.is_some_and(|write| {
+            self.stage.is_active(Kind::LoseReply, self.member)
+                && self.stage.record().lost_replies.insert(write.digest)
+        });
+        if method == Method::KeepAlive {
             self.leases.insert(call.lease);
         }
         self.end_call(call, if is_lost { Ending::ReplyLost } else { Ending::Answered });
-        Some(match self.method {
+        Some(match method {
             Method::KeepAlive => Progress::Continues,
             _ if is_lost => Progress::LosesReply,
             _ => Progress::Ends,
@@ -244,7 +317,7 @@ impl Exchange {
     fn answer_watch(&mut self, response: &pb::WatchResponse) -> Option<Progress> {
         let now = self.stage.now();
         if response.created {
-            let (call, watch) = self.pending.pop_front()?;
+            let Pending { call, watch, .. } = self.pending.pop_front()?;
             self.end_call(call, Ending::Answered);
             let mut watch = watch?;
             if !watch.names_revision {
@@ -255,7 +328,7 @@ impl Exchange {
             self.watches.insert(response.watch_id, watch);
         }
         if let Some(watch) = self.watches.get_mut(&response.watch_id)
-            && self.stage.record().is_judged
+            && self.stage.record().admits(response.events.len() * size_of::<(i64, Ms)>())
         {
             let changed = response.events.iter().filter_map(|event| event.kv.as_ref());
             watch.delivered.extend(changed.map(|kv| (kv.mod_revision, now)));
@@ -276,7 +349,7 @@ impl Exchange {
     fn end_watch(&self, watch: Watch, ending: Ending) {
         let mut record = self.stage.record();
         record.open_watches[self.member] -= u64::from(watch.created.is_some());
-        if record.is_judged {
+        if record.admits(size_of::<Watch>() + watch.keys.bytes()) {
             record.watches.push(Watch { ended: self.stage.now(), ending, ..watch });
         }
     }
@@ -284,16 +357,16 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        for (call, watch) in std::mem::take(&mut self.pending) {
+        for Pending { call, watch, .. } in std::mem::take(&mut self.pending) {
             self.end_call(call, self.ending);
             if let Some(watch) = watch {
                 self.end_watch(watch, self.ending);
             }
         }
         // A stream that breaks between two messages counts as a failed call.
-        if self.ending == Ending::Failed {
+        if let (Ending::Failed, Some(method)) = (self.ending, self.method) {
             for lease in self.leases.iter().copied().chain(self.has_watches().then_some(0)) {
-                self.end_call(Call { lease, ..self.call() }, Ending::Failed);
+                self.end_call(Call { lease, ..self.call(method) }, Ending::Failed);
             }
         }
         for watch in std::mem::take(&mut self.watches).into_values() {
@@ -312,35 +385,4 @@ fn ending_of(grpc_code: u64) -> Ending {
         }
         _ => Ending::Refused,
     }
-}
-
-fn digest(request: &impl Message) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(&request.encode_to_vec());
-    hasher.finish()
-}
-
-/// Notes in `call` what `txn` reads, and what it puts without a comparison.
-fn describe(txn: &pb::TxnRequest, is_guarded: bool, call: &mut Call) {
-    let is_guarded = is_guarded || !txn.compare.is_empty();
-    for request in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
-        match request {
-            Request::RequestRange(range) => {
-                call.reads.push(Keys::new(&range.key, &range.range_end));
-            }
-            Request::RequestPut(put) if !is_guarded => {
-                (call.unguarded, call.lease) = (Some(put.key.to_vec()), put.lease);
-            }
-            Request::RequestTxn(inner) => describe(inner, is_guarded, call),
-            Request::RequestPut(_) | Request::RequestDeleteRange(_) => {}
-        }
-    }
-}
-
-fn has_written(txn: &pb::TxnResponse) -> bool {
-    txn.responses.iter().filter_map(|op| op.response.as_ref()).any(|response| match response {
-        Response::ResponseRange(_) => false,
-        Response::ResponsePut(_) | Response::ResponseDeleteRange(_) => true,
-        Response::ResponseTxn(inner) => has_written(inner),
-    })
 }

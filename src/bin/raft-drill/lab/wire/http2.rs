@@ -11,9 +11,11 @@ const BLOCK_BYTES_MAX: usize = 1 << 20;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
+const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 
 const END_STREAM: u8 = 0x1;
+const ACK: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
@@ -78,6 +80,8 @@ impl Reader {
             is_last = has(END_STREAM);
         } else if kind == RST_STREAM {
             part = Part::Reset;
+        } else if kind == PING && !has(ACK) {
+            part = Part::Ping;
         }
         let stream = u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]);
         Ok(Some(Piece { stream, raw, part, is_last }))

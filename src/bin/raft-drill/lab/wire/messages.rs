@@ -20,13 +20,13 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// The message as the type `name` of `etcdserverpb`. Unknown fields are ignored.
+    /// The message as the type `name`, by default of `etcdserverpb`. Unknown fields are ignored.
     pub fn decode<M: Message + Default>(&self, name: &str) -> Option<M> {
         match self {
             Self::Protobuf(bytes) => M::decode(bytes.clone()).ok(),
             Self::Json(value) => {
-                let descriptor =
-                    DESCRIPTORS.get_message_by_name(&format!("etcdserverpb.{name}"))?;
+                let package = if name.contains('.') { "" } else { "etcdserverpb." };
+                let descriptor = DESCRIPTORS.get_message_by_name(&format!("{package}{name}"))?;
                 let value = value.get("result").unwrap_or(value);
                 let lenient = DeserializeOptions::new().deny_unknown_fields(false);
                 let message = DynamicMessage::deserialize_with_options(descriptor, value, &lenient);
@@ -39,7 +39,9 @@ impl Payload {
     /// The gRPC code, if this is the line with which a stream in JSON fails.
     pub fn error_code(&self) -> Option<u64> {
         let Self::Json(value) = self else { return None };
-        value.get("error")?.get("code")?.as_u64()
+        let error = value.get("error")?;
+        // The second name is that of etcd before 3.6.
+        error.get("code").or(error.get("grpc_code"))?.as_u64()
     }
 }
 

@@ -9,16 +9,21 @@ mod http1;
 mod http2;
 mod messages;
 mod piece;
+mod requests;
 #[cfg(test)]
 mod tests;
 
-use super::record::Stage;
+use super::fault::Kind;
+use super::record::{Connection, Stage};
 use bytes::BytesMut;
+pub use exchange::LOGIN;
 use exchange::{Exchange, Progress};
 use piece::{Part, Piece, Unreadable, header};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+const TLS: &str = "a client spoke TLS, or no HTTP. The lab reads only plain text: turn TLS off";
 
 enum Protocol {
     Undecided,
@@ -32,6 +37,7 @@ pub struct Tap {
     from: IpAddr,
     member: usize,
     protocol: Protocol,
+    connection: Option<Connection>,
     requests: BytesMut,
     responses: BytesMut,
     exchanges: BTreeMap<u32, Exchange>,
@@ -46,6 +52,7 @@ impl Tap {
             from,
             member,
             protocol: Protocol::Undecided,
+            connection: None,
             requests: BytesMut::new(),
             responses: BytesMut::new(),
             exchanges: BTreeMap::new(),
@@ -87,6 +94,9 @@ impl Tap {
             Protocol::Undecided if self.requests.len() < 3 => Ok(None),
             Protocol::Undecided => {
                 self.protocol = if self.requests.starts_with(&http2::PREFACE[..3]) {
+                    let mut record = self.stage.record();
+                    record.connections += 1;
+                    self.connection = Some(record.connections);
                     let [requests, responses] = [true, false].map(http2::Reader::new);
                     Protocol::Http2 { requests, responses }
                 } else {
@@ -113,7 +123,8 @@ impl Tap {
     fn withholds(&mut self, piece: &Piece) -> bool {
         match &piece.part {
             Part::Head(head) => {
-                let opened = Exchange::open(&self.stage, head, self.from, self.member);
+                let opened =
+                    Exchange::open(&self.stage, head, self.from, self.connection, self.member);
                 self.exchanges.extend(opened.map(|exchange| (piece.stream, exchange)));
             }
             Part::Body(bytes) => {
@@ -127,7 +138,13 @@ impl Tap {
                     exchange.cancel();
                 }
             }
-            Part::Framing => {}
+            Part::Ping if self.stage.is_active(Kind::Silent, self.member) => {
+                let mut record = self.stage.record();
+                if record.admits(size_of::<Connection>() * 4) {
+                    record.pings.extend(self.connection.map(|own| (own, self.stage.now())));
+                }
+            }
+            Part::Ping | Part::Framing => {}
         }
         let is_withheld = self.exchanges.get(&piece.stream).is_some_and(Exchange::is_withheld);
         // HTTP/2 compresses headers with those before them, so only data may be overtaken.
@@ -169,7 +186,6 @@ impl Tap {
     fn give_up(&mut self) {
         self.protocol = Protocol::Unreadable;
         self.responses.clear();
-        self.stage.record().blind_spot =
-            Some("a connection spoke no plain HTTP: the lab has no TLS");
+        self.stage.record().go_blind(TLS);
     }
 }

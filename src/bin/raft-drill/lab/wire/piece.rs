@@ -29,5 +29,6 @@ pub enum Part {
     Head(Headers),
     Body(Bytes),
     Reset,
+    Ping,
     Framing,
 }

@@ -58,7 +58,7 @@ fn json_watch_is_followed_byte_by_byte() {
     let record = stage.record();
     let watch = &record.watches[0];
     assert_eq!((&*watch.client, watch.first, watch.ending), ("app", 8, Ending::Failed));
-    assert_eq!(watch.delivered.keys().collect::<Vec<_>>(), [&9]);
+    assert_eq!((watch.delivered.len(), watch.position()), (1, 10));
     assert_eq!(record.blind_spot, None);
 }
 
@@ -111,4 +111,38 @@ fn unreadable_bytes_pass_and_void_the_record() {
         assert_eq!(tap.request(b"more"), b"more");
         assert!(stage.record().blind_spot.is_some());
     }
+}
+
+#[test]
+fn read_covers_what_its_response_tells() {
+    let (stage, mut tap) = tap(None);
+    let mut read = |path: &str, request: &str, response: &str| {
+        tap.request(&post(path, request));
+        tap.response(&ok(&format!(r#"{{"header":{{"revision":"9"}}{response}}}"#)));
+        let call = stage.record().calls.pop().unwrap();
+        (call.reads.iter().map(|keys| keys.end.clone()).collect::<Vec<_>>(), call.revision)
+    };
+    let range = |more: &str| format!(r#"{{"key":"YQ==","range_end":"Yg=="{more}}}"#);
+    let (path, whole) = ("/v3/kv/range", vec![b"b".to_vec()]);
+    assert_eq!(read(path, &range(""), ""), (whole.clone(), 9));
+    assert_eq!(read(path, &range(r#","revision":4"#), ""), (whole.clone(), 4));
+    assert_eq!(read(path, &range(r#","count_only":true"#), ""), (vec![], 9));
+    let page = r#","more":true,"kvs":[{"key":"YQ=="}]"#;
+    assert_eq!(read(path, &range(r#","limit":1"#), page), (vec![b"a\0".to_vec()], 9));
+    let txn = format!(r#"{{"failure":[{{"request_range":{}}}]}}"#, range(""));
+    assert_eq!(read("/v3/kv/txn", &txn, r#","succeeded":true"#), (vec![], 9));
+    assert_eq!(read("/v3/kv/txn", &txn, r#","responses":[{"response_range":{}}]"#), (whole, 9));
+}
+
+#[test]
+fn queues_and_a_login_are_noticed() {
+    let (stage, mut tap) = tap(None);
+    tap.request(&post("/v3/lock/lock", r#"{"name":"YQ==","lease":5}"#));
+    tap.request(&post("/v3/kv/range", r#"{"key":"Yi8=","range_end":"YjA=","sort_target":2}"#));
+    tap.request(&post("/v3/kv/range", r#"{"key":"Yy8=","range_end":"YzA="}"#));
+    tap.request(&post("/v3/auth/status", "{}"));
+    assert_eq!(stage.record().queues, [b"a/".to_vec(), b"b/".to_vec()].into());
+    assert_eq!(stage.record().blind_spot, None);
+    tap.request(&post("/v3/auth/enable", "{}"));
+    assert_eq!(stage.record().blind_spot, Some(super::LOGIN));
 }

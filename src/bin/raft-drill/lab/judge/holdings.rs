@@ -1,0 +1,104 @@
+//! The leases of a run, and the keys that each has held.
+
+use super::Case;
+use crate::lab::fault::Ms;
+use crate::lab::record::{Call, Change, Method, directory};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The lab notices the end of a lease up to this much later.
+pub const NOTICED_WITHIN: Ms = 500;
+
+pub struct Lease<'r> {
+    /// The calls that name the lease, by the time they were sent.
+    pub calls: Vec<&'r Call>,
+    /// The grant, or the latest keep-alive that succeeded.
+    pub renewed: &'r Call,
+    /// The keep-alives without success since.
+    pub attempts: Vec<&'r Call>,
+    /// When the lease ended, unless its client had given it up in time.
+    pub expiry: Option<Ms>,
+}
+
+impl Lease<'_> {
+    pub fn ttl(&self) -> Ms {
+        self.renewed.ttl_s.unsigned_abs().saturating_mul(1000)
+    }
+
+    pub fn is_kept(&self) -> bool {
+        self.renewed.method == Method::KeepAlive || !self.attempts.is_empty()
+    }
+}
+
+/// A key during the time in which it had one lease.
+pub struct Holding<'r> {
+    pub put: &'r Change,
+    /// The deletion, or the put without this lease.
+    pub end: Option<&'r Change>,
+    /// The key was deleted because its lease expired.
+    pub is_lost: bool,
+    /// The key was put on a condition, as a lock is.
+    pub is_guarded: bool,
+    /// The key stands in the queue of a lock or an election.
+    pub is_queued: bool,
+}
+
+pub struct Holdings<'r> {
+    pub leases: BTreeMap<i64, Lease<'r>>,
+    /// In the order of their puts.
+    pub all: Vec<Holding<'r>>,
+}
+
+impl<'r> Holdings<'r> {
+    pub(super) fn new(case: &Case<'r>) -> Self {
+        let mut by_lease: BTreeMap<i64, Vec<&Call>> = BTreeMap::new();
+        for call in case.calls.values().flatten().filter(|call| call.lease != 0) {
+            by_lease.entry(call.lease).or_default().push(call);
+        }
+        let is_guarded = |call: &&&Call| call.write.is_some_and(|write| write.is_guarded);
+        let guarded = by_lease.values().flatten().filter(is_guarded);
+        let guarded: BTreeSet<_> = guarded.map(|call| (call.lease, &call.key)).collect();
+        let leases = by_lease.into_iter().filter_map(|(id, calls)| Some((id, lease(case, calls)?)));
+        let leases: BTreeMap<i64, Lease> = leases.collect();
+        let (mut all, mut held) = (Vec::<Holding>::new(), BTreeMap::<&[u8], usize>::new());
+        for change in &case.record.changes {
+            if let Some(&index) = held.get(&change.key[..]) {
+                let holding = &mut all[index];
+                if holding.put.lease == change.lease && !change.is_delete {
+                    continue;
+                }
+                let expiry = leases.get(&holding.put.lease).and_then(|lease| lease.expiry);
+                let is_cause = |at: Ms| case.served.during(change.at..at) <= 2 * NOTICED_WITHIN;
+                holding.is_lost = change.is_delete && expiry.is_some_and(is_cause);
+                holding.end = Some(change);
+                held.remove(&change.key[..]);
+            }
+            if change.lease != 0 && !change.is_delete {
+                held.insert(&change.key, all.len());
+                let is_guarded = guarded.contains(&(change.lease, &change.key));
+                // etcd's recipe names a contender's key after its lease.
+                let is_queued = case.record.queues.contains(directory(&change.key))
+                    || is_guarded
+                        && change.key.ends_with(format!("/{:x}", change.lease).as_bytes());
+                all.push(Holding { put: change, end: None, is_lost: false, is_guarded, is_queued });
+            }
+        }
+        Self { leases, all }
+    }
+}
+
+fn lease<'r>(case: &Case<'r>, mut calls: Vec<&'r Call>) -> Option<Lease<'r>> {
+    calls.sort_by_key(|call| call.sent);
+    let renewed = *calls.iter().filter(|call| call.ttl_s > 0).max_by_key(|call| call.ended)?;
+    let is_attempt = |call: &&Call| {
+        call.method == Method::KeepAlive && call.ttl_s <= 0 && call.ended >= renewed.ended
+    };
+    let attempts = calls.iter().copied().filter(is_attempt).collect();
+    let mut lease = Lease { calls, renewed, attempts, expiry: None };
+    // A client that revokes a lease which has lapsed by its own clock only tidies up.
+    let lapse = renewed.sent.saturating_add(lease.ttl()).saturating_sub(NOTICED_WITHIN);
+    let is_given_up =
+        lease.calls.iter().any(|one| one.method == Method::Revoke && one.sent < lapse);
+    let end = case.record.lease_ends.get(&renewed.lease).copied();
+    lease.expiry = end.filter(|at| *at < case.record.end && !is_given_up);
+    Some(lease)
+}

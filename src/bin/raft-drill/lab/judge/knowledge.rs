@@ -1,0 +1,134 @@
+//! Which changes each client has learned of, by a watch or a read. Indexed, because a run may have
+//! many thousands of watches.
+
+use super::Case;
+use crate::lab::fault::Ms;
+use crate::lab::record::{Change, Keys, Record};
+use std::collections::{BTreeMap, HashMap};
+
+/// A value for each of many ranges, found by a key in the range.
+struct Ranges<'r, T> {
+    /// By what all keys of a range begin with.
+    stems: HashMap<&'r [u8], BTreeMap<&'r Keys, T>>,
+}
+
+impl<T> Default for Ranges<'_, T> {
+    fn default() -> Self {
+        Self { stems: HashMap::new() }
+    }
+}
+
+impl<'r, T: Default> Ranges<'r, T> {
+    fn entry(&mut self, keys: &'r Keys) -> &mut T {
+        let end = if keys.end.is_empty() { &keys.key } else { &keys.end };
+        let common = keys.key.iter().zip(end).take_while(|(one, other)| one == other).count();
+        // The end of a prefix is that prefix with its last byte raised by one.
+        let is_prefix = end.len() == common + 1
+            && keys.key.get(common).is_some_and(|last| last.checked_add(1) == Some(end[common]));
+        let length = if keys.end == [0] { 0 } else { common + usize::from(is_prefix) };
+        self.stems.entry(&keys.key[..length]).or_default().entry(keys).or_default()
+    }
+
+    fn containing<'s>(&'s self, key: &'s [u8]) -> impl Iterator<Item = (&'r Keys, &'s T)> {
+        let stems = (0..=key.len()).rev().filter_map(|length| self.stems.get(&key[..length]));
+        stems.flatten().filter(|(keys, _)| keys.contains(key)).map(|(keys, value)| (*keys, value))
+    }
+}
+
+/// For each of the `ranges`, its changes in order.
+pub fn changes_by_keys<'r>(
+    record: &'r Record,
+    ranges: impl Iterator<Item = &'r Keys>,
+) -> BTreeMap<&'r Keys, Vec<&'r Change>> {
+    let (mut index, mut changes) = (Ranges::<()>::default(), BTreeMap::new());
+    for keys in ranges {
+        index.entry(keys);
+        changes.insert(keys, Vec::new());
+    }
+    for change in record.changes.iter().take_while(|_| !index.stems.is_empty()) {
+        for (keys, ()) in index.containing(&change.key) {
+            changes.entry(keys).or_default().push(change);
+        }
+    }
+    changes
+}
+
+/// What was learned of one range.
+#[derive(Default)]
+struct Lessons {
+    /// When each revision was first delivered.
+    events: HashMap<i64, Ms>,
+    /// When reads were sent, in order, each with the highest revision read so far.
+    reads: Vec<(Ms, i64)>,
+}
+
+impl Lessons {
+    fn add_read(&mut self, sent: Ms, revision: i64) {
+        let highest = self.reads.last().map_or(revision, |(_, earlier)| revision.max(*earlier));
+        self.reads.push((sent, highest));
+    }
+
+    fn has(&self, revision: i64, by: Ms) -> bool {
+        let reads = &self.reads[..self.reads.partition_point(|(sent, _)| *sent <= by)];
+        self.events.get(&revision).is_some_and(|at| *at <= by)
+            || reads.last().is_some_and(|(_, highest)| *highest >= revision)
+    }
+}
+
+#[derive(Default)]
+pub struct Knowledge<'r> {
+    clients: HashMap<&'r str, Ranges<'r, Lessons>>,
+    /// The reads of all clients together.
+    anyone: Ranges<'r, Lessons>,
+}
+
+impl<'r> Knowledge<'r> {
+    pub(super) fn new(case: &Case<'r>) -> Self {
+        let mut this = Self::default();
+        let mut reads: Vec<_> =
+            case.calls.values().flatten().copied().filter(|call| !call.reads.is_empty()).collect();
+        reads.sort_by_key(|call| call.sent);
+        for call in reads {
+            for keys in &call.reads {
+                let own = this.clients.entry(&call.client).or_default();
+                own.entry(keys).add_read(call.sent, call.revision);
+                this.anyone.entry(keys).add_read(call.sent, call.revision);
+            }
+        }
+        for watch in &case.record.watches {
+            let lessons = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
+            for (revision, at) in &watch.delivered {
+                let first = lessons.events.entry(*revision).or_insert(*at);
+                *first = (*first).min(*at);
+            }
+        }
+        this
+    }
+
+    /// Whether `client` has learned of `change` by the time `by`.
+    pub fn knows(&self, client: &str, change: &Change, by: Ms) -> bool {
+        self.clients.get(client).is_some_and(|own| {
+            own.containing(&change.key).any(|(_, lessons)| lessons.has(change.revision, by))
+        })
+    }
+
+    /// Whether any client has read the changed key since, by the time `by`.
+    pub fn was_read(&self, change: &Change, by: Ms) -> bool {
+        self.anyone.containing(&change.key).any(|(_, lessons)| lessons.has(change.revision, by))
+    }
+
+    /// Whether any client has read `key` at exactly `revision`, as one does who watches from there.
+    pub fn was_read_at(&self, key: &[u8], revision: i64) -> bool {
+        self.anyone.containing(key).any(|(_, lessons)| {
+            lessons.reads.binary_search_by_key(&revision, |(_, highest)| *highest).is_ok()
+        })
+    }
+
+    /// How often `client` has read `key` since the time `from`.
+    pub fn reads_since(&self, client: &str, key: &[u8], from: Ms) -> usize {
+        let since = |(_, lessons): (&Keys, &Lessons)| {
+            lessons.reads.len() - lessons.reads.partition_point(|(sent, _)| *sent < from)
+        };
+        self.clients.get(client).map_or(0, |own| own.containing(key).map(since).sum())
+    }
+}

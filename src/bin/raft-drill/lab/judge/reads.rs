@@ -1,0 +1,72 @@
+//! Reads that returned an older state than the client had seen before.
+
+use super::knowledge::changes_by_keys;
+use super::{Case, Finding, Judgement, Rule};
+use crate::lab::fault::{Ms, member_name};
+use crate::lab::record::{Call, Change, Keys};
+use std::collections::BTreeMap;
+
+/// A client that reads again this much sooner than usual has rejected the response.
+const HASTE: Ms = 4;
+
+impl Case<'_> {
+    pub(super) fn judge_reads(&self, judgement: &mut Judgement) {
+        let mut series: BTreeMap<(&str, &Keys), Vec<&Call>> = BTreeMap::new();
+        for (client, calls) in &self.calls {
+            for call in calls {
+                judgement.tally.serializable_reads += usize::from(call.is_serializable);
+                for keys in &call.reads {
+                    series.entry((client, keys)).or_default().push(call);
+                }
+            }
+        }
+        series.retain(|_, reads| reads.iter().any(|read| read.is_serializable));
+        let changes = changes_by_keys(self.record, series.keys().map(|(_, keys)| *keys));
+        for ((_, keys), reads) in &series {
+            let stale = self.stale(reads, &changes[keys]);
+            // One such response is the only way for a client to learn that a member lags.
+            if stale.len() > 1 {
+                judgement.findings.extend(stale);
+            }
+        }
+    }
+
+    /// `reads` are one client's of the same keys, which have had these `changes`.
+    fn stale(&self, reads: &[&Call], changes: &[&Change]) -> Vec<Finding> {
+        let mut by_end = reads.to_vec();
+        by_end.sort_by_key(|read| read.ended);
+        let mut earlier = by_end.into_iter().peekable();
+        let (mut newest, mut findings) = (None::<&Call>, Vec::new());
+        for (at, read) in reads.iter().enumerate() {
+            while let Some(done) = earlier.next_if(|done| done.ended < read.sent) {
+                let is_over = |old: &&Call| self.exit_after(old.sent) < done.sent;
+                newest = newest
+                    .filter(|old| old.revision > done.revision && !is_over(old))
+                    .or(Some(done));
+            }
+            let Some(seen) = newest.filter(|seen| self.exit_after(seen.sent) > read.sent) else {
+                continue;
+            };
+            let unseen = changes.get(changes.partition_point(|one| one.revision <= read.revision));
+            if !read.is_serializable || unseen.is_none_or(|one| one.revision > seen.revision) {
+                continue;
+            }
+            let pause = read.sent.saturating_sub(reads[at.saturating_sub(1)].ended);
+            let is_rejected = reads.get(at + 1).is_some_and(|next| {
+                next.member != read.member && HASTE * next.sent.saturating_sub(read.ended) < pause
+            });
+            let what = format!(
+                "{} answered a serializable read with the keys as of revision {}. The client had \
+                 already read a newer state, at revision {}.",
+                member_name(read.member),
+                read.revision,
+                seen.revision
+            );
+            let doubt = Some("the client may not mind a stale read");
+            findings.extend(
+                (!is_rejected).then(|| Finding::at_call(Rule::ReadWentBack, read, what, doubt)),
+            );
+        }
+        findings
+    }
+}

@@ -1,0 +1,116 @@
+//! The rules, with their remedies.
+
+use super::Tally;
+use clap::ValueEnum;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Rule {
+    Stalled,
+    NeverRecovered,
+    WatchAbandoned,
+    EventsSkipped,
+    EventsRepeated,
+    WatchStranded,
+    LeaseLost,
+    KeepAliveStopped,
+    RegistrationLost,
+    DeposedHolder,
+    WriteRepeated,
+    ReadWentBack,
+}
+
+impl Rule {
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+    }
+
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Stalled => "Give every call a deadline, and repeat it at another member.",
+            Self::NeverRecovered => {
+                "Catch the error, and go on at another member. Retry without a limit on the \
+                 attempts, or else end the process."
+            }
+            Self::WatchAbandoned => {
+                "Whenever a watch ends or is refused, watch again from the last event's revision \
+                 plus one. If that is compacted, read the keys again."
+            }
+            Self::EventsSkipped => {
+                "Resume from the last event's revision plus one, also after your own timeout. If \
+                 that is compacted, read the keys again."
+            }
+            Self::EventsRepeated => {
+                "Note the revision of each event, and resume from the last one plus one."
+            }
+            Self::WatchStranded => {
+                "Require a leader for the watch (`hasleader: true`; Go: `WithRequireLeader`), turn \
+                 on pings (Go: `DialKeepAliveTime`) or a timeout, and resume at another member."
+            }
+            Self::LeaseLost => {
+                "Give a keep-alive a deadline well below the time to live, and repeat it at \
+                 another member."
+            }
+            Self::KeepAliveStopped => {
+                "Go on with keep-alives after an error. If the lease has ended, get a new one."
+            }
+            Self::RegistrationLost => {
+                "When the lease has ended (a keep-alive returns no time to live; Go: its channel \
+                 closes), get a new lease and put the key again. Retry that without a limit."
+            }
+            Self::DeposedHolder => {
+                "Write in a transaction that compares the creation revision of the lock's key \
+                 (Go: `Mutex.IsOwner`), and stop the work when that fails or the lease ends."
+            }
+            Self::WriteRepeated => {
+                "Put the write into a transaction that compares the key's revision."
+            }
+            Self::ReadWentBack => {
+                "Read without `serializable`, or leave a member whose response has a lower \
+                 revision than an earlier one."
+            }
+        }
+    }
+
+    /// The place in the manual.
+    pub fn page(self) -> &'static str {
+        match self {
+            Self::Stalled | Self::ReadWentBack => "clients.md#connect",
+            Self::WatchAbandoned
+            | Self::EventsSkipped
+            | Self::EventsRepeated
+            | Self::WatchStranded => "clients.md#watches",
+            Self::LeaseLost | Self::KeepAliveStopped | Self::RegistrationLost => {
+                "clients.md#leases"
+            }
+            Self::DeposedHolder => "clients.md#locks",
+            Self::NeverRecovered | Self::WriteRepeated => "clients.md#what-to-retry",
+        }
+    }
+
+    /// Why the run gave this rule nothing to judge, if that is so.
+    pub fn lack(self, tally: &Tally) -> Option<&'static str> {
+        let (cases, lack) = match self {
+            Self::Stalled | Self::NeverRecovered => {
+                (tally.calls, "no client read or wrote during the faults")
+            }
+            Self::WatchAbandoned => (tally.watches_broken, "no watch broke"),
+            Self::EventsSkipped | Self::EventsRepeated => {
+                (tally.watches_resumed, "no watch of keys that change was resumed")
+            }
+            Self::WatchStranded => {
+                (tally.watches_cut_off, "no watch was at a member that was cut off for long")
+            }
+            Self::LeaseLost | Self::KeepAliveStopped => {
+                (tally.leases_kept, "no lease was kept alive")
+            }
+            Self::RegistrationLost if tally.leases_kept > 0 && tally.leases_ended == 0 => {
+                (0, "no lease ended: each outlived the faults")
+            }
+            Self::RegistrationLost => (tally.keys_lost, "no key ended with its lease"),
+            Self::DeposedHolder => (tally.holders_deposed, "no holder lost a lock to another"),
+            Self::WriteRepeated => (tally.replies_lost, "no reply to a write was lost"),
+            Self::ReadWentBack => (tally.serializable_reads, "no read was serializable"),
+        };
+        (cases == 0).then_some(lack)
+    }
+}

@@ -1,0 +1,125 @@
+//! The rules for reads and writes.
+
+use super::Level::{Clean, Fails, Warns};
+use super::{call, check, put, read, record};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::judge::{Recovery, Rule, judge};
+use crate::lab::record::{Call, Ending, Method, Record};
+
+fn failure(at: Ms) -> Call {
+    call(Method::Put, at, at + 10, Ending::Failed)
+}
+
+#[test]
+fn stall_needs_effort_without_success() {
+    let mistake = || Record {
+        calls: (10..23).map(|s| failure(s * 1000)).chain([read(23_000)]).collect(),
+        ..record(Kind::Partition)
+    };
+    check(
+        mistake,
+        Rule::Stalled,
+        Fails,
+        &[
+            (Fails, "it pauses for 2 s", |r| r.calls.retain(|call| call.sent % 2000 == 0)),
+            (Fails, "its pauses double", |r| {
+                r.calls = [10_000, 11_000, 13_000, 17_000].map(failure).into();
+                r.calls.push(read(25_000));
+            }),
+            (Warns, "another member failed it too", |r| r.calls[5].member = 1),
+            (Clean, "another call succeeded", |r| r.calls.push(read(16_000))),
+            (Clean, "it calls rarely", |r| drop(r.calls.drain(1..13))),
+            (Clean, "it gave one call up", |r| drop(r.calls.drain(3..13))),
+            (Clean, "the cluster did not serve", |r| r.serving = vec![0..12_000, 15_000..60_000]),
+            (Clean, "its deadline is the patience", |r| {
+                r.calls = vec![call(Method::Put, 10_000, 20_050, Ending::Cancelled), read(20_100)];
+            }),
+            (Clean, "a keep-alive may wait", |r| {
+                r.calls = vec![call(Method::KeepAlive, 10_000, 23_000, Ending::Answered)];
+            }),
+        ],
+    );
+    let record = Record { serving: vec![0..10_000, 11_000..60_000], ..mistake() };
+    assert_eq!(judge(&record, 11_000).slowest, [Some((Recovery::After(12_001), "".into()))]);
+}
+
+#[test]
+fn dead_client_was_busy_and_met_a_fault() {
+    let calls = || (1..20).map(|n| read(n * 500)).chain([failure(10_000)]).collect();
+    check(
+        || Record { calls: calls(), ..record(Kind::Reset) },
+        Rule::NeverRecovered,
+        Fails,
+        &[
+            (Fails, "its next call was refused", |r| {
+                r.faults[0].kind = Kind::Kill;
+                r.calls.pop();
+            }),
+            (Fails, "only its lease lives on", |r| {
+                r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+            }),
+            (Clean, "it returned late", |r| r.calls.push(read(58_000))),
+            (Clean, "it had finished", |r| drop(r.calls.pop())),
+            (Clean, "it had finished before a crash", |r| {
+                r.faults[0].kind = Kind::Kill;
+                r.calls.truncate(12);
+            }),
+            (Clean, "it was not busy", |r| drop(r.calls.drain(..18))),
+            (Clean, "the run ended soon", |r| r.end = 20_000),
+            (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
+            (Clean, "it still backs off", |r| (r.faults[0].kind, r.end) = (Kind::Outage, 45_000)),
+        ],
+    );
+}
+
+#[test]
+fn repeated_write_is_an_unguarded_retry() {
+    fn replicate(record: &mut Record) {
+        record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
+    }
+    let mistake = || {
+        let lost = Call { ending: Ending::ReplyLost, ..put("a", 0, 10_000) };
+        let others = (1..9).map(|n| put("a", n, n * 1000));
+        let calls = [lost, put("a", 0, 10_100)].into_iter().chain(others).collect();
+        Record { calls, ..record(Kind::LoseReply) }
+    };
+    check(
+        mistake,
+        Rule::WriteRepeated,
+        Fails,
+        &[
+            (Clean, "two replicas make each put once", replicate),
+            (Fails, "one of two replicas repeats its put", |r| {
+                replicate(r);
+                r.calls.push(put("a", 0, 10_200));
+            }),
+            (Clean, "it is guarded", |r| r.calls[0].write.as_mut().unwrap().is_guarded = true),
+            (Clean, "the second write differs", |r| r.calls[1] = put("a", 99, 10_100)),
+            (Clean, "another client wrote it", |r| r.calls[1].client = "other".into()),
+            (Clean, "it is a heartbeat", |r| r.calls.push(put("a", 0, 10_200))),
+            (Clean, "it read the key first", |r| r.calls.push(read(10_050))),
+            (Clean, "the key is its registration", |r| r.calls[0].lease = 5),
+        ],
+    );
+}
+
+#[test]
+fn read_goes_back_behind_a_change_that_was_seen() {
+    fn stale(at: Ms) -> Call {
+        Call { revision: 10, is_serializable: true, member: 1, ..read(at) }
+    }
+    let calls = || vec![read(12_000), stale(13_000), read(14_000), stale(15_000)];
+    check(
+        || Record { calls: calls(), ..record(Kind::Partition) },
+        Rule::ReadWentBack,
+        Warns,
+        &[
+            (Clean, "the keys had not changed", |r| r.changes.truncate(10)),
+            (Clean, "it never saw a newer state", |r| r.calls.retain(|call| call.member == 1)),
+            (Clean, "it left that member", |r| r.calls.truncate(3)),
+            (Clean, "it asked again at once", |r| r.calls.extend([read(13_005), read(15_005)])),
+            (Clean, "it asked for that revision", |r| r.calls[1].is_serializable = false),
+            (Clean, "the reads were side by side", |r| r.calls[0].ended = 13_500),
+        ],
+    );
+}

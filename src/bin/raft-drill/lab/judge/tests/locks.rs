@@ -1,0 +1,104 @@
+//! The rule for locks and elections.
+
+use super::Level::{Clean, Fails, Warns};
+use super::{call, change, check, put, record};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::judge::Rule;
+use crate::lab::record::{Call, Ending, Method, Record, Write};
+use std::ops::Range;
+
+/// The contender with the `lease` 1 or 2 makes `call`, on a connection of its own.
+fn by(lease: u64, call: Call) -> Call {
+    Call { client: format!("contender {lease}").into(), connection: Some(lease), ..call }
+}
+
+fn writes(lease: u64, key: &'static str, seconds: Range<Ms>) -> impl Iterator<Item = Call> {
+    seconds.map(move |s| {
+        let write = Some(Write { shape: lease, ..Write::default() });
+        by(lease, Call { write, ..put(key, 0, s * 1000 + lease) })
+    })
+}
+
+/// The first contender loses the lock at 15 s. Both write from then on.
+fn two_holders() -> Record {
+    let grant = |lease: u64| {
+        let granted = call(Method::Grant, 500, 501, Ending::Answered);
+        by(lease, Call { lease: lease.cast_signed(), ttl_s: 14, ..granted })
+    };
+    let calls = writes(1, "result", 2..60).chain(writes(2, "result", 16..60));
+    Record {
+        calls: [grant(1), grant(2)].into_iter().chain(calls).collect(),
+        changes: vec![change("l/x", 1, 1000), change("l/y", 2, 1001), change("l/x", 0, 15_000)],
+        queues: [b"l/".to_vec()].into(),
+        lease_ends: [(1, 15_000)].into(),
+        ..record(Kind::WithholdKeepAlives)
+    }
+}
+
+fn is_of(call: &Call, lease: u64) -> bool {
+    call.connection == Some(lease) && call.write.is_some()
+}
+
+fn share_agent(record: &mut Record) {
+    for call in &mut record.calls {
+        call.client = "library".into();
+    }
+}
+
+fn share_all(record: &mut Record) {
+    share_agent(record);
+    for call in &mut record.calls {
+        call.connection = None;
+    }
+}
+
+fn stop_in_time(record: &mut Record) {
+    record.calls.retain(|call| !is_of(call, 1) || call.sent < 16_500);
+}
+
+#[test]
+fn deposed_holder_writes_beside_its_successor() {
+    check(
+        two_holders,
+        Rule::DeposedHolder,
+        Fails,
+        &[
+            (Fails, "only their connections differ", share_agent),
+            (Fails, "the lock is a single key", |r| {
+                r.changes =
+                    vec![change("l", 1, 1000), change("l", 0, 15_000), change("l", 2, 15_500)];
+                let write = Some(Write { is_guarded: true, ..Write::default() });
+                r.calls.extend(
+                    [1, 2].map(|id| {
+                        by(id, Call { write, lease: id.cast_signed(), ..put("l", 0, 900) })
+                    }),
+                );
+            }),
+            (Warns, "only their values differ", share_all),
+            (Warns, "the successor writes nothing", |r| r.calls.retain(|call| !is_of(call, 2))),
+            (Clean, "it stops in time", stop_in_time),
+            (Clean, "it stops in time, and nothing else differs", |r| {
+                stop_in_time(r);
+                share_all(r);
+            }),
+            (Clean, "its writes are guarded", |r| {
+                for write in r.calls.iter_mut().filter_map(|call| call.write.as_mut()) {
+                    write.is_guarded = true;
+                }
+            }),
+            (Clean, "contenders write while they wait", |r| {
+                r.calls.extend(writes(2, "result", 2..15))
+            }),
+            (Clean, "it writes only its status", |r| {
+                stop_in_time(r);
+                r.calls.extend(writes(1, "status/1", 2..60).chain(writes(2, "status/2", 2..60)));
+            }),
+            (Clean, "it has won again", |r| {
+                r.calls.retain(|call| !is_of(call, 2));
+                r.calls[1].client = r.calls[0].client.clone();
+                r.calls[1].connection = Some(1);
+            }),
+            (Clean, "the keys are registrations", |r| r.queues.clear()),
+        ],
+    );
+}

@@ -1,0 +1,87 @@
+//! Each rule: a mistake that it names, and the nearest correct behaviours that it lets pass.
+
+mod calls;
+mod leases;
+mod locks;
+mod watches;
+
+use super::{Rule, judge};
+use crate::lab::fault::{Fault, Kind, Ms};
+use crate::lab::record::{Call, Change, Ending, Keys, Method, Record, Watch, Write};
+
+/// A minute of service, with a fault of the first member from 10 s to 23 s. The key `a` changes
+/// every second, at the revision of that second.
+pub fn record(kind: Kind) -> Record {
+    let change = |s: u64| Change {
+        at: s * 1000,
+        revision: s.cast_signed(),
+        key: b"a".to_vec(),
+        ..Change::default()
+    };
+    Record {
+        faults: vec![Fault::sample(kind, Some(0), 10_000, 23_000)],
+        serving: std::iter::once(0..60_000).collect(),
+        changes: (1..60).map(change).collect(),
+        end: 60_000,
+        ..Record::default()
+    }
+}
+
+pub fn call(method: Method, sent: Ms, ended: Ms, ending: Ending) -> Call {
+    Call { method, sent, ended, ending, ..Call::default() }
+}
+
+pub fn read(at: Ms) -> Call {
+    let (reads, revision) = (vec![Keys::new(b"a", b"b")], (at / 1000).cast_signed());
+    Call { revision, reads, ..call(Method::Range, at, at + 1, Ending::Answered) }
+}
+
+/// A watch of `a` that gets the revisions `first..=last`.
+pub fn watch(first: i64, last: i64, requested: Ms, ended: Ms, ending: Ending) -> Watch {
+    let delivered = (first..=last)
+        .map(|revision| (revision, requested.max(revision.unsigned_abs() * 1000)))
+        .collect();
+    let (keys, created) = (Keys::new(b"a", b""), Some(requested));
+    Watch { keys, first, requested, created, ended, ending, delivered, ..Watch::default() }
+}
+
+fn put(key: &str, value: u64, at: Ms) -> Call {
+    let write = Some(Write { digest: value, ..Write::default() });
+    let revision = at.cast_signed();
+    Call { key: key.into(), write, revision, ..call(Method::Put, at, at + 1, Ending::Answered) }
+}
+
+/// A change whose revision is its time, as for a `put`. Without a lease, it is a deletion.
+fn change(key: &str, lease: i64, at: Ms) -> Change {
+    Change { at, revision: at.cast_signed(), key: key.into(), is_delete: lease == 0, lease }
+}
+
+/// What a record is to yield.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Level {
+    Fails,
+    Warns,
+    /// Not even a warning, since `--strict` would fail a correct client.
+    Clean,
+}
+
+/// Another behaviour, as a change of the record of a mistake.
+type Variant = (Level, &'static str, fn(&mut Record));
+
+fn check(mistake: impl Fn() -> Record, rule: Rule, level: Level, variants: &[Variant]) {
+    let itself: Variant = (level, "the mistake", |_| {});
+    let blind: Variant = (Level::Clean, "the lab saw too little", |r| r.blind_spot = Some(""));
+    for (level, name, change) in [itself, blind].iter().chain(variants) {
+        let mut record = mistake();
+        change(&mut record);
+        record.changes.sort_by_key(|change| change.revision);
+        let findings = judge(&record, 11_000).findings;
+        let own = findings.iter().filter(|finding| finding.rule == rule);
+        let found = match own.map(|finding| finding.doubt.is_none()).max() {
+            Some(true) => Level::Fails,
+            Some(false) => Level::Warns,
+            None => Level::Clean,
+        };
+        assert_eq!(found, *level, "{name}: {findings:#?}");
+    }
+}

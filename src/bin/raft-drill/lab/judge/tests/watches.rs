@@ -1,0 +1,178 @@
+//! The rules for watches.
+
+use super::Level::{Clean, Fails, Warns};
+use super::{check, read, record, watch};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::judge::{Rule, judge};
+use crate::lab::record::{Call, Change, Ending, Keys, Record, Watch};
+use std::time::{Duration, Instant};
+
+fn refused(at: Ms) -> Watch {
+    Watch { created: None, ..watch(10, 9, at, at + 1, Ending::Failed) }
+}
+
+fn by_other(call: Call) -> Call {
+    Call { client: "other".into(), ..call }
+}
+
+#[test]
+fn abandoned_watch_needs_a_break_and_a_missed_change() {
+    let watches = || vec![watch(1, 9, 0, 10_000, Ending::Failed)];
+    check(
+        || Record { watches: watches(), ..record(Kind::Kill) },
+        Rule::WatchAbandoned,
+        Fails,
+        &[
+            (Fails, "its one retry was refused", |r| r.watches.push(refused(10_200))),
+            (Fails, "its one retry broke", |r| {
+                r.watches.push(watch(10, 9, 10_200, 10_300, Ending::Failed));
+            }),
+            (Fails, "it retries a compacted revision", |r| {
+                let retry = |s: u64| watch(10, 9, s * 1000, s * 1000 + 1, Ending::Compacted);
+                r.watches.extend((23..60).map(retry));
+            }),
+            (Fails, "it read the keys once", |r| r.calls.push(read(12_000))),
+            (Fails, "it reads an old key of the prefix", |r| {
+                r.watches[0].keys = Keys::new(b"a", b"b");
+                let old = |at| Call { reads: vec![Keys::new(b"a0", b"")], ..read(at) };
+                r.calls.extend([30_000, 59_000].map(old));
+            }),
+            (Warns, "another client reads the keys", |r| r.calls.push(by_other(read(59_000)))),
+            (Warns, "nothing changed", |r| r.changes.truncate(9)),
+            (Warns, "it wants only deletions", |r| r.watches[0].omits_puts = true),
+            (Warns, "it waited for one event", |r| {
+                r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed)
+            }),
+            (Warns, "it gave up at its own timeout", |r| {
+                (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 14_000);
+            }),
+            (Clean, "it cancelled the watch", |r| r.watches[0].ending = Ending::Cancelled),
+            (Clean, "it resumed", |r| {
+                r.watches.push(watch(10, 59, 30_000, 60_000, Ending::Failed))
+            }),
+            (Clean, "it watches more instead", |r| {
+                let wider = watch(10, 59, 30_000, 60_000, Ending::Failed);
+                r.watches.push(Watch { keys: Keys::new(b"a", b"b"), ..wider });
+            }),
+            (Clean, "it polls instead", |r| r.calls.extend([read(20_000), read(40_000)])),
+            (Clean, "the run ended soon", |r| r.end = 20_000),
+            (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
+        ],
+    );
+}
+
+fn resumed_at(first: i64) -> Record {
+    let watches = vec![
+        watch(1, 9, 0, 10_000, Ending::Failed),
+        Watch { names_revision: true, ..watch(first, 59, 12_000, 60_000, Ending::Failed) },
+    ];
+    Record { watches, ..record(Kind::Kill) }
+}
+
+#[test]
+fn skipped_event_was_neither_delivered_nor_read() {
+    check(
+        || resumed_at(13),
+        Rule::EventsSkipped,
+        Fails,
+        &[
+            (Fails, "it read too early", |r| r.calls.push(read(10_500))),
+            (Fails, "it closed the quiet watch itself", |r| {
+                r.watches[0].ending = Ending::Cancelled
+            }),
+            (Warns, "it closed the busy watch itself", |r| {
+                (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 9100);
+            }),
+            (Warns, "it returned much later", |r| r.watches[1].requested = 30_000),
+            (Warns, "another client read the keys", |r| r.calls.push(by_other(read(14_000)))),
+            (Clean, "it goes on from another's read", |r| r.calls.push(by_other(read(12_000)))),
+            (Clean, "it waited for one event", |r| {
+                r.watches[0] = watch(9, 9, 5000, 9010, Ending::Cancelled);
+            }),
+            (Clean, "it resumed in place", |r| *r = resumed_at(10)),
+            (Clean, "it read, then watched", |r| r.calls.push(read(12_000))),
+            (Clean, "it watched, then read", |r| r.calls.push(read(14_000))),
+            (Clean, "only other keys changed", |r| {
+                r.changes.retain(|change| !(10..13).contains(&change.revision));
+            }),
+            (Clean, "it never saw the confirmation", |r| r.watches[0].created = Some(9990)),
+            (Clean, "the second watch is a new command's", |r| r.course.restarts = vec![11_000]),
+        ],
+    );
+}
+
+#[test]
+fn repeated_event_had_arrived_long_before_the_break() {
+    check(
+        || resumed_at(1),
+        Rule::EventsRepeated,
+        Warns,
+        &[
+            (Clean, "it resumed in place", |r| *r = resumed_at(10)),
+            (Clean, "the reset may have dropped the event", |r| *r = resumed_at(9)),
+            (Clean, "its replica was further behind", |r| {
+                r.watches[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
+                r.watches.push(watch(1, 4, 0, 10_000, Ending::Failed));
+            }),
+        ],
+    );
+}
+
+#[test]
+fn stranded_watch_stays_and_misses_a_change() {
+    fn silence(record: &mut Record) {
+        (record.faults[0].kind, record.watches[0].connection) = (Kind::Silent, Some(7));
+    }
+    let watches = || vec![watch(1, 9, 0, 60_000, Ending::Failed)];
+    check(
+        || Record { watches: watches(), ..record(Kind::Partition) },
+        Rule::WatchStranded,
+        Fails,
+        &[
+            (Fails, "the events came after the fault", |r| {
+                r.watches[0].delivered.extend((10..23).map(|revision| (revision, 23_000)));
+            }),
+            (Fails, "it retries at the same member", |r| {
+                r.watches[0].ended = 11_000;
+                r.watches.extend((12..23).map(|s| refused(s * 1000)));
+            }),
+            (Warns, "nothing changed", |r| r.changes.truncate(9)),
+            (Warns, "its connection is silent", silence),
+            (Clean, "it pings the silent member", |r| {
+                silence(r);
+                r.pings.insert((7, 20_000));
+            }),
+            (Clean, "its member was not cut off", |r| r.watches[0].member = 1),
+            (Clean, "it left in time", |r| {
+                r.watches[0] = watch(1, 9, 0, 20_500, Ending::Cancelled)
+            }),
+            (Clean, "it polls too", |r| r.calls.push(read(20_000))),
+            (Clean, "it watches at another member too", |r| {
+                r.watches.push(Watch { member: 1, ..watch(1, 59, 0, 60_000, Ending::Failed) });
+            }),
+        ],
+    );
+}
+
+/// Comparing each watch with every other, or with every change, would take many minutes.
+#[test]
+fn ten_thousand_watches_are_judged_in_seconds() {
+    let mut record = Record { changes: Vec::new(), ..record(Kind::Kill) };
+    for number in 0..10_000 {
+        let prefix = |end: char| format!("p/{number}{end}").into_bytes();
+        let (own, shared) = (Keys::new(&prefix('/'), &prefix('0')), Keys::new(b"q/", b"q0"));
+        let revision = 100 + number;
+        record.changes.push(Change { at: 11_000, revision, key: prefix('/'), ..Change::default() });
+        record.calls.push(Call { reads: vec![own.clone()], ..read(0) });
+        for keys in [own, shared] {
+            record
+                .watches
+                .push(Watch { keys: keys.clone(), ..watch(1, 9, 0, 10_000, Ending::Failed) });
+            record.watches.push(Watch { keys, ..watch(20_000, 0, 12_000, 60_000, Ending::Failed) });
+        }
+    }
+    let began = Instant::now();
+    let judgement = judge(&record, 11_000);
+    assert_eq!((judgement.findings.len(), judgement.tally.watches_broken), (10_000, 20_000));
+    assert!(began.elapsed() < Duration::from_mins(1));
+}

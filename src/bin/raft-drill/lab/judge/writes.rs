@@ -1,0 +1,60 @@
+//! Writes that were applied twice.
+
+use super::{Case, Finding, Judgement, Rule, family};
+use crate::lab::fault::Ms;
+use crate::lab::record::{Call, Ending};
+use std::collections::BTreeMap;
+
+/// The equal puts of one run of the command, by their digest and the end of that run.
+type Copies<'r> = BTreeMap<(u64, Ms), Vec<&'r Call>>;
+
+impl Case<'_> {
+    pub(super) fn judge_writes(&self, judgement: &mut Judgement) {
+        for calls in self.calls.values() {
+            judgement.tally.replies_lost += calls.iter().filter(|call| is_lost(call)).count();
+            let mut families: BTreeMap<Vec<u8>, Copies> = BTreeMap::new();
+            for call in calls {
+                let Some(put) = call.plain_write().filter(|write| !write.is_delete) else {
+                    continue;
+                };
+                let copies = families.entry(family(&call.key)).or_default();
+                copies.entry((put.digest, self.exit_after(call.sent))).or_default().push(call);
+            }
+            for copies in families.values() {
+                // Replicas share a user agent, and may each make the same put. The puts whose
+                // replies arrived show how many copies are usual.
+                let whole = copies.values().filter(|puts| !puts.iter().any(|put| is_lost(put)));
+                let mut counts: Vec<usize> = whole.map(Vec::len).collect();
+                counts.sort_unstable();
+                let Some(usual) = counts.get(counts.len() * 9 / 10) else { continue };
+                let surplus = copies.values().filter(|puts| puts.len() == usual + 1);
+                judgement.findings.extend(surplus.filter_map(|puts| self.repeat(puts, calls)));
+            }
+        }
+    }
+
+    /// `calls` are all those of the client that has made the equal `puts`.
+    fn repeat(&self, puts: &[&Call], calls: &[&Call]) -> Option<Finding> {
+        let first = puts.iter().find(|put| is_lost(put))?;
+        let second = puts.iter().find(|put| !is_lost(put) && put.sent >= first.ended)?;
+        let later = &calls[calls.partition_point(|call| call.sent < first.ended)..];
+        let mut between = later.iter().take_while(|call| call.sent <= second.sent);
+        let has_looked =
+            between.any(|call| call.reads.iter().any(|keys| keys.contains(&first.key)));
+        if second.sent > first.ended + self.limit || has_looked {
+            return None;
+        }
+        let what = format!(
+            "The put was applied at revision {}, and after the lost reply again at {}.",
+            first.revision, second.revision
+        );
+        Some(Finding {
+            at: first.ended,
+            ..Finding::at_call(Rule::WriteRepeated, first, what, None)
+        })
+    }
+}
+
+fn is_lost(call: &Call) -> bool {
+    call.ending == Ending::ReplyLost
+}

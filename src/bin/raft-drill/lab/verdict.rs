@@ -1,0 +1,233 @@
+//! The verdict of a run, as a pure function of its record.
+
+use super::fault::{FAILED, Ms};
+use super::judge::{self, Finding, Judgement, Recovery, Rule, Tally};
+use super::record::{Call, Record};
+use clap::ValueEnum as _;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
+                              endpoints in ETCD_ENDPOINTS";
+const STARVED: &str = "the cluster served for less than half of the time: is this host too busy?";
+const IDLE: &str =
+    "the application was idle during the faults: keep it busy, or try --change-watched";
+
+/// Whether the application passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Passed,
+    Failed,
+    /// The run proves nothing.
+    Void,
+}
+
+/// What the user holds the application to.
+pub struct Standard<'s> {
+    /// The time that a client may take to recover.
+    pub limit: Ms,
+    pub tolerated: &'s [Rule],
+    pub is_strict: bool,
+}
+
+/// The first of a client's like findings.
+pub struct Charge {
+    pub finding: Finding,
+    pub count: usize,
+    /// False for a warning.
+    pub fails: bool,
+}
+
+pub struct Verdict {
+    pub outcome: Outcome,
+    /// Why the run is void, or how the user's commands have failed.
+    pub reason: Option<String>,
+    /// Those that fail the run come first.
+    pub charges: Vec<Charge>,
+    pub tally: Tally,
+    /// The rules that had nothing to judge, and why.
+    pub untested: BTreeMap<Rule, &'static str>,
+    /// For each fault, the client that took longest to recover.
+    pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+}
+
+pub fn decide(record: &Record, standard: &Standard) -> Verdict {
+    let Judgement { findings, tally, slowest } = judge::judge(record, standard.limit);
+    let charges = charges(findings, standard);
+    let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
+    let course = &record.course;
+    let void = |why: &str| (Outcome::Void, Some(why.to_owned()));
+    let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
+        void(why)
+    } else if let Some(why) = &course.failure {
+        (Outcome::Failed, Some(why.clone()))
+    } else if record.calls.is_empty() {
+        (Outcome::Failed, Some(SILENT_COMMAND.to_owned()))
+    } else if charges.iter().any(is_proved) {
+        (Outcome::Failed, None)
+    } else if judge::is_starved(record) {
+        void(STARVED)
+    } else if charges.iter().any(|charge| charge.fails) {
+        (Outcome::Failed, None)
+    } else if let Some(why) = shortfall(record) {
+        void(&why)
+    } else if is_idle(record) {
+        void(IDLE)
+    } else {
+        (Outcome::Passed, None)
+    };
+    let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
+    let silent = Rule::value_variants().iter().filter(is_silent);
+    let untested = silent.filter_map(|rule| Some((*rule, rule.lack(&tally)?))).collect();
+    Verdict { outcome, reason, charges, tally, untested, slowest }
+}
+
+fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
+    let mut like = BTreeMap::new();
+    for mut finding in findings {
+        let is_tolerated = standard.tolerated.contains(&finding.rule);
+        let fails = !is_tolerated && (standard.is_strict || finding.doubt.is_none());
+        finding.doubt = finding.doubt.or(is_tolerated.then_some("see --tolerate"));
+        let kind = (finding.rule, finding.client.clone(), finding.doubt);
+        like.entry(kind).or_insert(Charge { finding, count: 0, fails }).count += 1;
+    }
+    let mut charges: Vec<Charge> = like.into_values().collect();
+    charges.sort_by_key(|charge| (!charge.fails, charge.finding.at));
+    charges
+}
+
+/// What is missing of the schedule.
+fn shortfall(record: &Record) -> Option<String> {
+    if let Some(fault) = record.faults.iter().find(|fault| fault.note.starts_with(FAILED)) {
+        return Some(format!("the fault {} {}", fault.title(), fault.note));
+    }
+    let (played, planned) =
+        (record.faults.iter().filter(|one| one.ended).count(), record.course.planned);
+    (played < planned).then(|| format!("only {played} of {planned} faults were played"))
+}
+
+/// Whether the application got nothing from the cluster since the first fault, or wanted nothing
+/// from it in the second half of that time.
+fn is_idle(record: &Record) -> bool {
+    let begin = record.faults.first().map_or(record.end, |fault| fault.from);
+    let middle = begin.midpoint(record.end);
+    let answers = record.calls.iter().filter(|call: &&Call| call.is_served());
+    let events = record.watches.iter().flat_map(|watch| &watch.delivered);
+    let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
+    let latest = times.filter(|at| *at < record.end).max().unwrap_or_default();
+    let is_watching = record.watches.iter().any(|watch| watch.ended >= middle);
+    latest < begin || latest < middle && !is_watching
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fault::Kind;
+    use super::super::judge::tests::{call, read, record, watch};
+    use super::super::record::{Ending, Method};
+    use super::Outcome::{Failed, Passed, Void};
+    use super::*;
+
+    fn busy() -> Record {
+        let mut record = record(Kind::Reset);
+        record.course.planned = 1;
+        record.calls = (0..60).map(|s| read(s * 1000)).collect();
+        record
+    }
+
+    fn die(record: &mut Record) {
+        record.calls.truncate(10);
+        record.calls.push(call(Method::Range, 10_000, 10_001, Ending::Failed));
+    }
+
+    fn repeat_events(record: &mut Record) {
+        record.watches.push(watch(1, 9, 0, 10_000, Ending::Failed));
+        record.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
+    }
+
+    #[test]
+    fn outcome_follows_from_the_record() {
+        type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
+        let rows: [Row; 17] = [
+            ("a busy client", |_| {}, [Passed; 2], ""),
+            ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
+            ("a dead client", die, [Failed; 2], ""),
+            ("a warning", repeat_events, [Passed, Failed], ""),
+            ("one call", |r| r.calls.truncate(1), [Void; 2], "idle"),
+            ("calls until the first fault", |r| r.calls.truncate(12), [Void; 2], "idle"),
+            (
+                "only a watch, with events",
+                |r| {
+                    r.calls.truncate(1);
+                    r.watches.push(watch(1, 59, 0, 60_000, Ending::Cancelled));
+                },
+                [Passed; 2],
+                "",
+            ),
+            (
+                "only a watch, without events",
+                |r| {
+                    r.calls.truncate(1);
+                    r.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
+                },
+                [Void; 2],
+                "idle",
+            ),
+            ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
+            ("a short schedule", |r| r.course.planned = 2, [Void; 2], "1 of 2 faults"),
+            ("a failed fault", |r| r.faults[0].note = format!("{FAILED}x"), [Void; 2], "failed: x"),
+            ("a failed command", |r| r.course.failure = Some("exit".into()), [Failed; 2], "exit"),
+            ("an interruption", |r| r.course.obstacle = Some("stop".into()), [Void; 2], "stop"),
+            (
+                "a command that fails for lack of TLS",
+                |r| (r.blind_spot, r.course.failure) = (Some("TLS"), Some("exit".into())),
+                [Void; 2],
+                "TLS",
+            ),
+            ("half of the service", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
+            ("less service", |r| r.serving[0].end = 34_000, [Void; 2], "too busy"),
+            (
+                "less service, by plan",
+                |r| (r.serving[0].end, r.faults[0].kind) = (34_000, Kind::Outage),
+                [Passed; 2],
+                "",
+            ),
+        ];
+        for (name, change, outcomes, reason) in rows {
+            let mut record = busy();
+            change(&mut record);
+            for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
+                let verdict =
+                    decide(&record, &Standard { limit: 11_000, tolerated: &[], is_strict });
+                assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
+                assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
+                assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_tolerated_finding_passes_even_if_strict() {
+        let mut record = busy();
+        repeat_events(&mut record);
+        let outcome = |rule| {
+            decide(&record, &Standard { limit: 11_000, tolerated: &[rule], is_strict: true })
+                .outcome
+        };
+        assert_eq!([Rule::EventsRepeated, Rule::Stalled].map(outcome), [Passed, Failed]);
+    }
+
+    #[test]
+    fn rules_without_a_case_are_untested() {
+        let tested = |record: &Record| {
+            let verdict =
+                decide(record, &Standard { limit: 11_000, tolerated: &[], is_strict: false });
+            let rules = Rule::value_variants().iter().copied();
+            rules.filter(|rule| !verdict.untested.contains_key(rule)).collect::<Vec<_>>()
+        };
+        let mut record = busy();
+        assert_eq!(tested(&record), [Rule::Stalled, Rule::NeverRecovered]);
+        repeat_events(&mut record);
+        let of_watches = [Rule::WatchAbandoned, Rule::EventsSkipped, Rule::EventsRepeated];
+        assert_eq!(tested(&record)[2..], of_watches);
+    }
+}
