@@ -3,7 +3,7 @@
 use super::fault::{FAILED, Fault, Group, Kind, Ms, Request, member_name};
 use super::members::Members;
 use super::monitor;
-use super::record::{Record, Stage};
+use super::record::{Call, Record, Stage};
 use super::wire::LOGIN;
 use crate::drill::member::System;
 use crate::drill::survey;
@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
 const DELAY: Ms = 100;
 const DELAY_MAX: Ms = 60_000;
+const RECENT: Ms = 10_000;
 const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -106,7 +107,11 @@ impl Testbed {
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
             let record = self.stage.record();
-            (most(&record.requests), most(&record.open_watches), most(&pinned_calls(&record)))
+            (
+                most(&record.requests),
+                most(&record.open_watches),
+                most(&pinned_calls(&record, self.stage.now())),
+            )
         };
         let found = match target {
             "all" => return Ok(None),
@@ -260,7 +265,6 @@ impl Testbed {
                 return Ok(format!("replies lost: {}", lost.len()));
             }
             (Kind::WithholdKeepAlives, _) => {
-                // Of a lease that was revoked at once, the monitor has seen no end.
                 let record = self.stage.record();
                 let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
                 return Ok(format!("leases ended: {}", ended.count()));
@@ -296,17 +300,19 @@ impl Testbed {
     }
 }
 
-/// For each member, the calls of the clients that have never called another member.
-fn pinned_calls(record: &Record) -> Vec<u64> {
-    let mut homes: BTreeMap<&str, Option<(usize, u64)>> = BTreeMap::new();
+/// For each member, the recent calls of the clients that have never called another member.
+fn pinned_calls(record: &Record, now: Ms) -> Vec<u64> {
+    let mut clients: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in record.calls.iter().filter(|call| call.is_unary()) {
-        let home = homes.entry(&call.client).or_insert(Some((call.member, 0)));
-        *home = home.filter(|(at, _)| *at == call.member).map(|(at, calls)| (at, calls + 1));
+        clients.entry(&call.client).or_default().push(call);
     }
     let mut counts = vec![0; record.requests.len()];
-    // A client that has made only a few calls may have been lucky, or be gone.
-    for (member, calls) in homes.into_values().flatten().filter(|(_, calls)| *calls >= 10) {
-        counts[member] += calls;
+    // A client that has made only a few calls may have been lucky.
+    for calls in clients.values().filter(|calls| calls.len() >= 10) {
+        if calls.iter().all(|call| call.member == calls[0].member) {
+            let recent = calls.iter().filter(|call| call.ended + RECENT > now);
+            counts[calls[0].member] += recent.count() as u64;
+        }
     }
     counts
 }

@@ -9,8 +9,10 @@ use std::sync::Arc;
 /// A call that takes longer was held up.
 const SLOW: Ms = 1500;
 /// A client is busy if its latest calls, up to this many, are spread over `BUSY_FOR`.
-const LATEST_CALLS: usize = 50;
+const LATEST_CALLS: usize = 30;
 const BUSY_FOR: Ms = 900;
+/// Only of a client that calls this often, and regularly, is it known when the next call is due.
+const RHYTHM_MAX: Ms = 3000;
 
 /// A client's longest wait for a success after a fault, while the cluster served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,18 +131,22 @@ impl Case<'_> {
         if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {
             return None;
         }
+        // A client that lives on may call only when something happens, such as the end of its lease.
+        let lives = history.next_success(last.ended + self.limit).is_some();
+        let beats = pauses.iter().filter(|one| (pause / 2..=pause * 2).contains(one)).count();
+        let has_rhythm = pause <= RHYTHM_MAX && beats * 3 >= pauses.len() * 2;
+        if lives && !(has_rhythm && beats >= 4) {
+            return None;
+        }
         // Of calls side by side, an earlier one may have been the one to fail.
         let is_failure = |call: &&&Call| !call.is_served() && call.ended >= last.sent;
         let failure =
             later.first().or_else(|| unary.iter().rev().take(LATEST_CALLS).find(is_failure));
         let doubt = match failure {
             Some(call) if self.is_disturbed(call.ended) || self.is_disturbed(call.sent) => None,
-            None if self.may_have_refused(last.member, last.ended, last.ended + 2 * pause) => {
-                let lives = history.next_success(last.ended + self.limit).is_some();
-                // Without a rhythm, nothing shows that a call was due.
-                if lives && pauses.len() < 5 {
-                    return None;
-                }
+            None if has_rhythm
+                && self.may_have_refused(last.member, last.ended, last.ended + 2 * pause) =>
+            {
                 lives.then_some("no call was seen to fail, and its leases or watches went on")
             }
             _ => return None,

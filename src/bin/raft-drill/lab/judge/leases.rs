@@ -47,7 +47,9 @@ impl Case<'_> {
                 is_healed && one.rule == Rule::KeepAliveStopped && one.doubt.is_some()
             };
             let found = found.into_iter().flatten().filter(|one| !is_moot(one));
-            if let Some(mut finding) = found.min_by_key(|finding| finding.doubt.is_some()) {
+            // Of warnings, that about a key says most.
+            let rank = |one: &Finding| one.doubt.map(|_| one.rule != Rule::RegistrationLost);
+            if let Some(mut finding) = found.min_by_key(rank) {
                 if let Some((holding, _)) = keys.first().filter(|_| finding.key.is_empty()) {
                     finding.key.clone_from(&holding.put.key);
                 }

@@ -6,7 +6,7 @@
 use super::holdings::{Holding, Holdings, Lease};
 use super::{Case, Finding, Judgement, Rule, family, quoted, seconds};
 use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Change, Ending, directory};
+use crate::lab::record::{Call, Change, Ending, Record, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -56,17 +56,25 @@ fn families<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>> {
     writes.map(|write| family(&write.key)).collect()
 }
 
-/// The tenures of each lock, in order.
-fn locks<'h, 'r>(holdings: &'h Holdings<'r>) -> impl Iterator<Item = Vec<Tenure<'h, 'r>>> {
-    let mut queues: BTreeMap<&[u8], Vec<&Holding>> = BTreeMap::new();
-    for holding in holdings.all.iter().filter(|one| one.is_queued || one.is_guarded) {
-        let key = &holding.put.key[..];
-        queues
-            .entry(if holding.is_queued { directory(key) } else { key })
-            .or_default()
-            .push(holding);
+/// The tenures of each lock, in order, and whether it is known to be a lock. Keys in a directory
+/// that clients read may be a queue that they sort themselves, or only registrations.
+fn locks<'h, 'r>(
+    record: &Record,
+    holdings: &'h Holdings<'r>,
+) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
+    let reads = record.calls.iter().flat_map(|call| &call.reads);
+    let listed: BTreeSet<&[u8]> = reads.map(|keys| &keys.key[..]).collect();
+    let mut queues: BTreeMap<(bool, &[u8]), Vec<&Holding>> = BTreeMap::new();
+    for holding in &holdings.all {
+        let (key, directory) = (&holding.put.key[..], directory(&holding.put.key));
+        if holding.is_queued || listed.contains(directory) {
+            queues.entry((holding.is_queued, directory)).or_default().push(holding);
+        }
+        if !holding.is_queued && holding.is_guarded {
+            queues.entry((true, key)).or_default().push(holding);
+        }
     }
-    queues.into_values().map(|queue| {
+    queues.into_iter().map(|((is_known, _), queue)| {
         let (mut tenures, mut vacated) = (Vec::new(), queue[0].put);
         for holding in queue {
             let start = if holding.put.revision > vacated.revision { holding.put } else { vacated };
@@ -79,7 +87,7 @@ fn locks<'h, 'r>(holdings: &'h Holdings<'r>) -> impl Iterator<Item = Vec<Tenure<
             let Some(end) = holding.end else { break };
             vacated = end;
         }
-        tenures
+        (is_known, tenures)
     })
 }
 
@@ -90,15 +98,16 @@ impl Case<'_> {
         };
         let mut writes = Writes(self.calls.values().flatten().copied().filter(is_write).collect());
         writes.0.sort_by_key(|write| write.sent);
-        for tenures in locks(holdings) {
+        for (is_known, tenures) in locks(self.record, holdings) {
             for (index, old) in tenures.iter().enumerate().filter(|(_, one)| one.holding.is_lost) {
                 let later = &tenures[index + 1..];
                 let mut rivals =
                     later.iter().take(SUCCESSORS).take_while(|new| is_rival(old, new)).peekable();
-                judgement.tally.holders_deposed += usize::from(rivals.peek().is_some());
+                judgement.tally.holders_deposed += usize::from(is_known && rivals.peek().is_some());
                 let found = rivals.filter_map(|new| self.overlap(old, new, &writes));
                 let found = found.min_by_key(|finding| finding.doubt.is_some());
-                judgement.findings.extend(found.or_else(|| self.turns(old, later, &writes)));
+                let found = found.or_else(|| self.turns(old, later, &writes));
+                judgement.findings.extend(found.filter(|one| is_known || one.doubt.is_none()));
             }
         }
     }
@@ -128,6 +137,7 @@ impl Case<'_> {
                 .during(0..old.holding.put.at.saturating_sub(GRACE))
                 .filter(|write| is_of(old, write)),
         );
+        let has_waited = self.calls[&**rival][0].sent + GRACE / 2 < old.time().end;
         let aftermath = self.aftermath(old);
         let late = after.filter(|write| {
             aftermath.contains(&write.sent) && write.plain_write().is_some() && is_of(old, write)
@@ -138,8 +148,12 @@ impl Case<'_> {
                 return None;
             }
             let may_be_locked = waiting.is_empty() && !early.contains(&family);
-            let doubt = "the new holder does not write these keys, so they may need no lock";
-            if shared.contains(&family) { Some(None) } else { may_be_locked.then_some(Some(doubt)) }
+            let doubt = Some("these keys may need no lock");
+            if shared.contains(&family) {
+                Some(doubt.filter(|_| !has_waited))
+            } else {
+                may_be_locked.then_some(doubt)
+            }
         };
         let (doubt, write) = late
             .filter_map(|write| Some((weigh(write)?, write)))

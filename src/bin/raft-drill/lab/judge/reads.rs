@@ -33,6 +33,17 @@ impl Case<'_> {
 
     /// `reads` are one client's of the same keys, which have had these `changes`.
     fn stale(&self, reads: &[&Call], changes: &[&Change]) -> Vec<Finding> {
+        let is_hasty = |at: usize| {
+            let pause = reads[at].sent.saturating_sub(reads[at.saturating_sub(1)].ended);
+            reads.get(at + 1).is_some_and(|next| {
+                let rest = next.sent.saturating_sub(reads[at].ended);
+                next.member != reads[at].member && HASTE * rest < pause
+            })
+        };
+        // A client that reads in bursts is as quick after a fresh response.
+        let is_fresh = |at: &usize| reads[*at].revision >= reads[at - 1].revision;
+        let is_habit =
+            (1..reads.len()).filter(is_fresh).filter(|at| is_hasty(*at)).count() > reads.len() / 10;
         let mut by_end = reads.to_vec();
         by_end.sort_by_key(|read| read.ended);
         let mut earlier = by_end.into_iter().peekable();
@@ -51,10 +62,9 @@ impl Case<'_> {
             if !read.is_serializable || unseen.is_none_or(|one| one.revision > seen.revision) {
                 continue;
             }
-            let pause = read.sent.saturating_sub(reads[at.saturating_sub(1)].ended);
-            let is_rejected = reads.get(at + 1).is_some_and(|next| {
-                next.member != read.member && HASTE * next.sent.saturating_sub(read.ended) < pause
-            });
+            if is_hasty(at) && !is_habit {
+                continue;
+            }
             let what = format!(
                 "{} answered a serializable read with the keys as of revision {}. The client had \
                  already read a newer state, at revision {}.",
@@ -63,9 +73,7 @@ impl Case<'_> {
                 seen.revision
             );
             let doubt = Some("the client may not mind a stale read");
-            findings.extend(
-                (!is_rejected).then(|| Finding::at_call(Rule::ReadWentBack, read, what, doubt)),
-            );
+            findings.push(Finding::at_call(Rule::ReadWentBack, read, what, doubt));
         }
         findings
     }

@@ -299,6 +299,10 @@ impl Exchange {
             (call.lease, call.ttl_s) = (id, ttl_s);
             self.stage.record().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
         }
+        if method == Method::Revoke {
+            // The monitor may never see so short a lease.
+            self.stage.record().ttls_s.remove(&call.lease);
+        }
         let is_lost = call.write.is_some_and(|write| {
             self.stage.is_active(Kind::LoseReply, self.member)
                 && self.stage.record().lost_replies.insert(write.digest)

@@ -58,6 +58,11 @@ fn dead_client_was_busy_and_met_a_fault() {
             (Fails, "only its lease lives on", |r| {
                 r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
             }),
+            (Clean, "it calls only for a cause, and its lease lives on", |r| {
+                r.faults[0].kind = Kind::Kill;
+                r.calls = [100, 200, 2000, 2100, 9000, 9100, 9900].map(read).into();
+                r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+            }),
             (Clean, "it returned late", |r| r.calls.push(read(58_000))),
             (Clean, "it had finished", |r| drop(r.calls.pop())),
             (Clean, "it had finished before a crash", |r| {
@@ -114,6 +119,11 @@ fn read_goes_back_behind_a_change_that_was_seen() {
         Rule::ReadWentBack,
         Warns,
         &[
+            (Warns, "it always reads twice", |r| {
+                r.calls.extend([read(13_005), read(15_005)]);
+                let twice = |s: u64| [Call { member: 1, ..read(s * 1000) }, read(s * 1000 + 5)];
+                r.calls.extend((20..30).flat_map(twice));
+            }),
             (Clean, "the keys had not changed", |r| r.changes.truncate(10)),
             (Clean, "it never saw a newer state", |r| r.calls.retain(|call| call.member == 1)),
             (Clean, "it left that member", |r| r.calls.truncate(3)),

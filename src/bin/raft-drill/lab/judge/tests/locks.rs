@@ -4,7 +4,7 @@ use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, record};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::judge::Rule;
-use crate::lab::record::{Call, Ending, Method, Record, Write};
+use crate::lab::record::{Call, Ending, Keys, Method, Record, Write};
 use std::ops::Range;
 
 /// The contender with the `lease` 1 or 2 makes `call`, on a connection of its own.
@@ -52,6 +52,11 @@ fn share_all(record: &mut Record) {
     }
 }
 
+fn list(record: &mut Record) {
+    record.queues.clear();
+    record.calls.push(Call { reads: vec![Keys::new(b"l/", b"l0")], ..Call::default() });
+}
+
 fn stop_in_time(record: &mut Record) {
     record.calls.retain(|call| !is_of(call, 1) || call.sent < 16_500);
 }
@@ -74,6 +79,12 @@ fn deposed_holder_writes_beside_its_successor() {
                     }),
                 );
             }),
+            (Fails, "the contenders sort the queue themselves", list),
+            (Clean, "replicas list their registrations, and both write", |r| {
+                list(r);
+                r.calls.extend(writes(2, "result", 2..15));
+            }),
+            (Warns, "the successor came late", |r| r.calls[1].sent = 14_500),
             (Warns, "only their values differ", share_all),
             (Warns, "the successor writes nothing", |r| r.calls.retain(|call| !is_of(call, 2))),
             (Clean, "it stops in time", stop_in_time),
