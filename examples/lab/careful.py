@@ -36,7 +36,7 @@ async def with_failover(name: str, work: Callable[[aetcd.Client], Awaitable[None
         try:
             async with client:
                 await work(client)
-        except aetcd.ClientError:
+        except (TimeoutError, aetcd.ClientError, aetcd.rpc.AioRpcError):
             await asyncio.sleep(0.05)
 
 
@@ -75,13 +75,20 @@ async def follow(queue: bytes) -> None:
             found = await client.get_prefix(queue)
             revision = found.header.revision
             version = max((kv.version for kv in found.kvs), default=0)
-        try:
-            async for event in await client.watch_prefix(queue, start_revision=revision + 1):
+        # aetcd's own watcher can deadlock when the client is closed after an error.
+        create = {"key": queue, "range_end": queue[:-1] + b"0", "start_revision": revision + 1}
+        requests = [aetcd.rpc.WatchRequest(create_request=create)]
+        stream = aetcd.rpc.WatchStub(client.channel).Watch(requests, metadata=client.metadata)
+        response = await asyncio.wait_for(stream.read(), DEADLINE_S)
+        while response:
+            if response.compact_revision:
+                revision = None
+                return
+            for event in response.events:
                 assert event.kv.version == version + 1, "a job was missed"
                 assert int(event.kv.value) // len(QUEUES) == version, "a job came twice"
                 revision, version = event.kv.mod_revision, event.kv.version
-        except aetcd.RevisionCompactedError:
-            revision = None
+            response = await stream.read()
 
     await with_failover(queue.decode().rstrip("/"), work)
 

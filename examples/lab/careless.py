@@ -180,7 +180,7 @@ async def register_api() -> None:
 
 async def schedule(name: str) -> None:
     """deposed-holder: once elected, it writes for ever, and does not compare the leader's key."""
-    repeat, lease, is_elected = with_failover(name), None, False
+    repeat, lease = with_failover(name), None
 
     async def campaign(client: aetcd.Client) -> bool:
         nonlocal lease
@@ -192,12 +192,16 @@ async def schedule(name: str) -> None:
         leader = await client.get(b"scheduler")
         return leader is not None and leader.lease == lease
 
+    async def renew(client: aetcd.Client) -> None:
+        nonlocal lease
+        if lease and (await client.refresh_lease(lease)).TTL <= 0:
+            lease = None
+
+    while not await repeat(campaign):
+        await asyncio.sleep(0.5)
     for turn in itertools.count():
-        is_elected = is_elected or await repeat(campaign)
-        if is_elected:
-            await repeat(lambda client, turn=turn: client.put(b"plan", b"%d" % turn))
-            if lease and (await repeat(lambda client: client.refresh_lease(lease))).TTL <= 0:
-                lease = None
+        await repeat(lambda client, turn=turn: client.put(b"plan", b"%d" % turn))
+        await repeat(renew)
         await asyncio.sleep(0.5)
 
 

@@ -172,6 +172,15 @@ fn exit_code_and_reports_follow_the_command() {
 }
 
 #[test]
+fn options_for_tls_are_refused() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let output = lab::command(dir.path()).args(["run", "--cacert=ca", "--", "true"]).output();
+    let output = output.expect("raft-drill is built");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("only plain text"), "{output:?}");
+}
+
+#[test]
 fn short_command_is_repeated_and_verify_has_the_last_word() {
     let script = "put; echo >> runs; sleep 0.2";
     let options = ["--tolerate=stalled", "--verify=test $(wc -l < runs) -gt 1"];

@@ -77,7 +77,7 @@ enum Command {
         #[command(flatten)]
         setup: Setup,
         #[command(flatten)]
-        run: run::RunArgs,
+        run: Box<run::RunArgs>,
     },
 }
 

@@ -81,7 +81,7 @@ pub async fn serve(port: Port, route: Route, stage: Arc<Stage>) {
             loop {
                 match listener.accept().await {
                     Ok((caller, _)) => {
-                        drop(tokio::spawn(relay(caller, route.clone(), stage.clone())))
+                        drop(tokio::spawn(relay(caller, route.clone(), stage.clone())));
                     }
                     Err(_) => sleep(BACKOFF).await,
                 }

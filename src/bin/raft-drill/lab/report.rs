@@ -186,8 +186,8 @@ impl Report<'_> {
                 link.unwrap_or_default()
             )?;
         }
-        let none = if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" };
-        writeln!(out, "{none}</ol>\n<h2>Members and faults</h2>\n<figure>")?;
+        let blank = if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" };
+        writeln!(out, "{blank}</ol>\n<h2>Members and faults</h2>\n<figure>")?;
         self.lanes(out)?;
         write!(out, "</figure>\n<h2>Recovery</h2>\n<figure><table><tr>")?;
         Self::HEAD.iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;

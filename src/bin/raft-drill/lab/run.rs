@@ -171,7 +171,9 @@ impl RunArgs {
             return Ending::CutShort;
         }
         tokio::select! {
-            played = inject_all(testbed, schedule) => played.map_or_else(Ending::Obstacle, |()| Ending::Played),
+            played = inject_all(testbed, schedule) => {
+                played.map_or_else(Ending::Obstacle, |()| Ending::Played)
+            }
             never = changer::run(testbed), if self.change_watched => match never {},
         }
     }

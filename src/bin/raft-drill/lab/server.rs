@@ -137,6 +137,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
             "duration_ms": kind.default_duration(),
         })
     };
+    let kinds = Kind::value_variants().iter().filter(|kind| site.testbed.bears(**kind));
     Json(json!({
         "now_ms": now,
         "system": site.testbed.system(),
@@ -144,7 +145,7 @@ async fn state(State(site): State<Site>) -> Json<Value> {
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
         "elections": latest(&record.elections),
         "faults": latest(&record.faults),
-        "kinds": Kind::value_variants().iter().filter(|kind| site.testbed.bears(**kind)).map(kind).collect::<Vec<_>>(),
+        "kinds": kinds.map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
 }

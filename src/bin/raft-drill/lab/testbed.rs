@@ -316,3 +316,27 @@ fn pinned_calls(record: &Record, now: Ms) -> Vec<u64> {
     }
     counts
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pinned_client_still_calls_its_only_member() {
+        let calls = |client: &'static str, members: [usize; 2], ended: Ms| {
+            (0..10).map(move |n| Call {
+                client: client.into(),
+                member: members[n % 2],
+                ended,
+                ..Call::default()
+            })
+        };
+        let all = calls("gone", [0, 0], 0).chain(calls("moves", [0, 1], RECENT)).chain(calls(
+            "stays",
+            [2, 2],
+            RECENT,
+        ));
+        let record = Record { calls: all.collect(), requests: vec![0; 3], ..Record::default() };
+        assert_eq!(pinned_calls(&record, RECENT), [0, 0, 10]);
+    }
+}

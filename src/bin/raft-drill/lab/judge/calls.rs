@@ -1,8 +1,8 @@
 //! Clients that are slow to succeed again, or never do.
 
-use super::{Case, Finding, Judgement, Rule, seconds};
+use super::{Case, Finding, Judgement, Rule, family, seconds};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::Call;
+use crate::lab::record::{Call, Method};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -65,7 +65,10 @@ impl Case<'_> {
         };
         let slowest = |window: Range<Ms>| {
             let waits = histories.iter().filter_map(|history| {
-                let calls = history.during(&window);
+                // After a stream has broken, the next keep-alive is not due at once.
+                let is_break =
+                    |call: &&Call| call.method == Method::KeepAlive && call.sent == call.ended;
+                let calls = history.during(&window).filter(|call| !is_break(call));
                 let longest = calls.filter_map(|call| recovery(history, &window, call)).max()?;
                 Some((longest, history.calls[0].client.clone()))
             });
@@ -131,11 +134,14 @@ impl Case<'_> {
         if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {
             return None;
         }
-        // A client that lives on may call only when something happens, such as the end of its lease.
+        // A client that lives on may call only for a cause, or have turned to waiting for a lock.
         let lives = history.next_success(last.ended + self.limit).is_some();
         let beats = pauses.iter().filter(|one| (pause / 2..=pause * 2).contains(one)).count();
         let has_rhythm = pause <= RHYTHM_MAX && beats * 3 >= pauses.len() * 2;
-        if lives && !(has_rhythm && beats >= 4) {
+        let is_like =
+            |call: &&&Call| call.method == last.method && family(&call.key) == family(&last.key);
+        let is_routine = unary[..end].iter().rev().take(8).filter(is_like).count() >= 2;
+        if lives && !(has_rhythm && beats >= 4 && is_routine) {
             return None;
         }
         // Of calls side by side, an earlier one may have been the one to fail.

@@ -117,10 +117,11 @@ impl<'r> Knowledge<'r> {
         self.anyone.containing(&change.key).any(|(_, lessons)| lessons.has(change.revision, by))
     }
 
-    /// Whether any client has read `key` at exactly `revision`, as one does who watches from there.
-    pub fn was_read_at(&self, key: &[u8], revision: i64) -> bool {
-        self.anyone.containing(key).any(|(_, lessons)| {
-            lessons.reads.binary_search_by_key(&revision, |(_, highest)| *highest).is_ok()
+    /// Whether any client has read `key` at exactly `revision`, since the time `from`.
+    pub fn was_read_at(&self, key: &[u8], revision: i64, from: Ms) -> bool {
+        self.anyone.containing(key).any(|(_, Lessons { reads, .. })| {
+            let since = &reads[reads.partition_point(|(sent, _)| *sent < from)..];
+            since.binary_search_by_key(&revision, |(_, highest)| *highest).is_ok()
         })
     }
 

@@ -195,7 +195,8 @@ impl Case<'_> {
                 quoted(&old.holding.put.key),
                 after.len()
             );
-            let doubt = Some("the writers share a user agent, so only their values differ");
+            let has_waited = later.first().is_some_and(|new| new.holding.put.at + GRACE < start);
+            let doubt = (!has_waited).then_some("the other writer may not be a contender");
             (held.iter().all(|(shape, _)| *shape == own) && after.len() > TURNS + handovers)
                 .then(|| Finding::at_call(Rule::DeposedHolder, write, what, doubt))
         })

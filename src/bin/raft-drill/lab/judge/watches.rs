@@ -31,7 +31,7 @@ struct Series<'c, 'r> {
     exit: Ms,
 }
 
-impl<'r> Case<'r> {
+impl Case<'_> {
     pub(super) fn judge_watches(&self, judgement: &mut Judgement) {
         let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
         for watch in self.record.watches.iter().filter(|watch| watch.requested < self.record.end) {
@@ -72,7 +72,7 @@ impl<'r> Series<'_, 'r> {
         for (watch, next) in self.resumptions() {
             let is_tested = next.requested >= self.case.first_fault() && !self.changes.is_empty();
             tally.watches_resumed += usize::from(is_tested);
-            findings.extend(self.skipped(watch, next).or_else(|| Self::repeated(watch, next)));
+            findings.extend(self.skipped(watch, next).or_else(|| self.repeated(watch, next)));
         }
         for fault in &self.case.record.faults {
             let is_long = self.case.served.during(fault.from..fault.to) > self.case.limit;
@@ -212,7 +212,7 @@ impl<'r> Series<'_, 'r> {
         let missed = self.missed(watch, by, |change| change.revision < next.first).filter(|one| {
             // Between two of its own watches, a test may well change the keys.
             (is_interrupted || is_quiet || !is_own(one))
-                && !(next.names_revision && knowledge.was_read_at(&one.key, next.first - 1))
+                && !(next.names_revision && knowledge.was_read_at(&one.key, next.first - 1, 0))
         });
         let (change, doubt) = self.worst(missed, by)?;
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
@@ -221,7 +221,12 @@ impl<'r> Series<'_, 'r> {
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
 
-    fn repeated(watch: &Watch, next: &Watch) -> Option<Finding> {
+    fn repeated(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
+        // A client that watches from the very revision of its read has started over, as Patroni
+        // does, and merely hears again what it has just read.
+        if self.knowledge.was_read_at(&watch.keys.key, next.first, watch.ended) {
+            return None;
+        }
         let (revision, _) = next.delivered.first()?;
         let from = watch.delivered.partition_point(|(own, _)| own < revision);
         let is_consumed = |(_, at): &&(i64, Ms)| at + CONSUMED_AFTER <= watch.ended;

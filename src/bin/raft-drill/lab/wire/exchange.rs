@@ -247,7 +247,7 @@ impl Exchange {
         let Some(ending) = ending.or(is_last.then_some(Ending::Answered)) else {
             return Progress::Continues;
         };
-        // Only the client may end a watch, so a stream that a member closes in good order is broken.
+        // Only the client may end a watch, so a stream that a member closes is broken.
         let is_closed = self.method == Some(Method::Watch) && ending == Ending::Answered;
         self.ending = if is_closed { Ending::Failed } else { ending };
         Progress::Ends

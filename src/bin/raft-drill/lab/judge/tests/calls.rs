@@ -63,6 +63,11 @@ fn dead_client_was_busy_and_met_a_fault() {
                 r.calls = [100, 200, 2000, 2100, 9000, 9100, 9900].map(read).into();
                 r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
             }),
+            (Clean, "it has turned to waiting for a lock", |r| {
+                r.faults[0].kind = Kind::Kill;
+                r.calls[19] = call(Method::Grant, 9900, 9901, Ending::Answered);
+                r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+            }),
             (Clean, "it returned late", |r| r.calls.push(read(58_000))),
             (Clean, "it had finished", |r| drop(r.calls.pop())),
             (Clean, "it had finished before a crash", |r| {

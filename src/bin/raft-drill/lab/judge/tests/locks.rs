@@ -85,7 +85,11 @@ fn deposed_holder_writes_beside_its_successor() {
                 r.calls.extend(writes(2, "result", 2..15));
             }),
             (Warns, "the successor came late", |r| r.calls[1].sent = 14_500),
-            (Warns, "only their values differ", share_all),
+            (Fails, "only their values differ", share_all),
+            (Warns, "only the values differ, and nobody had waited", |r| {
+                share_all(r);
+                r.changes.remove(1);
+            }),
             (Warns, "the successor writes nothing", |r| r.calls.retain(|call| !is_of(call, 2))),
             (Clean, "it stops in time", stop_in_time),
             (Clean, "it stops in time, and nothing else differs", |r| {
@@ -98,7 +102,7 @@ fn deposed_holder_writes_beside_its_successor() {
                 }
             }),
             (Clean, "contenders write while they wait", |r| {
-                r.calls.extend(writes(2, "result", 2..15))
+                r.calls.extend(writes(2, "result", 2..15));
             }),
             (Clean, "it writes only its status", |r| {
                 stop_in_time(r);

@@ -41,14 +41,14 @@ fn abandoned_watch_needs_a_break_and_a_missed_change() {
             (Warns, "nothing changed", |r| r.changes.truncate(9)),
             (Warns, "it wants only deletions", |r| r.watches[0].omits_puts = true),
             (Warns, "it waited for one event", |r| {
-                r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed)
+                r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed);
             }),
             (Warns, "it gave up at its own timeout", |r| {
                 (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 14_000);
             }),
             (Clean, "it cancelled the watch", |r| r.watches[0].ending = Ending::Cancelled),
             (Clean, "it resumed", |r| {
-                r.watches.push(watch(10, 59, 30_000, 60_000, Ending::Failed))
+                r.watches.push(watch(10, 59, 30_000, 60_000, Ending::Failed));
             }),
             (Clean, "it watches more instead", |r| {
                 let wider = watch(10, 59, 30_000, 60_000, Ending::Failed);
@@ -78,7 +78,7 @@ fn skipped_event_was_neither_delivered_nor_read() {
         &[
             (Fails, "it read too early", |r| r.calls.push(read(10_500))),
             (Fails, "it closed the quiet watch itself", |r| {
-                r.watches[0].ending = Ending::Cancelled
+                r.watches[0].ending = Ending::Cancelled;
             }),
             (Warns, "it closed the busy watch itself", |r| {
                 (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 9100);
@@ -109,6 +109,9 @@ fn repeated_event_had_arrived_long_before_the_break() {
         Warns,
         &[
             (Clean, "it resumed in place", |r| *r = resumed_at(10)),
+            (Clean, "it watches from the revision of a new read", |r| {
+                r.calls.push(Call { revision: 1, ..read(11_000) });
+            }),
             (Clean, "the reset may have dropped the event", |r| *r = resumed_at(9)),
             (Clean, "its replica was further behind", |r| {
                 r.watches[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
@@ -144,7 +147,7 @@ fn stranded_watch_stays_and_misses_a_change() {
             }),
             (Clean, "its member was not cut off", |r| r.watches[0].member = 1),
             (Clean, "it left in time", |r| {
-                r.watches[0] = watch(1, 9, 0, 20_500, Ending::Cancelled)
+                r.watches[0] = watch(1, 9, 0, 20_500, Ending::Cancelled);
             }),
             (Clean, "it polls too", |r| r.calls.push(read(20_000))),
             (Clean, "it watches at another member too", |r| {
