@@ -139,6 +139,21 @@ async fn outage_stops_all_members_and_loses_nothing() {
 }
 
 #[tokio::test]
+async fn replicas_serve_and_count_in_no_quorum() {
+    let lab = Lab::start(&["--replicas=2"]).await;
+    served(&lab.endpoints[4], "kv/put", KEY).await;
+    assert!(lab.order("fault hand-over node4").is_err_and(|why| why.contains("node1 to node3")));
+    for order in ["kill node4", "partition node5"] {
+        lab.order(&format!("fault {order} {LONG}")).expect("a fault");
+    }
+    served(&lab.endpoints[0], "kv/deleterange", KEY).await;
+    let stale = r#"{"key":"YQ==","serializable":true}"#;
+    assert!(served(&lab.endpoints[4], "kv/range", stale).await.contains(r#""count":"1""#));
+    // Two members of five are left to elect a leader.
+    depose(&lab, &["kill"]).await;
+}
+
+#[tokio::test]
 #[ignore = "needs etcd"]
 async fn faults_of_etcds_leader_elect_another() {
     let lab = Lab::start(&[&format!("--etcd={}", harness::etcd::binary().display())]).await;

@@ -37,6 +37,9 @@ pub struct Member {
     /// Its position among them, from 0
     #[arg(long)]
     pub index: usize,
+    /// How many of the last --peer-ports are those of replicas, which join the others
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub replicas: usize,
     /// The port on which it listens for peers, if a proxy has its place in --peer-ports
     #[arg(long, value_name = "PORT")]
     pub peer_listen_port: Option<u16>,
@@ -63,10 +66,14 @@ impl Member {
         let Self { binary, data_dir, client_port, peer_ports, index, .. } = self;
         let peer_port = peer_ports.get(*index).ok_or("--index names none of the --peer-ports")?;
         let peer_port = self.peer_listen_port.unwrap_or(*peer_port);
+        let voters = &peer_ports[..peer_ports.len().saturating_sub(self.replicas)];
+        if voters.is_empty() || self.replicas > 0 && self.system == System::Etcd {
+            return Err("--replicas needs raft-node, and at least one voter".to_owned());
+        }
         let mut command = match self.system {
             System::RaftNode => {
                 let peer = |(port, id)| format!("{id}=127.0.0.1:{port}");
-                let peers: Vec<String> = peer_ports.iter().zip(1_u64..).map(peer).collect();
+                let peers: Vec<String> = voters.iter().zip(1_u64..).map(peer).collect();
                 let inherited = std::env::vars_os()
                     .filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"RAFT_"));
                 let mut command = Command::new(binary);
@@ -79,6 +86,13 @@ impl Member {
                     .env("RAFT_CLIENT_LISTEN", format!("127.0.0.1:{client_port}"))
                     .envs(self.advertise.iter().map(|address| ("RAFT_CLIENT_ADVERTISE", address)))
                     .env("RAFT_DATA_DIR", data_dir);
+                if *index >= voters.len() {
+                    let address = |port: &u16| format!("127.0.0.1:{port}");
+                    command
+                        .env("RAFT_ROLE", "replica")
+                        .env("RAFT_JOIN", voters.iter().map(address).collect::<Vec<_>>().join(","))
+                        .env("RAFT_PEER_ADVERTISE", address(&peer_ports[*index]));
+                }
                 command
             }
             System::Etcd => {

@@ -62,6 +62,7 @@ impl Processes {
             client_port: self.client_ports[member],
             peer_ports: self.peer_ports.clone(),
             index: member,
+            replicas: 0,
             peer_listen_port: None,
             advertise: None,
             variables: Vec::new(),

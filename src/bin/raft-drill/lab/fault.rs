@@ -102,6 +102,11 @@ impl Kind {
         matches!(self, Self::Stop | Self::Kill | Self::LoseDisk | Self::Outage)
     }
 
+    /// Whether the fault makes sense only for a member that votes.
+    pub fn needs_voter(self) -> bool {
+        matches!(self, Self::LoseDisk | Self::HandOver | Self::Bridge)
+    }
+
     pub fn default_target(self) -> &'static str {
         match self {
             Self::Silent => "busiest",
@@ -187,12 +192,13 @@ impl Fault {
         self.member.map_or(kind.clone(), |member| format!("{kind} {}", member_name(member)))
     }
 
-    /// The delay of bytes on `hop` in a cluster of `size`; none while they are held back.
+    /// The delay of bytes on `hop` in a cluster of `size` voters; none while they are held back.
     fn passage(&self, hop: Hop, size: usize) -> Option<Duration> {
         let (is_held, is_late) = match hop {
             Hop::Peers { from, to } => {
                 let touches = self.concerns(from) || self.concerns(to);
                 let half = |member: usize| match (member + size - self.member?) % size {
+                    _ if member >= size => None,
                     1 => None,
                     offset => Some(matches!(offset, 2 | 3)),
                 };

@@ -190,7 +190,11 @@ fn connect_nodes(stage: &Arc<Stage>, peer_ports: &[Port]) -> Result<Vec<Vec<Stri
             tokio::spawn(proxy::serve(port, route, stage.clone()));
         }
         let overrides = format!("--set=RAFT_PEER_OVERRIDES={}", overrides.join(","));
-        Ok(vec![peer_list(peer_ports), overrides])
+        Ok(vec![
+            peer_list(peer_ports),
+            overrides,
+            format!("--replicas={}", stage.size - stage.voters),
+        ])
     };
     (0..stage.size).map(connect).collect()
 }

@@ -95,6 +95,10 @@ struct Setup {
     #[arg(long, default_value = "3")]
     #[arg(value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
     members: usize,
+    /// Further members that serve clients, and never vote
+    #[arg(long, default_value_t = 0, value_name = "N", conflicts_with = "etcd")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=4))]
+    replicas: u8,
     /// Which ports to use [default: the usual ones if they are free; for `run` free ones]
     #[arg(long, value_enum)]
     ports: Option<Ports>,
@@ -143,7 +147,8 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
 fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     bulk::runtime().block_on(async {
         let interrupted = interruption()?;
-        let (site, url) = setup.start(Arc::new(Stage::new(setup.members, false))).await?;
+        let (site, url) =
+            setup.start(Arc::new(Stage::new(setup.members, setup.replicas.into(), false))).await?;
         site.load.figures().running = has_load;
         output::line(&format!("export ETCDCTL_ENDPOINTS={}", site.endpoints.join(",")));
         output::line(&format!("The lab is ready at {url}"));
@@ -153,7 +158,7 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
 }
 
 fn judge(setup: &Setup, args: &run::RunArgs) -> Result<Outcome, String> {
-    let stage = Arc::new(Stage::new(setup.members, true));
+    let stage = Arc::new(Stage::new(setup.members, setup.replicas.into(), true));
     let runtime = bulk::runtime();
     runtime.block_on(async {
         let interrupted = interruption()?;
@@ -210,7 +215,9 @@ impl Setup {
                 let address = SocketAddr::new(self.listen, port);
                 Port::reserve(address).map_err(|why| format!("cannot listen on {address}: {why}"))
             };
-            USUAL_PORTS[..=self.members].iter().map(port).collect()
+            // Beyond the usual ports, any will do.
+            let all = USUAL_PORTS.iter().chain(std::iter::repeat(&0));
+            all.take(1 + self.members + usize::from(self.replicas)).map(port).collect()
         };
         match self.ports {
             Some(ports) => reserve(ports),

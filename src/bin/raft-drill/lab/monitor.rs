@@ -50,7 +50,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
         {
             let mut views = views.lock().expect("nothing panics with this lock");
             views[member] = view;
-            note_role(&mut stage.record(), &views, member, asked);
+            note_role(&mut stage.record(), &views, stage.voters, member, asked);
         }
         // Only the page needs to see an election in detail.
         let interval = if stage.record().is_judged { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
@@ -58,7 +58,13 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
     }
 }
 
-fn note_role(record: &mut Record, views: &[Option<(u64, u64)>], member: usize, at: Ms) {
+fn note_role(
+    record: &mut Record,
+    views: &[Option<(u64, u64)>],
+    voters: usize,
+    member: usize,
+    at: Ms,
+) {
     let ids = record.ids.clone();
     let claims = |member: usize| views[member].filter(|(id, _)| *id == ids[member]);
     let role = match views[member] {
@@ -70,7 +76,8 @@ fn note_role(record: &mut Record, views: &[Option<(u64, u64)>], member: usize, a
     if record.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
         record.lanes[member].push((at, role));
     }
-    let has_quorum = |claim| 2 * views.iter().filter(|view| **view == claim).count() > views.len();
+    let has_quorum =
+        |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
     let leader = (0..views.len()).find(|one| claims(*one).is_some() && has_quorum(claims(*one)));
     record.leader = leader;
     if let Some((leader, (_, term))) = leader.zip(leader.and_then(claims))

@@ -176,7 +176,7 @@ async fn pump(
         let fresh = &buffer[..std::mem::take(&mut read)];
         let hop = hop(fresh);
         let is_request = matches!(hop, Hop::Request(_));
-        let delay = passage(&active.borrow_and_update(), hop, stage.size);
+        let delay = passage(&active.borrow_and_update(), hop, stage.voters);
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
         if !fresh.is_empty() {
             queued += fresh.len();

@@ -18,6 +18,8 @@ pub struct Stage {
     began: Instant,
     /// The number of members.
     pub size: usize,
+    /// The number of those that vote. They come first, and the others are replicas.
+    pub voters: usize,
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether each member accepts connections.
     pub listening: watch::Sender<Vec<bool>>,
@@ -25,7 +27,8 @@ pub struct Stage {
 }
 
 impl Stage {
-    pub fn new(size: usize, is_judged: bool) -> Self {
+    pub fn new(voters: usize, replicas: usize, is_judged: bool) -> Self {
+        let size = voters + replicas;
         let record = Record {
             is_judged,
             began: Some(SystemTime::now()),
@@ -38,6 +41,7 @@ impl Stage {
         Self {
             began: Instant::now(),
             size,
+            voters,
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
             record: Mutex::new(record),

@@ -101,8 +101,8 @@ impl Testbed {
     }
 
     /// The member that `target` names; none for all.
-    async fn resolve(&self, target: &str) -> Result<Option<usize>, String> {
-        let size = self.stage.size;
+    async fn resolve(&self, target: &str, kind: Kind) -> Result<Option<usize>, String> {
+        let size = if kind.needs_voter() { self.stage.voters } else { self.stage.size };
         let most =
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
@@ -116,16 +116,18 @@ impl Testbed {
         let found = match target {
             "all" => return Ok(None),
             "leader" => None,
-            "follower" => Some((self.leader().await? + 1) % size),
+            "follower" => Some((self.leader().await? + 1) % self.stage.voters),
             "busiest" => busiest.or(watched),
             "watched" => watched.or(pinned).or(busiest),
             "pinned" => pinned.or(watched).or(busiest),
-            name => Some((0..size).find(|member| member_name(*member) == name).ok_or_else(|| {
-                format!(
-                    "there is no target {name:?}: choose node1 to node{size}, leader, follower, \
-                     busiest, watched, pinned or all"
-                )
-            })?),
+            name => {
+                Some((0..size).find(|member| member_name(*member) == name).ok_or_else(|| {
+                    format!(
+                        "this fault has no target {name:?}: choose node1 to node{size}, leader, \
+                         follower, busiest, watched, pinned or all"
+                    )
+                })?)
+            }
         };
         if found.is_some() { Ok(found) } else { self.leader().await.map(Some) }
     }
@@ -142,7 +144,7 @@ impl Testbed {
             return Err(format!("a member of etcd does not start again after {name}"));
         }
         let member =
-            self.resolve(request.target.as_deref().unwrap_or(kind.default_target())).await?;
+            self.resolve(request.target.as_deref().unwrap_or(kind.default_target()), kind).await?;
         if member.is_none() && kind.needs_member() {
             return Err(format!("{name} needs one member as its target"));
         }
@@ -228,7 +230,7 @@ impl Testbed {
             }
             Kind::HandOver => {
                 let is_leader = self.leader().await? == member;
-                let heir = (member + usize::from(is_leader)) % self.stage.size;
+                let heir = (member + usize::from(is_leader)) % self.stage.voters;
                 let request = MoveLeaderRequest { target_id: self.stage.record().ids[heir] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
-    let stage = Arc::new(Stage::new(3, true));
+    let stage = Arc::new(Stage::new(3, 0, true));
     stage
         .active
         .send_replace(fault.map(|kind| Fault::sample(kind, None, 0, 1)).into_iter().collect());
