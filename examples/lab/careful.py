@@ -1,7 +1,7 @@
 """The service of careless.py, written so that it survives every fault of the lab.
 
     pip install aetcd
-    raft-drill lab run -- python3 careful.py
+    raft-drill lab run --strict -- python3 careful.py
 
 It also checks itself, and fails if a job is published twice or a follower misses one.
 """
@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import aetcd
 
 ENDPOINTS = [address.rsplit(":", 1) for address in os.environ["ETCD_ENDPOINTS"].split(",")]
-QUEUES = [b"mail/", b"billing/", b"reports/"]
+QUEUES = [b"mail/", b"billing/", b"reports/", b"audit/"]
 TTL_S = 6
 DEADLINE_S = 1
 
@@ -36,7 +36,7 @@ async def with_failover(name: str, work: Callable[[aetcd.Client], Awaitable[None
         try:
             async with client:
                 await work(client)
-        except aetcd.ClientError:
+        except (TimeoutError, aetcd.ClientError, aetcd.rpc.AioRpcError):
             await asyncio.sleep(0.05)
 
 
@@ -75,13 +75,20 @@ async def follow(queue: bytes) -> None:
             found = await client.get_prefix(queue)
             revision = found.header.revision
             version = max((kv.version for kv in found.kvs), default=0)
-        try:
-            async for event in await client.watch_prefix(queue, start_revision=revision + 1):
+        # aetcd's own watcher can deadlock when the client is closed after an error.
+        create = {"key": queue, "range_end": queue[:-1] + b"0", "start_revision": revision + 1}
+        requests = [aetcd.rpc.WatchRequest(create_request=create)]
+        stream = aetcd.rpc.WatchStub(client.channel).Watch(requests, metadata=client.metadata)
+        response = await asyncio.wait_for(stream.read(), DEADLINE_S)
+        while response:
+            if response.compact_revision:
+                revision = None
+                return
+            for event in response.events:
                 assert event.kv.version == version + 1, "a job was missed"
                 assert int(event.kv.value) // len(QUEUES) == version, "a job came twice"
                 revision, version = event.kv.mod_revision, event.kv.version
-        except aetcd.RevisionCompactedError:
-            revision = None
+            response = await stream.read()
 
     await with_failover(queue.decode().rstrip("/"), work)
 
@@ -102,9 +109,31 @@ async def register(name: str, address: bytes) -> None:
     await with_failover(name, work)
 
 
+async def schedule(name: str) -> None:
+    lease = None
+
+    async def work(client: aetcd.Client) -> None:
+        nonlocal lease
+        txn = client.transactions
+        while True:
+            if lease is None or (await client.refresh_lease(lease)).TTL <= 0:
+                lease = (await client.lease(TTL_S)).id
+            token = b"%x" % lease
+            claim = txn.put(b"scheduler", token, lease=lease)
+            await client.transaction([txn.version(b"scheduler") == 0], [claim], [])
+            # Only the store knows who leads at the moment of a write.
+            leads = txn.value(b"scheduler") == token
+            await client.transaction([leads], [txn.put(b"plan", name.encode())], [])
+            await asyncio.sleep(1)
+
+    await with_failover(name, work)
+
+
 async def main() -> None:
     registrations = [register("web", b"10.0.0.7:80"), register("admin", b"10.0.0.7:81")]
-    await asyncio.gather(publish(), read_settings(), *map(follow, QUEUES), *registrations)
+    schedulers = [schedule("scheduler-a"), schedule("scheduler-b")]
+    followers = map(follow, QUEUES)
+    await asyncio.gather(publish(), read_settings(), *followers, *registrations, *schedulers)
 
 
 asyncio.run(main())
