@@ -30,7 +30,7 @@ mod verdict;
 mod watch;
 mod watchers;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use raft_node::net::tls::{Dialling, client_config};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -116,6 +116,11 @@ enum Command {
     Echo(echo::EchoArgs),
     /// Medians and ratios of two systems from the lines of `--json --label`
     Summary(summary::SummaryArgs),
+    /// Print the completions for a shell
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 fn main() -> ExitCode {
@@ -151,6 +156,12 @@ fn main() -> ExitCode {
             Ok(())
         }
         Command::Summary(args) => summary::run(&args).map_err(Failure::from),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "raft-drill", &mut script);
+            output::line(&String::from_utf8_lossy(&script));
+            Ok(())
+        }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -187,6 +198,11 @@ mod tests {
         };
         assert!(parses(&["--pids", "1,2,3"]));
         assert!(!parses(&[]));
+    }
+
+    #[test]
+    fn man_page_is_current() {
+        harness::man_page::assert_current(Cli::command());
     }
 
     #[test]
