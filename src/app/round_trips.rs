@@ -64,10 +64,10 @@ impl RoundTrips {
         Self { own, metrics, election_timeout_min, seen: Mutex::default() }
     }
 
-    /// Takes a measured round-trip time to `peer`. No election depends on that of a replica.
+    /// Takes a measured round-trip time to `peer`. Elections depend only on those between voters.
     pub(super) fn observe(&self, peer: NodeId, took: Duration, members: &Members) {
         self.metrics.observe_round_trip(peer.get(), took);
-        if members.is_replica(self.own) || members.is_replica(peer) {
+        if !members.is_voter(self.own) || !members.is_voter(peer) {
             return;
         }
         let limit = self.election_timeout_min / COMFORT_SHARE;

@@ -75,8 +75,8 @@ impl Members {
         named.map_or_else(|| format!("member {id}"), |one| one.name.escape_debug().to_string())
     }
 
-    pub(crate) fn is_replica(&self, id: NodeId) -> bool {
-        self.registry.read_locked().configuration.is_replica(id)
+    pub(crate) fn is_voter(&self, id: NodeId) -> bool {
+        self.registry.read_locked().configuration.is_voter(id)
     }
 
     /// The configuration in force here.
