@@ -225,6 +225,4 @@ impl Reader {
 }
 
 #[cfg(test)]
-mod spelling_tests;
-#[cfg(test)]
 mod tests;

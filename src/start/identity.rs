@@ -9,8 +9,8 @@ use crate::net::address::HostPort;
 use crate::node::survey::Formation;
 use crate::raft::NodeId;
 
-/// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in [`NodeConfig`],
-/// and of what `NodeConfig` derives from them.
+/// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in
+/// [`NodeConfig`], and of what is derived from them.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
     pub(crate) id: NonZeroU64,

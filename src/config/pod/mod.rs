@@ -83,10 +83,12 @@ pub(super) fn read(reader: &mut Reader, is_auto: bool) -> Option<Pod> {
     let address = reader
         .raw("RAFT_PEER_ADVERTISE")
         .and_then(|raw| PodAddress::parse(value::advertise(&raw).ok()?.as_str()));
+    let is_voter = reader.raw("RAFT_ROLE").is_none_or(|role| role.eq_ignore_ascii_case("voter"));
     let has_uid = reader.is_set(UID);
     for (name, is_right, expected) in [
         ("RAFT_NODE_ID", is_auto, "auto"),
         ("RAFT_PEERS", !reader.is_set("RAFT_PEERS"), "no list"),
+        ("RAFT_ROLE", is_voter, "voter"),
         ("RAFT_JOIN", reader.is_set("RAFT_JOIN"), "the peer addresses of all pods"),
         (
             "RAFT_PEER_ADVERTISE",
@@ -141,6 +143,7 @@ mod tests {
             (INITIAL_REPLICAS, "0"),
             ("RAFT_NODE_ID", "2"),
             ("RAFT_JOIN", ""),
+            ("RAFT_ROLE", "replica"),
             ("RAFT_PEERS", "1=a:1"),
             ("RAFT_PEER_ADVERTISE", "10.0.0.2:5001"),
             ("RAFT_DATA_DIR", "/data"),

@@ -6,7 +6,7 @@
 //! half lasts. A follower that makes no progress slows nobody (`docs/adr/0004`).
 //!
 //! A replica never slows a writer, and has to make do with the ordinary log cache. Replicas get
-//! their snapshots in turns, so that together they cost the leader no more than one (ADR 51).
+//! their snapshots in turns, so that together they cost the leader no more than one (ADR 50).
 
 use crate::node::client::reply::Replies;
 use crate::node::event::Effect;

@@ -1,4 +1,4 @@
-//! Replicas: learners that serve clients, and stay learners (ADR 51).
+//! Replicas: learners that serve clients, and stay learners (ADR 50).
 //!
 //! The configuration marks a replica by a suffix of its published name, which no name of a member
 //! can have. So the log keeps its format, and a member of an earlier release stores the mark, and

@@ -1,5 +1,7 @@
 //! Valid and invalid configurations: the resulting values, and the errors.
 
+mod spelling;
+
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -503,7 +505,7 @@ fn cluster_id_depends_only_on_token_and_ids() {
 
 #[test]
 fn docs_list_every_variable() {
-    let documented = include_str!("../../docs/configuration.md");
+    let documented = include_str!("../../../docs/configuration.md");
     for variable in Config::table() {
         let row = format!(
             "| `{}` | {} | {} |",

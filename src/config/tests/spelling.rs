@@ -6,8 +6,8 @@ use std::time::Duration;
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 
-use super::tests::{config, fault};
-use super::variables::Kind;
+use crate::config::variables::Kind;
+
 use super::*;
 
 const TLS: [(&str, &str); 2] = [("RAFT_TLS_CERT_FILE", "/c"), ("RAFT_TLS_KEY_FILE", "/k")];
