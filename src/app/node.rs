@@ -35,6 +35,7 @@ use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::start::open::{Opened, open};
 use crate::start::{Bootstrap, Identity};
+use crate::tasks::freshness::Reach;
 use crate::tasks::survey::SurveyParts;
 use crate::tasks::{archive, memory_guard};
 
@@ -153,7 +154,7 @@ impl Assembly<'_> {
             SurveyParts::new(identity, bootstrap, &disk, own, host.is_private())?;
 
         // These read the state before the handle takes it.
-        let last_index = replayed.wal.last().index;
+        let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
         let leases: Vec<_> = replayed.machine.store().leases().collect();
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
         let staging_limit = host.staging_limit(quota(config).costly_bytes);
@@ -234,13 +235,8 @@ impl Assembly<'_> {
 
         // `clients` takes the client port over from the stand-in.
         drop((stand_in, memory_watch));
-        let links = ClientLinks {
-            peer_calls,
-            replies: callers,
-            last_index,
-            attributes,
-            host: host.clone(),
-        };
+        let links =
+            ClientLinks { peer_calls, replies: callers, reach, attributes, host: host.clone() };
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
         Ok(Node {

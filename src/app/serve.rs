@@ -29,7 +29,7 @@ use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
 use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::process::exit;
-use crate::raft::{Attributes, Index};
+use crate::raft::Attributes;
 use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
@@ -77,8 +77,7 @@ pub(super) struct Network {
 pub(super) struct ClientLinks {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
-    /// The end of the log at the start.
-    pub(super) last_index: Index,
+    pub(super) reach: freshness::Reach,
     pub(super) attributes: Attributes,
     pub(super) host: Host,
 }
@@ -216,7 +215,7 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        ClientLinks { peer_calls, replies, last_index, attributes, host }: ClientLinks,
+        ClientLinks { peer_calls, replies, reach, attributes, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime(config.client_threads))?;
@@ -226,7 +225,7 @@ impl Clients {
         let names = allowed_names(config);
         runtime.spawn(publish::publish(handle.clone(), attributes, config.role.joins_as_replica));
         preferred_leader::start(&runtime, config, handle, &peer_calls);
-        freshness::start(&runtime, config, handle, last_index);
+        freshness::start(&runtime, config, handle, reach);
         let handle = start_batchers(&runtime, handle, replies, metrics);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());

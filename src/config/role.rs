@@ -13,7 +13,7 @@ const LAG_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Role {
-    /// `RAFT_ROLE=replica`. It counts only in the join: from then on the log decides.
+    /// `RAFT_ROLE=replica`. It counts in the join, and at a learner. Otherwise the log decides.
     pub(crate) joins_as_replica: bool,
     /// `RAFT_REPLICA_MAX_LAG`.
     pub(crate) lag_max: Option<Duration>,

@@ -220,8 +220,8 @@ pub enum NewClusterError {
     },
     /// The cluster still has a quorum.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there, this \
-         member included: {}. This confirmation is void, and the next start is an ordinary one. \
+        "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there: {}. \
+         This confirmation is void, and the next start is an ordinary one. \
          If the member has to continue without them all the same, stop them for good, and get a \
          new confirmation with RAFT_FORCE_NEW_CLUSTER=true",
         .there.len(), list(.there)

@@ -22,12 +22,23 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 /// A replica that was not current for this long says so. An election is shorter.
 const QUIET_MAX: Duration = Duration::from_secs(3);
 
-/// `last` is the end of the log that the member starts with.
-pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, last: Index) {
+/// How far the data reach with which a member starts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reach {
+    /// The end of the log.
+    pub(crate) last: Index,
+    /// The end of what the store holds.
+    pub(crate) applied: Index,
+}
+
+pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
     let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
-    let mut recorded = ReplicaProgress::read(&disk, last);
+    let recorded = ReplicaProgress::read(&disk, reach.last);
+    // After a crash, the log may not say that its last entries are committed. The store then lacks
+    // them until a leader says so, and its age is unknown.
+    let served = recorded.filter(|one| one.index <= reach.applied);
     // Time runs on while no process does, so only the wall clock can tell the age.
-    let age_ms = recorded.and_then(|one| clock::unix_ms().checked_sub(one.current_at_ms));
+    let age_ms = served.and_then(|one| clock::unix_ms().checked_sub(one.current_at_ms));
     if let Some(age_ms) = age_ms {
         handle.freshness().note_age(Instant::now(), Duration::from_millis(age_ms));
     }

@@ -20,6 +20,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_replica: bool) {
     let mut status = handle.watch_status();
     let id = handle.status().node_id;
+    let mut claims_role = joins_as_replica;
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let turned = status.wait_for(|status| {
@@ -31,8 +32,10 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        let is_replica = handle.status().replica;
-        // A leader of an earlier release would not keep the mark by itself.
+        // Release 0.2.0 drops the mark when its leader accepts a name without one. So a replica
+        // repeats the mark, and gets it back after it has run as that release itself.
+        let is_replica =
+            handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };
         let change = Change::Publish { id, attributes: marked };
         match handle.change_membership(vec![change]).await {
@@ -43,6 +46,7 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
                 return;
             }
             Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
+            Err(RequestError::Change(ChangeError::TooMany)) => claims_role = false,
             Err(why) => debug!(%why, "not published yet"),
         }
         tokio::time::sleep(backoff.wait()).await;

@@ -147,6 +147,59 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_replica_vouches_only_for_what_its_store_holds() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    for id in [2, 3] {
+        cluster.join_replica(id, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
+    }
+    cluster.client(1).surely_put("key", "value").await;
+    for id in [2, 3] {
+        assert_eq!(cluster.client(id).sure_value("key").await, Some(b"value".to_vec()));
+    }
+    cluster.kill(1);
+    for id in [2, 3] {
+        let directory = cluster.member(id).data_dir.display().to_string();
+        eventually("the record of the write", async || match inspected(&directory).1 {
+            found if found["replica"]["revision"] == 2 => Ok(()),
+            found => Err(found.to_string()),
+        })
+        .await;
+    }
+    cluster.kill(2);
+    cluster.stop(3).await;
+    for (id, may_refuse) in [(2, true), (3, false)] {
+        cluster.restart(id);
+        let answer =
+            eventually("an answer", async || match cluster.client(id).get_local("key").await {
+                Ok(found) => Ok(Some(found.count)),
+                Err(status) if may_refuse && status.message() == STALE => Ok(None),
+                Err(status) => Err(status.to_string()),
+            });
+        assert_ne!(answer.await, Some(0), "replica {id} calls a store without the write current");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn learner_becomes_a_replica_only_with_the_variable() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let (client, address) = (cluster.client(1).clone(), format!("127.0.0.1:{}", free_port()));
+    let request =
+        pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
+    client.timely(client.members().member_add(request)).await.expect("added");
+    cluster.join(2, &[1], &[("RAFT_PEER_LISTEN", &address)]);
+    cluster.caught_up(2, 1).await;
+    let served = cluster.client(2).put("key", "value").await;
+    refused(served, Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
+    cluster.stop(2).await;
+    cluster.member(2).set("RAFT_ROLE", "replica");
+    cluster.restart(2);
+    let client = cluster.client(2).clone();
+    eventually("a write", async || client.put("key", "value").await.map_err(|why| why.to_string()))
+        .await;
+    assert_eq!(cluster.status_page(2).await["members"][1]["replica"], true);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_tells_the_lag_of_a_replica_that_is_away() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[]).await;

@@ -48,7 +48,8 @@ impl Configuration {
         self.attributes.get(&id).filter(|one| one.name != MARK).map(Attributes::unmarked)
     }
 
-    fn stays_learner(&self, id: NodeId) -> bool {
+    /// Whether `id` is a learner that no leader promotes by itself.
+    pub(crate) fn stays_learner(&self, id: NodeId) -> bool {
         self.learners.contains(&id) && !self.promoting.contains_key(&id)
     }
 
