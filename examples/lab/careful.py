@@ -38,6 +38,11 @@ async def with_failover(name: str, work: Callable[[aetcd.Client], Awaitable[None
                 await work(client)
         except (TimeoutError, aetcd.ClientError, aetcd.rpc.AioRpcError):
             await asyncio.sleep(0.05)
+        except asyncio.CancelledError:
+            # grpc.aio also raises this for a call whose channel was closed under it.
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
 
 
 async def publish() -> None:
