@@ -34,13 +34,8 @@ pub(crate) struct Reach {
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
     let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
     let recorded = ReplicaProgress::read(&disk, reach.last);
-    // After a crash, the log may not say that its last entries are committed. The store then lacks
-    // them until a leader says so, and its age is unknown.
-    let served = recorded.filter(|one| one.index <= reach.applied);
-    // Time runs on while no process does, so only the wall clock can tell the age.
-    let age_ms = served.and_then(|one| clock::unix_ms().checked_sub(one.current_at_ms));
-    if let Some(age_ms) = age_ms {
-        handle.freshness().note_age(Instant::now(), Duration::from_millis(age_ms));
+    if let Some(age) = recorded.and_then(|one| age_at_start(one, reach, clock::unix_ms())) {
+        handle.freshness().note_age(Instant::now(), age);
     }
     let handle = handle.clone();
     runtime.spawn(async move {
@@ -54,6 +49,14 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, rea
             knows_role = changes.wait_for(|now| now.replica).await.is_ok();
         }
     });
+}
+
+/// The age of the store. Time runs on while no process does, so only the wall clock can tell it.
+fn age_at_start(recorded: ReplicaProgress, reach: Reach, now_ms: u64) -> Option<Duration> {
+    // The log may not say that its last entries are committed. The store then lacks them until a
+    // leader says so.
+    let age_ms = now_ms.checked_sub(recorded.current_at_ms);
+    age_ms.filter(|_| recorded.index <= reach.applied).map(Duration::from_millis)
 }
 
 /// Returns when the member is no replica.
@@ -106,4 +109,18 @@ async fn catch_up(handle: &Handle) -> bool {
     let (reply, outcome) = oneshot::channel();
     handle.requests().send(Event::Read { reply }).await.is_ok()
         && matches!(outcome.await, Ok(Ok(())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_gives_the_age_only_of_a_store_that_reaches_it() {
+        let recorded = ReplicaProgress { current_at_ms: 1000, revision: 7, index: Index(9) };
+        for (applied, now_ms, expected) in [(9, 1500, Some(500)), (8, 1500, None), (9, 999, None)] {
+            let reach = Reach { last: Index(9), applied: Index(applied) };
+            assert_eq!(age_at_start(recorded, reach, now_ms), expected.map(Duration::from_millis));
+        }
+    }
 }

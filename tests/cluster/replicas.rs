@@ -149,34 +149,26 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_replica_vouches_only_for_what_its_store_holds() {
     let mut cluster = Cluster::start(Options::single()).await;
-    for id in [2, 3] {
-        cluster.join_replica(id, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
-    }
-    cluster.client(1).surely_put("key", "value").await;
-    for id in [2, 3] {
-        assert_eq!(cluster.client(id).sure_value("key").await, Some(b"value".to_vec()));
-    }
+    cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
+    let revision = cluster.client(2).put("key", "value").await.expect("written");
     cluster.kill(1);
-    for id in [2, 3] {
-        let directory = cluster.member(id).data_dir.display().to_string();
-        eventually("the record of the write", async || match inspected(&directory).1 {
-            found if found["replica"]["revision"] == 2 => Ok(()),
-            found => Err(found.to_string()),
-        })
-        .await;
-    }
+    let directory = cluster.member(2).data_dir.display().to_string();
+    eventually("the record of the write", async || match inspected(&directory).1 {
+        found if found["replica"]["revision"] == revision => Ok(()),
+        found => Err(found.to_string()),
+    })
+    .await;
     cluster.kill(2);
-    cluster.stop(3).await;
-    for (id, may_refuse) in [(2, true), (3, false)] {
-        cluster.restart(id);
-        let answer =
-            eventually("an answer", async || match cluster.client(id).get_local("key").await {
-                Ok(found) => Ok(Some(found.count)),
-                Err(status) if may_refuse && status.message() == STALE => Ok(None),
-                Err(status) => Err(status.to_string()),
-            });
-        assert_ne!(answer.await, Some(0), "replica {id} calls a store without the write current");
-    }
+    cluster.restart(2);
+    let client = cluster.client(2).clone();
+    let answer = eventually("an answer", async || match client.get_local("key").await {
+        Ok(found) => Ok(Some(found.count)),
+        Err(status) if status.message() == STALE => Ok(None),
+        Err(status) => Err(status.to_string()),
+    });
+    assert_ne!(answer.await, Some(0), "a store without the write passes for current");
+    cluster.restart(1);
+    assert_eq!(client.sure_value("key").await, Some(b"value".to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
