@@ -5,6 +5,7 @@ use super::Case;
 use crate::lab::fault::Ms;
 use crate::lab::record::{Change, Keys, Record};
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 /// A value for each of many ranges, found by a key in the range.
 struct Ranges<'r, T> {
@@ -122,6 +123,14 @@ impl<'r> Knowledge<'r> {
         self.anyone.containing(key).any(|(_, Lessons { reads, .. })| {
             let since = &reads[reads.partition_point(|(sent, _)| *sent < from)..];
             since.binary_search_by_key(&revision, |(_, highest)| *highest).is_ok()
+        })
+    }
+
+    /// Whether any client has read `key` during `time`.
+    pub fn was_read_during(&self, key: &[u8], time: &Range<Ms>) -> bool {
+        self.anyone.containing(key).any(|(_, Lessons { reads, .. })| {
+            let since = &reads[reads.partition_point(|(sent, _)| *sent < time.start)..];
+            since.first().is_some_and(|(sent, _)| time.contains(sent))
         })
     }
 

@@ -209,10 +209,16 @@ impl<'r> Series<'_, 'r> {
         // A client may read the keys after it has resumed, and needs the time for that.
         let by = case.served.after(next.requested, case.limit).filter(|by| *by < self.exit)?;
         let is_own = |change: &Change| self.own_writes.contains(&(&*watch.client, change.revision));
+        // One part of an application may list the keys for another that watches them. A client that
+        // reads them all the time meets the revision of the new watch only by chance.
+        let is_handed_over = |key: &[u8]| {
+            next.names_revision
+                && knowledge.was_read_at(key, next.first - 1, watch.ended)
+                && !knowledge.was_read_during(key, &(watch.requested + 1..watch.ended))
+        };
         let missed = self.missed(watch, by, |change| change.revision < next.first).filter(|one| {
             // Between two of its own watches, a test may well change the keys.
-            (is_interrupted || is_quiet || !is_own(one))
-                && !(next.names_revision && knowledge.was_read_at(&one.key, next.first - 1, 0))
+            (is_interrupted || is_quiet || !is_own(one)) && !is_handed_over(&one.key)
         });
         let (change, doubt) = self.worst(missed, by)?;
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));

@@ -86,6 +86,9 @@ fn skipped_event_was_neither_delivered_nor_read() {
             (Warns, "it returned much later", |r| r.watches[1].requested = 30_000),
             (Warns, "another client read the keys", |r| r.calls.push(by_other(read(14_000)))),
             (Clean, "it goes on from another's read", |r| r.calls.push(by_other(read(12_000)))),
+            (Warns, "another client polls the keys", |r| {
+                r.calls.extend([8000, 12_000].map(read).map(by_other));
+            }),
             (Clean, "it waited for one event", |r| {
                 r.watches[0] = watch(9, 9, 5000, 9010, Ending::Cancelled);
             }),
