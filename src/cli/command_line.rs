@@ -131,7 +131,8 @@ fn explain(error: &clap::Error) -> String {
         {
             format!(
                 "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* \
-                 variables: `raft-node etcd --print-env {flag} …` prints them"
+                 variables: `raft-node etcd --print-env {flag} …` prints them\n\n{}",
+                config::USAGE
             )
         }
         _ => text.trim_end().to_owned(),

@@ -33,7 +33,7 @@ pub(crate) struct Reach {
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
     let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
-    let recorded = ReplicaProgress::read(&disk, reach.last);
+    let mut recorded = ReplicaProgress::read(&disk, reach.last);
     if let Some(age) = recorded.and_then(|one| age_at_start(one, reach, clock::unix_ms())) {
         handle.freshness().note_age(Instant::now(), age);
     }
