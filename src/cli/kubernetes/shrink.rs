@@ -18,7 +18,7 @@ use super::remote::{Failure, Remote, RemoteArguments};
 pub(crate) struct Arguments {
     #[command(flatten)]
     remote: RemoteArguments,
-    /// The peer address of the highest pod that stays. RAFT_JOIN lists the present pods
+    /// The peer address of the highest pod that stays. `RAFT_JOIN` lists the present pods
     #[arg(value_parser = |raw: &str| PodAddress::parse(raw).ok_or(POD_ADDRESS))]
     last_pod: PodAddress,
     /// Remove no member, and fail if one is surplus

@@ -33,7 +33,7 @@ pub(super) async fn undo(
     config: &NodeConfig,
     options: &UndoOptions<'_>,
 ) -> Result<(), Refusal> {
-    let access = Access::new(&options.connection, config).map_err(Refusal::wrong)?;
+    let access = Access::new(options.connection, config).map_err(Refusal::wrong)?;
     let span = Span::of(&options.prefix);
     // A wrong address or password shows before the replay. Each later step connects again, because
     // the replay and the question leave a connection unattended.
