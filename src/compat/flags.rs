@@ -303,7 +303,7 @@ pub(super) static TABLE: &[Row] = &[
     ignored("initial-election-tick-advance", "the first election needs no tuning"),
     ignored(
         "max-learners=",
-        "the limit is 1, not counting members that are promoted automatically",
+        "the limit is 1, not counting replicas and members that are promoted automatically",
     ),
     ignored("feature-gates=", "there are no feature gates"),
     ignored("downgrade-check-time=", "there is no downgrade protocol"),
