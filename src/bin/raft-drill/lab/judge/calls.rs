@@ -2,7 +2,7 @@
 
 use super::{Case, Finding, Judgement, Rule, family, seconds};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::{Call, Method};
+use crate::lab::record::{Call, Method, directory};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -118,6 +118,16 @@ impl Case<'_> {
         Some(Finding { at: finding.at.max(window.start), ..finding })
     }
 
+    /// Whether the client has gone on from `call` to watch a key ahead in the queue of a lock.
+    fn is_queued_since(&self, call: &Call) -> bool {
+        self.record.watches.iter().any(|watch| {
+            watch.client == call.client
+                && watch.requested >= call.sent
+                && watch.keys.end.is_empty()
+                && self.record.queues.contains(directory(&watch.keys.key))
+        })
+    }
+
     /// A client that was busy, met a fault, and had no `unary` call served ever after.
     fn death(&self, unary: &[&Call], history: &History) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
@@ -141,11 +151,12 @@ impl Case<'_> {
         let is_like =
             |call: &&&Call| call.method == last.method && family(&call.key) == family(&last.key);
         let is_routine = unary[..end].iter().rev().take(8).filter(is_like).count() >= 2;
-        if lives && !(has_rhythm && beats >= 4 && is_routine) {
+        if lives && (!(has_rhythm && beats >= 4 && is_routine) || self.is_queued_since(last)) {
             return None;
         }
-        // Of calls side by side, an earlier one may have been the one to fail.
-        let is_failure = |call: &&&Call| !call.is_served() && call.ended >= last.sent;
+        // Of calls side by side, an earlier one may have been the one to fail. A call that
+        // begins as the failure ends is its retry.
+        let is_failure = |call: &&&Call| !call.is_served() && call.ended > last.sent;
         let failure =
             later.first().or_else(|| unary.iter().rev().take(LATEST_CALLS).find(is_failure));
         let doubt = match failure {

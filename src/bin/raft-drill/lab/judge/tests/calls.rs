@@ -4,7 +4,7 @@ use super::Level::{Clean, Fails, Warns};
 use super::{call, check, put, read, record};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::judge::{Recovery, Rule, judge};
-use crate::lab::record::{Call, Ending, Method, Record};
+use crate::lab::record::{Call, Ending, Keys, Method, Record, Watch};
 
 fn failure(at: Ms) -> Call {
     call(Method::Put, at, at + 10, Ending::Failed)
@@ -45,6 +45,11 @@ fn stall_needs_effort_without_success() {
 
 #[test]
 fn dead_client_was_busy_and_met_a_fault() {
+    fn wait_for_a_key(record: &mut Record) {
+        let waiting = super::watch(10, 9, 10_100, 60_000, Ending::Cancelled);
+        record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
+        record.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+    }
     let calls = || (1..20).map(|n| read(n * 500)).chain([failure(10_000)]).collect();
     check(
         || Record { calls: calls(), ..record(Kind::Reset) },
@@ -67,6 +72,11 @@ fn dead_client_was_busy_and_met_a_fault() {
                 r.faults[0].kind = Kind::Kill;
                 r.calls[19] = call(Method::Grant, 9900, 9901, Ending::Answered);
                 r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
+            }),
+            (Fails, "it only watches a key", wait_for_a_key),
+            (Clean, "it has lost a lock, and waits in its queue", |r| {
+                wait_for_a_key(r);
+                r.queues = [b"lock/".to_vec()].into();
             }),
             (Clean, "it returned late", |r| r.calls.push(read(58_000))),
             (Clean, "it had finished", |r| drop(r.calls.pop())),
