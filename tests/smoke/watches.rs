@@ -56,10 +56,11 @@ fn follow(
                     let change = (kv.key.to_vec(), is_put.then(|| kv.value.to_vec()));
                     told.entry(now).or_default().push(change);
                 }
-                // Every revision has an event for this watch.
+                // Every revision has an event for this watch. `created` names the store's revision,
+                // which may be before or after what this watcher has.
                 let header = response.header.expect("a header").revision;
                 let upto = told.last_key_value().map_or(1, |(revision, _)| *revision);
-                assert!(header == upto || response.created && header < upto, "{header}, {upto}");
+                assert!(header == upto || response.created, "{header}, {upto}");
             }
         }
     })
