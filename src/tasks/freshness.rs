@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
 use crate::config::NodeConfig;
@@ -32,8 +32,10 @@ pub(crate) struct Reach {
 }
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
-    let Ok(disk) = RealDisk::open(&config.data_dir) else { return };
-    let mut recorded = ReplicaProgress::read(&disk, reach.last);
+    // An open directory holds descriptors, which a voter must not pay for.
+    let directory = config.data_dir.clone();
+    let open = move || RealDisk::open(&directory).ok();
+    let mut recorded = open().and_then(|disk| ReplicaProgress::read(&disk, reach.last));
     if let Some(age) = recorded.and_then(|one| age_at_start(one, reach, clock::unix_ms())) {
         handle.freshness().note_age(Instant::now(), age);
     }
@@ -42,9 +44,13 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, rea
         let mut changes = handle.watch_status();
         let mut knows_role = changes.wait_for(|now| now.replica || now.ready).await.is_ok();
         while knows_role {
-            measure(&handle, &disk, recorded.take()).await;
-            let disk = disk.clone();
-            drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
+            let has_work = handle.status().replica || recorded.is_some();
+            if let Some(disk) = has_work.then(&open).flatten() {
+                measure(&handle, &disk, recorded.take()).await;
+                drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
+            } else {
+                sleep(INTERVAL).await;
+            }
             // A promotion that is not committed may be undone.
             knows_role = changes.wait_for(|now| now.replica).await.is_ok();
         }
