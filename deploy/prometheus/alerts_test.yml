@@ -456,6 +456,7 @@ tests:
       - {eval_time: 5m, alertname: RaftQuorumAtRisk}
       - {eval_time: 5m, alertname: RaftMemberDown}
       - {eval_time: 5m, alertname: RaftMemberWithoutLeader}
+      - {eval_time: 30s, alertname: RaftReplicaBehind}
       - eval_time: 5m
         alertname: RaftReplicaBehind
         exp_alerts:

@@ -180,6 +180,8 @@ async fn every_panel_has_data_and_every_alert_its_metrics() {
     let ids = cluster.ids();
     let addresses: Vec<String> =
         ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
+    // The voters report its lag.
+    cluster.join_replica(4, &[]).await;
     let prometheus = Prometheus::start(cluster.root(), &addresses);
     let metrics = alerting_metrics();
     let queries = panel_queries().into_iter();
