@@ -139,17 +139,23 @@ async fn cluster() -> Cluster {
     let folder = cluster.root().to_owned();
     let authority = Authority::new("authority");
     write(&folder, "ca.pem", &authority.pem);
-    for id in cluster.ids() {
+    let tls = |id: u64| {
         let name = format!("{id}.raft-node.internal");
         let pair = authority.issue(&format!("node{id}"), &["127.0.0.1", &name]);
         let (cert, key) = pair.write(&folder, &format!("node{id}"));
+        [("CERT", cert), ("KEY", key), ("CA", folder.join("ca.pem"))]
+            .map(|(kind, file)| (format!("RAFT_PEER_TLS_{kind}_FILE"), file.display().to_string()))
+    };
+    for id in cluster.ids() {
         let member = cluster.member(id);
-        member.set("RAFT_PEER_TLS_CERT_FILE", &cert.display().to_string());
-        member.set("RAFT_PEER_TLS_KEY_FILE", &key.display().to_string());
-        member.set("RAFT_PEER_TLS_CA_FILE", &folder.join("ca.pem").display().to_string());
+        for (name, file) in tls(id) {
+            member.set(&name, &file);
+        }
         member.start();
     }
     cluster.settled().await;
+    let files = tls(4);
+    cluster.join_replica(4, &files.each_ref().map(|(name, file)| (&name[..], &file[..]))).await;
     cluster
 }
 
@@ -177,11 +183,10 @@ fn alerting_metrics() -> BTreeSet<&'static str> {
 #[ignore = "needs prometheus"]
 async fn every_panel_has_data_and_every_alert_its_metrics() {
     let mut cluster = cluster().await;
-    let ids = cluster.ids();
+    // The voters, which also report the lag of the replica.
+    let ids = [1, 2, 3];
     let addresses: Vec<String> =
         ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
-    // The voters report its lag.
-    cluster.join_replica(4, &[]).await;
     let prometheus = Prometheus::start(cluster.root(), &addresses);
     let metrics = alerting_metrics();
     let queries = panel_queries().into_iter();
