@@ -11,7 +11,9 @@
 {{- $alerts := .Files.Get "files/alerts.yml" | fromYaml }}
 {{- range $alerts.groups }}
 {{- range .rules }}
-{{- $expr := replace `count by (job) (up{job="raft-node"})` $all .expr }}
+{{- /* All pods of a release are voters. */}}
+{{- $expr := replace `, role!="replica"` "" .expr }}
+{{- $expr = replace `count by (job) (up{job="raft-node"})` $all $expr }}
 {{- $expr = replace $up (printf "(%s or %s)" $up (printf $constant 0)) $expr }}
 {{- $_ := set . "expr" (replace `{job="raft-node"` $own $expr) }}
 {{- $_ := merge .labels (dict "namespace" $.Release.Namespace "service" $service) }}
