@@ -52,7 +52,8 @@ const card = ({ kind, severity, title, findings, effect, remedy, command, manual
     Object.entries(BUTTONS[kind] ?? {}).map(([text, to]) => h("a.button", { href: to }, text)),
     h("code.command", {}, command),
     copyButton(`Copy the command: ${title}`, () => command, "Copy"),
-    h("a.small.manual", { href: `console/${manual.replace("#", "/")}`, target: "_blank" }, manual)));
+    h("a.small.manual", { href: `console/${manual.replace("#", "/")}`, target: "_blank" },
+      manual)));
 
 /**
  * @param {Advice[]} advice the gravest first
