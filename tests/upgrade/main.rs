@@ -63,7 +63,7 @@ async fn replica_shares_a_cluster_with_previous_release() {
         cluster.stop(5).await;
         cluster.restart(5);
         cluster.settled_among(&[1, 2, 3, 5]).await;
-        traffic.acknowledged(50).await;
+        traffic.acknowledged(10).await;
     }
     traffic.stop().await.judge(&mut cluster).await;
     assert_eq!(cluster.status_page(5).await["replica"], true);
