@@ -1,4 +1,4 @@
-//! The man pages in `deploy/man`, which clap_mangen renders from the programs' own help.
+//! The man pages in `deploy/man`, which `clap_mangen` renders from the programs' own help.
 
 use std::fs;
 use std::io::{self, Write};
