@@ -9,33 +9,33 @@ use crate::archive::{self, BackupFile, Error, Failure, Moment, Restored, Target,
 use crate::process::exit;
 
 use super::listed::Listed;
-use super::text::{Refusal, print, remark};
+use super::text::{Refusal, print, remark, report};
 
 pub(super) fn list(listed: &Listed<'_>) -> Result<(), Refusal> {
     for catalog in &listed.catalogs {
         let Some(end) = catalog.end() else { continue };
         let (objects, bytes) = catalog.size();
-        print(&format!("history {}: {objects} objects, {}", catalog.history, ByteSize(bytes)));
+        print(&format!("history {}: {objects} objects, {}", catalog.history, ByteSize(bytes)))?;
         let mut last = None;
         for range in catalog.ranges() {
             if let Some(last) = last.replace(range.to) {
-                print(&format!("  GAP        from {last} to {}", range.from));
+                print(&format!("  GAP        from {last} to {}", range.from))?;
             }
-            print(&format!("  restorable from {} to {}", range.from, range.to));
+            print(&format!("  restorable from {} to {}", range.from, range.to))?;
         }
         if !catalog.restores_its_end() {
             let end = end.moment();
-            print(&format!("  GAP        up to {end}: a base or a segment is missing"));
+            print(&format!("  GAP        up to {end}: a base or a segment is missing"))?;
         }
         for other in archive::overlapping(&listed.catalogs, catalog) {
-            print(&format!("  OVERLAP    another cluster wrote history {other} at the same time"));
+            print(&format!("  OVERLAP    another cluster wrote history {other} at the same time"))?;
         }
         for id in catalog.key_ids() {
             let lack =
                 if listed.archive.has_key(id) { "" } else { ": not in RAFT_ARCHIVE_KEY_FILE" };
             match id {
-                0 => print(&format!("  key        none (not encrypted){lack}")),
-                _ => print(&format!("  key        {id:08x}{lack}")),
+                0 => print(&format!("  key        none (not encrypted){lack}"))?,
+                _ => print(&format!("  key        {id:08x}{lack}"))?,
             }
         }
     }
@@ -63,13 +63,13 @@ pub(super) async fn verify(
                  last base"
             .to_owned(),
     };
-    print(&format!(
+    report(&format!(
         "history {} restores up to {}; {evidence}",
         catalog.history,
         reached(&restored)
     ));
     let end_ms = catalog.end().map_or(0, |end| end.time_ms);
-    print(&check_age(end_ms, now_ms, age_max).map_err(Refusal::needs_attention)?);
+    report(&check_age(end_ms, now_ms, age_max).map_err(Refusal::needs_attention)?);
     Ok(())
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn restore(
         None => archive::export(&restored, io::stdout().lock()),
     };
     written.map_err(unwritten)?;
-    let say = if file.is_some() { print } else { remark };
+    let say = if file.is_some() { report } else { remark };
     let (store, history) = (restored.machine.store(), catalog.history);
     let (revision, keys, leases) = (store.revision(), store.live_keys(), store.leases().count());
     say(&format!("restored {} to {path:?}: {keys} keys, {leases} leases", reached(&restored)));

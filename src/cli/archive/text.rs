@@ -1,7 +1,7 @@
 //! The output of the commands. Keys, values and names come from clients, so they are escaped.
 
-use std::fmt::Write;
-use std::io;
+use std::fmt::Write as _;
+use std::io::{self, Write as _};
 
 use crate::archive::{Error, Failure};
 use crate::process::{exit, log};
@@ -38,8 +38,21 @@ impl From<Failure> for Refusal {
     }
 }
 
-pub(super) fn print(line: &str) {
-    log::print(&mut io::stdout(), line);
+/// A reader that has left, as after `| head`, wants no more. Any other error loses a result.
+pub(super) fn print(line: &str) -> Result<(), Refusal> {
+    match writeln!(io::stdout(), "{line}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Refusal(exit::DISK, format!("cannot write to standard output: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// For the result of finished work, which the exit code tells truly even without the output.
+pub(super) fn report(line: &str) {
+    if print(line).is_err() {
+        remark(line);
+    }
 }
 
 pub(super) fn remark(line: &str) {

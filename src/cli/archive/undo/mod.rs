@@ -17,7 +17,7 @@ use crate::proto::mvccpb::KeyValue;
 
 use super::command::{Consent, UndoOptions};
 use super::listed::Listed;
-use super::text::{Refusal, keys, print, remark, word};
+use super::text::{Refusal, keys, print, remark, report, word};
 
 use client::Access;
 use cluster::Span;
@@ -45,10 +45,9 @@ pub(super) async fn undo(
     let (target, restored) = archived(listed, cluster_id, options).await?;
     let (mut changes, read_at) = plan(&access, &span, target, restored, options).await?;
     let due = changes.iter().filter(|change| change.skip.is_none()).count();
-    preview(&changes, options);
+    preview(&changes, options)?;
     if due == 0 {
-        print("Nothing is to be written.");
-        return Ok(());
+        return print("Nothing is to be written.");
     }
     match options.consent {
         Consent::DryRun => return Ok(()),
@@ -62,7 +61,7 @@ pub(super) async fn undo(
     if outcome.is_ok() {
         outcome = cluster::write(&mut client, &mut changes, &mut written).await;
     }
-    print_skipped(&changes);
+    skipped_lines(&changes).for_each(|line| report(&line));
     if let Err(status) = outcome {
         let Refusal(code, why) = client.refusal("finish the undo", &status);
         let rest = format!("At least {} were written. Repeat the command", keys(written));
@@ -72,7 +71,7 @@ pub(super) async fn undo(
         ));
     }
     let skipped = keys(skipped + due - written);
-    print(&format!(
+    report(&format!(
         "Returned {} to revision {}. Skipped {skipped}.",
         keys(written),
         target.revision
@@ -169,46 +168,45 @@ async fn plan(
         [] => "all keys".to_owned(),
         prefix => format!("the keys under {}", word(prefix)),
     };
-    print(&format!("To return {place} at {} to {target}:", client.address));
+    print(&format!("To return {place} at {} to {target}:", client.address))?;
     Ok((changes, read_at))
 }
 
-fn preview(changes: &[Change], options: &UndoOptions<'_>) {
+fn preview(changes: &[Change], options: &UndoOptions<'_>) -> Result<(), Refusal> {
     let due = || changes.iter().filter(|change| change.skip.is_none());
     let mut tally = Vec::new();
     for (verb, name) in VERBS {
         let listed_max = if options.lists_all_keys { usize::MAX } else { LISTED_MAX };
         let of_verb = || due().filter(|change| change.verb() == verb);
         for change in of_verb().take(listed_max) {
-            print(&format!("  {name:8} {}", word(&change.key)));
+            print(&format!("  {name:8} {}", word(&change.key)))?;
         }
         let count = of_verb().count();
         if count > listed_max {
-            print(&format!("  {name:8} … and {}, which --keys lists", keys(count - listed_max)));
+            print(&format!("  {name:8} … and {}, which --keys lists", keys(count - listed_max)))?;
         }
         tally.extend((count > 0).then(|| format!("{name} {}", keys(count))));
     }
-    print_skipped(changes);
+    skipped_lines(changes).try_for_each(|line| print(&line))?;
     let skipped = changes.len() - due().count();
     tally.extend((skipped > 0).then(|| format!("skip {}", keys(skipped))));
     if !tally.is_empty() {
-        print(&format!("This will {}.", tally.join(", ")));
+        print(&format!("This will {}.", tally.join(", ")))?;
     }
     if changes.iter().any(|change| change.skip == Some(Skip::Leased)) {
-        print("--include-leased also returns the keys of live leases, which may break locks.");
+        print("--include-leased also returns the keys of live leases, which may break locks.")?;
     }
     if let leased @ 1.. = due().filter(|change| change.is_leased).count() {
         let risk = "A client may lose a lock without noticing.";
-        print(&format!("That includes {} with a live lease. {risk}", keys(leased)));
+        print(&format!("That includes {} with a live lease. {risk}", keys(leased)))?;
     }
+    Ok(())
 }
 
-fn print_skipped(changes: &[Change]) {
-    for change in changes {
-        if let Some(skip) = &change.skip {
-            print(&format!("  skip     {}: {}", word(&change.key), skip.reason()));
-        }
-    }
+fn skipped_lines(changes: &[Change]) -> impl Iterator<Item = String> {
+    changes.iter().filter_map(|change| {
+        Some(format!("  skip     {}: {}", word(&change.key), change.skip.as_ref()?.reason()))
+    })
 }
 
 fn confirm(due: usize) -> Result<(), Refusal> {

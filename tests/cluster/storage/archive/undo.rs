@@ -95,6 +95,13 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
     assert_has(&run(&mut cluster, &undo, 1), &[tally, "Nothing was written"]);
     let skipped = ["/a/leased: its lease has ended", "/a/lock: it belongs to a live lease"];
     assert_has(&run(&mut cluster, &format!("{undo} --dry-run"), 0), &skipped);
+    // Without its preview an undo writes nothing, so the same tally follows below.
+    for line in [&format!("{undo} --yes")[..], "list"] {
+        let full = std::fs::File::options().write(true).open("/dev/full").expect("a device");
+        let mut blind = cluster.member(1).command();
+        let output = blind.arg("archive").args(line.split(' ')).stdout(full).output().unwrap();
+        assert_eq!(output.status.code(), Some(74), "{output:?}");
+    }
 
     let mut asking = cluster.member(1).command();
     asking.arg("archive").args(undo.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
