@@ -24,8 +24,10 @@ pub struct Catalog {
     runs: Vec<(u64, Label)>,
 }
 
+/// A snapshot of which every part is in the archive.
 #[derive(Clone, Debug)]
 pub(super) struct Base {
+    /// That of the last part, which is uploaded last and so marks the base as complete.
     pub(super) label: Label,
     pub(super) parts: Vec<Name>,
 }
@@ -51,11 +53,13 @@ pub(super) struct Retention {
 }
 
 impl Catalog {
+    /// Both lists must be in order: the runs and the search for a part depend on that.
     pub(super) fn new(history: History, segments: Vec<Name>, states: Vec<Name>) -> Self {
         let mut runs: Vec<(u64, Label)> = Vec::new();
         for Name { label, .. } in &segments {
             let mut start = label.previous_index();
             mutate!(MissingSegmentListed => start = 0);
+            // A later leader's segment may reach back over several runs, and so close their gaps.
             while let Some((earlier, _)) = runs.pop_if(|(_, last)| last.end.index >= start) {
                 start = start.min(earlier);
             }
@@ -154,6 +158,7 @@ impl Catalog {
         let Some(newest) = self.bases.last() else { return Vec::new() };
         let position = |label: Label| (label.end, label.time_ms);
         let is_old = |base: &&Base| Some(position(base.label)) <= horizon.map(position);
+        // A restore to the horizon itself begins at the last base before it.
         let oldest = self.bases.iter().rfind(is_old).unwrap_or(&self.bases[0]);
         let kept = oldest.parts[0].label;
         let is_expired = |name: &&Name| {
@@ -163,6 +168,7 @@ impl Catalog {
                 Kind::Segment => end < kept.end || (count == 0 && Some(name.label) < horizon),
                 Kind::Hash => end < kept.end,
                 Kind::Part | Kind::Base => {
+                    // Parts after the newest base may belong to an upload in progress.
                     let is_used = |base: &Base| base.parts.binary_search(name).is_ok();
                     let is_abandoned = name.label < newest.label && !self.bases.iter().any(is_used);
                     name.label < kept || is_abandoned

@@ -164,6 +164,7 @@ impl Appender<'_> {
         buffer.open_block.shrink_to(2 * BLOCK_BYTES_MAX);
         buffer.block_bytes += block.len();
         buffer.unannounced_bytes += block.len();
+        // The new block is added afterwards, so even one above the capacity can be uploaded.
         while buffer.block_bytes > feed.capacity_bytes
             && let Some((last, oldest)) = buffer.blocks.pop_front()
         {

@@ -31,6 +31,7 @@ pub(crate) fn seal(
     nonce: [u8; NONCE_LEN],
 ) -> (Name, Bytes) {
     let (key_id, key) = keys.current();
+    // Checksum and size are known only afterwards, so the covered path has neither.
     let name = Name { label, key_id: *key_id, checksum: 0, size_bytes: 0 };
     let path = name.path(history);
     let mut object = [MAGIC.as_slice(), &[VERSION]].concat();
@@ -63,6 +64,7 @@ pub(crate) fn open(
         return Err(damaged("its checksum differs"));
     }
     let mut object = Vec::from(object);
+    // The checksum has matched, so an unknown header is no damage.
     let body = match object.split_first_chunk_mut() {
         Some((magic, [VERSION, body @ ..])) if magic == MAGIC => body,
         _ => return Err(Error::LaterRelease(name.path(history))),

@@ -46,6 +46,7 @@ impl BackupFile {
     }
 
     pub(crate) fn write(&self, restored: &Restored) -> io::Result<()> {
+        // In the same directory, because a rename is atomic only within one file system.
         let mut file = NamedTempFile::new_in(&self.directory)?;
         export(restored, file.as_file_mut())?;
         file.as_file().sync_all()?;

@@ -182,6 +182,8 @@ impl<B: Bucket> Replay<'_, B> {
         after: Option<Moment>,
     ) -> Result<Restored, Failure> {
         let Err(error) = self.apply_chain(base, &mut state).await else { return Ok(state) };
+        // The failure offers the nearest point that restores. After a mismatch only the base is
+        // certain, because the replay may have gone wrong at any entry since.
         let before = match error {
             Error::Unavailable(_) | Error::TooLarge(_) => return Err(error.into()),
             Error::Mismatch(_) => base.label.moment(),
@@ -191,8 +193,11 @@ impl<B: Bucket> Replay<'_, B> {
         Err(Failure { error, before: Some(before), after })
     }
 
+    /// Invariant: `link` identifies the last entry applied, and a segment is applied only if it has
+    /// the same entry at that index. So the entries of two different logs are never mixed.
     async fn apply_chain(&mut self, base: &Base, state: &mut Restored) -> Result<(), Error> {
         let (archive, catalog) = (self.archive, self.catalog);
+        // A hash reads the whole store and covers its history, so only the last one is compared.
         let hash = catalog
             .states
             .iter()
@@ -226,6 +231,7 @@ impl<B: Bucket> Replay<'_, B> {
                 return Err(Error::Mismatch(name.path(catalog.history)));
             }
             self.apply_segment(name, &segment, hash, state).await?;
+            // The target lies within this segment.
             if state.end.index < end {
                 return Ok(());
             }
@@ -248,7 +254,8 @@ impl<B: Bucket> Replay<'_, B> {
     ) -> Result<(), Error> {
         let history = self.catalog.history;
         let path = || name.path(history);
-        let applied = state.end.index - segment.previous.point.index;
+        let applied = state.end.index.checked_sub(segment.previous.point.index);
+        let applied = applied.expect("the segment has a link for the last entry applied");
         for record in &segment.records[applied as usize..] {
             if self.is_beyond_target(record, state.end.index + 1)? {
                 break;
@@ -271,6 +278,8 @@ impl<B: Bucket> Replay<'_, B> {
                 }
                 (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
             }
+            // The leader archived the revision after each entry, so a replay that diverges stops
+            // here.
             if state.machine.store().revision() != end.revision {
                 return Err(Error::Mismatch(path()));
             }
@@ -290,6 +299,8 @@ impl<B: Bucket> Replay<'_, B> {
             Target::Entry { index, .. } => Ok(at > index),
             Target::Revision(revision) => Ok(record.revision > revision),
             Target::Time(time_ms) if time_ms < record.applied_ms => {
+                // If the target lies between the bounds of a write's time, either side would be a
+                // guess.
                 let is_beyond = time_ms <= record.earliest_ms();
                 if is_beyond || record.command.is_empty() {
                     return Ok(is_beyond);

@@ -52,6 +52,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
+    /// A change of the key makes a base due too, so that the newest range needs only the new key.
     fn is_base_due(&self, catalog: &Catalog) -> bool {
         let Some(base) = self.health.borrow().base.and(catalog.bases.last()) else { return true };
         let has_other_key = |name: &Name| name.key_id != self.archive.keys.current().0;
@@ -104,6 +105,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.look_at_chain(history).await.map(drop)
     }
 
+    /// The last part goes last, because the catalog takes it for the proof of a complete base.
     async fn upload_base(&self, history: History, sent: &mut Vec<Name>) -> Result<(), Error> {
         let mut spool = Spool::new(self.member.spool_file(), self.settings.replay_bytes);
         let (mut snapshot, mut label) = self.snapshot(Kind::Part).await?;
@@ -141,6 +143,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     ) -> Result<(), Error> {
         let upload = async {
             self.await_segments(name.label).await?;
+            // Before the upload, because a put that fails may still have stored the object.
             sent.push(name);
             let path = name.path(history);
             for _ in 1..PART_ATTEMPTS {

@@ -137,6 +137,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         history: History,
         from: Option<Label>,
     ) -> Result<(Catalog, Option<Label>), Error> {
+        // Read before the listing, so that an upload in between does not look like a lost object.
         let uploaded = self.tip().map(|tip| tip.label.end);
         let catalog = self.archive.catalog(history, from).await?;
         let is_whole = catalog.restores_its_end() && catalog.end().map(|last| last.end) >= uploaded;
@@ -224,6 +225,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     fn report(&self) -> ArchiveReport {
         let mut health = self.health.borrow_mut();
         let (head, confirmed_ms) = self.feed.head();
+        // Segments without a base restore nothing, so they count as lag.
         let tip = self.tip().filter(|_| health.base.is_some()).map(|tip| tip.label);
         let is_complete = tip.is_some_and(|tip| tip.end == head);
         let now_ms = self.feed.now_ms();

@@ -201,6 +201,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         mutate!(RollbackArchivedOver => return Ok(true));
         let end = tail[tail.len() - 1].label.end;
         let Some(own) = self.feed.read(end.index) else {
+            // An archive that is ahead of the feed has entries that this cluster lacks. For one
+            // that is behind it, only the order of terms and revisions is left to compare.
             let start = self.feed.start();
             let is_behind = end.index < start.index;
             return Ok(is_behind && end.term <= start.term && end.revision <= start.revision);

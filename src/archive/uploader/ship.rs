@@ -37,6 +37,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.ship_applied().await.map(drop)
     }
 
+    /// Ends at the head that it finds at its start, so it ends under any rate of writes.
     pub(super) async fn ship_applied(&self) -> Result<Shipped, Error> {
         let (head, confirmed_ms) = self.feed.head();
         let heartbeat_ms = self.settings.heartbeat().as_millis() as u64;
@@ -74,6 +75,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             }
             let last_ms = segment.records.last().map_or(0, ArchivedEntry::earliest_ms);
             let is_last = segment.end().index >= head.index;
+            // A stamp promises that the archive has every earlier write. The confirmed time holds
+            // only for a segment that reaches the head.
             let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
             self.upload(history, segment, time_ms).await?;
             if is_last {
@@ -94,6 +97,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
+    /// The tip moves only after the bucket has acknowledged the segment. So after a failure the
+    /// next segment begins at the same entry, and no gap opens.
     async fn upload(&self, history: History, segment: Segment, time_ms: u64) -> Result<(), Error> {
         let (writer, count) = (self.settings.writer, segment.records.len() as u32);
         let label = Label { end: segment.end(), time_ms, writer, count, kind: Kind::Segment };

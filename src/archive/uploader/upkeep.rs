@@ -100,6 +100,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             Some(base) => Some(self.verify(&catalog, base).await),
             None => None,
         };
+        // A bucket that is down says nothing about its objects, and causes no new base.
         if let Some(Err(error @ Error::Unavailable(_))) = verified {
             return Err(error);
         }
