@@ -76,6 +76,7 @@ fn note_role(
     if record.lanes[member].last().map_or(Role::Unreachable, |(_, last)| *last) != role {
         record.lanes[member].push((at, role));
     }
+    // A deposed leader may still claim the role, so a claim counts only with a quorum.
     let has_quorum =
         |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
     let leader = (0..views.len()).find(|one| claims(*one).is_some() && has_quorum(claims(*one)));

@@ -140,6 +140,7 @@ async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::
             Kind::Compact => lock(&tap).has_watches(),
             _ => false,
         };
+        // A connection that is opened during the fault stays, or no client could recover.
         is_hit && is_client && fault.id >= earlier_faults
     };
     let reset = async {

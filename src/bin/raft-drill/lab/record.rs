@@ -67,6 +67,7 @@ pub struct Record {
     pub is_judged: bool,
     /// The wall clock at the time 0.
     pub began: Option<SystemTime>,
+    /// In the order of their beginnings. A fault's id is its index.
     pub faults: Vec<Fault>,
     pub course: Course,
 
@@ -77,7 +78,7 @@ pub struct Record {
     pub elections: Vec<Election>,
     /// The member that a quorum follows.
     pub leader: Option<usize>,
-    /// The times in which the leader answered the lab's linearizable reads.
+    /// The times in which the leader answered the lab's linearizable reads; disjoint, and in order.
     pub serving: Vec<Range<Ms>>,
     /// All changes of keys, in order.
     pub changes: Vec<Change>,
@@ -87,6 +88,7 @@ pub struct Record {
     /// For each member, the requests since the last fault.
     pub requests: Vec<u64>,
     pub open_watches: Vec<u64>,
+    /// In the order of their ends.
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
     /// The time to live of each lease that a client has been told of, until the lease ends.

@@ -261,6 +261,7 @@ async fn inject(testbed: &Arc<Testbed>, request: &Request, planned: usize) -> Re
             }
             Err(why) => refusal = why,
         }
+        // A fault that is in the record has had some effect, and must not be played twice.
         if testbed.stage.record().faults.len() > earlier {
             break;
         }

@@ -59,6 +59,7 @@ pub struct Schedule {
 
 /// `limit` is the time from which a client that has not recovered is blamed.
 pub fn plan(kinds: &[Kind], seed: u64, limit: Ms) -> Schedule {
+    // A named generator, because `StdRng` may change its sequence between releases of rand.
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut kinds = kinds.to_vec();
     kinds.shuffle(&mut random);

@@ -95,6 +95,7 @@ impl Case<'_> {
 
     /// A client that waited or retried beyond the limit, without a success.
     fn stall(&self, history: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
+        // After an outage, a correct client may sleep through its backoff.
         let clock = if fault.kind == Kind::Outage { &self.fair } else { &self.served };
         let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
         let bad: Vec<&Call> =
@@ -109,6 +110,7 @@ impl Case<'_> {
             let end = end.min(success_after(effort[0]).unwrap_or(Ms::MAX));
             clock.during(effort[0].sent.max(window.start)..end)
         };
+        // An effort is the bad calls between two successes.
         let efforts = bad.chunk_by(|one, next| success_after(one) == success_after(next));
         let effort = efforts.max_by_key(|effort| length(effort))?;
         let time = Some(length(effort)).filter(|time| *time > self.limit)?;
@@ -139,6 +141,7 @@ impl Case<'_> {
         times.truncate(LATEST_CALLS);
         let mut pauses: Vec<Ms> = times.windows(2).map(|pair| pair[0] - pair[1]).collect();
         pauses.sort_unstable();
+        // The median, because the pauses of earlier faults would inflate a mean.
         let pause = *pauses.get(pauses.len() / 2)?;
         let absence = self.chance_since(last.sent);
         if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {

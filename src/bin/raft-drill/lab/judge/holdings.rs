@@ -67,6 +67,7 @@ impl<'r> Holdings<'r> {
                     continue;
                 }
                 let expiry = leases.get(&holding.put.lease).and_then(|lease| lease.expiry);
+                // The lab polls leases but watches keys, so it sees the deletion first.
                 let is_cause = |at: Ms| case.served.during(change.at..at) <= 2 * NOTICED_WITHIN;
                 holding.is_lost = change.is_delete && expiry.is_some_and(is_cause);
                 holding.end = Some(change);

@@ -109,6 +109,8 @@ impl Case<'_> {
         !lease.attempts.is_empty() || self.may_have_refused(member, last, last + lease.ttl() / 2)
     }
 
+    /// The rule `registration-lost`. A contender may well leave a lock's queue, so any other key of
+    /// the lease is the better evidence.
     fn unregistered(&self, lease: &Lease, keys: &[(&Holding, bool)]) -> Option<Finding> {
         let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
         let (holding, _) = gone.min_by_key(|(holding, _)| holding.is_queued)?;
@@ -130,6 +132,8 @@ impl Case<'_> {
         Some(Finding { key: holding.put.key.clone(), ..finding })
     }
 
+    /// The rule `keep-alive-stopped`. Only a keep-alive that was seen to fail proves that the
+    /// client did not let the lease end on purpose.
     fn stopped(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         // A client that tried until the end knows that the lease is gone.
@@ -163,6 +167,7 @@ impl Case<'_> {
         Some(of_lease(Rule::KeepAliveStopped, lease, at, what, doubt))
     }
 
+    /// Whether the lab itself has ended the lease, which no client can prevent.
     fn is_withheld(&self, expiry: Ms) -> bool {
         [expiry, expiry.saturating_sub(NOTICED_WITHIN)].into_iter().any(|at| {
             let fault = fault_at(self.record, at);
@@ -170,6 +175,8 @@ impl Case<'_> {
         })
     }
 
+    /// The rule `lease-lost`: the keep-alives clung to one faulty member, although the cluster
+    /// served for most of the lease's life.
     fn lost(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         let is_wanted = attempts.iter().any(|call| call.ended + NOTICED_WITHIN >= expiry);

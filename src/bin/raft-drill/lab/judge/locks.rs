@@ -117,6 +117,8 @@ impl Case<'_> {
         old.time().end + GRACE..self.exit_after(old.start.at)
     }
 
+    /// A plain write of `old` while `new` holds the lock. The mistake is proven if both write the
+    /// same keys with the lock, and `new` was seen to wait without writing them.
     fn overlap(&self, old: &Tenure, new: &Tenure, writes: &Writes) -> Option<Finding> {
         let (client, rival) = (&old.lease.renewed.client, &new.lease.renewed.client);
         let is_of = |tenure: &Tenure, write: &Call| {

@@ -78,6 +78,7 @@ pub struct Judgement {
 
 /// `limit` is the time that a client may take to recover.
 pub fn judge(record: &Record, limit: Ms) -> Judgement {
+    // The calls that the record lacks could excuse any finding.
     if record.blind_spot.is_some() {
         return Judgement { slowest: vec![None; record.faults.len()], ..Judgement::default() };
     }
@@ -137,6 +138,10 @@ struct Case<'r> {
 
 impl<'r> Case<'r> {
     fn new(record: &'r Record, limit: Ms) -> Self {
+        // The rules search these lists by bisection, which would silently blame the wrong client.
+        assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
+        assert!(record.changes.is_sorted_by_key(|one| one.revision), "changes arrive in order");
+        assert!(record.course.restarts.is_sorted(), "one process runs at a time");
         let times = |kinds: [Kind; 2]| {
             let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
             faults.map(|fault| fault.from..fault.to)

@@ -49,6 +49,7 @@ impl Case<'_> {
         let mut earlier = by_end.into_iter().peekable();
         let (mut newest, mut findings) = (None::<&Call>, Vec::new());
         for (at, read) in reads.iter().enumerate() {
+            // Only a response that arrived before this read was sent is known to be earlier.
             while let Some(done) = earlier.next_if(|done| done.ended < read.sent) {
                 let is_over = |old: &&Call| self.exit_after(old.sent) < done.sent;
                 newest = newest
@@ -58,6 +59,7 @@ impl Case<'_> {
             let Some(seen) = newest.filter(|seen| self.exit_after(seen.sent) > read.sent) else {
                 continue;
             };
+            // An older revision does no harm unless these keys changed in between.
             let unseen = changes.get(changes.partition_point(|one| one.revision <= read.revision));
             if !read.is_serializable || unseen.is_none_or(|one| one.revision > seen.revision) {
                 continue;

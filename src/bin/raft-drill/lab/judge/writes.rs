@@ -27,6 +27,8 @@ impl Case<'_> {
                 let mut counts: Vec<usize> = whole.map(Vec::len).collect();
                 counts.sort_unstable();
                 let Some(usual) = counts.get(counts.len() * 9 / 10) else { continue };
+                // Exactly one copy more is a retry. Further copies are a heartbeat, which may
+                // repeat.
                 let surplus = copies.values().filter(|puts| puts.len() == usual + 1);
                 judgement.findings.extend(surplus.filter_map(|puts| self.repeat(puts, calls)));
             }
@@ -41,6 +43,7 @@ impl Case<'_> {
         let mut between = later.iter().take_while(|call| call.sent <= second.sent);
         let has_looked =
             between.any(|call| call.reads.iter().any(|keys| keys.contains(&first.key)));
+        // A client that has read the key decided anew, and a late put is no retry.
         if second.sent > first.ended + self.limit || has_looked {
             return None;
         }

@@ -303,6 +303,7 @@ impl Exchange {
             // The monitor may never see so short a lease.
             self.stage.record().ttls_s.remove(&call.lease);
         }
+        // Only the first reply to a write is lost, so that the client's retry gets through.
         let is_lost = call.write.is_some_and(|write| {
             self.stage.is_active(Kind::LoseReply, self.member)
                 && self.stage.record().lost_replies.insert(write.digest)
@@ -359,6 +360,7 @@ impl Exchange {
     }
 }
 
+/// However a connection ends, its open calls and watches reach the record.
 impl Drop for Exchange {
     fn drop(&mut self) {
         for Pending { call, watch, .. } in std::mem::take(&mut self.pending) {

@@ -28,6 +28,7 @@ impl Reader {
     /// Takes the next piece out of `buffer`, if it is there.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Piece>, Unreadable> {
         let length = match self.state {
+            // A TLS handshake would otherwise wait here for the end of a head.
             State::Head if buffer.first().is_some_and(|first| !first.is_ascii_alphabetic()) => {
                 return Err(Unreadable);
             }
@@ -43,6 +44,7 @@ impl Reader {
         let next = match self.state {
             State::Head => {
                 let headers = parse(&text()).ok_or(Unreadable)?;
+                // An interim response, such as `100 Continue`, precedes the real one.
                 if header(&headers, ":status").is_some_and(|status| status.starts_with('1')) {
                     let raw = buffer.split_to(length).freeze();
                     return Ok(Some(Piece { stream: self.message, raw, part, is_last: false }));

@@ -22,6 +22,8 @@ const PRIORITY: u8 = 0x20;
 
 pub struct Reader {
     awaits_preface: bool,
+    /// Must see every header block of its direction, also those of calls that the lab ignores,
+    /// because HPACK's table is shared by all streams.
     decoder: Box<Decoder<'static>>,
     /// The headers that a further frame continues, and whether they end their stream.
     block: Vec<u8>,

@@ -183,6 +183,7 @@ impl Tap {
         std::mem::take(&mut self.exchanges).into_values().for_each(Exchange::cancel);
     }
 
+    /// The bytes still pass, so the application goes on. But the run can no longer pass.
     fn give_up(&mut self) {
         self.protocol = Protocol::Unreadable;
         self.responses.clear();

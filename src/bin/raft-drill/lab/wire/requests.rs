@@ -63,6 +63,7 @@ pub fn conclude(request: &Request, response: &Response, call: &mut Call) -> bool
             let mut keys = Keys::new(&range.key, &range.range_end);
             let is_page =
                 range.sort_target() == SortTarget::Key && range.sort_order() != SortOrder::Descend;
+            // A page says nothing about the keys after its last.
             if let Some(last) = found.kvs.last().filter(|_| found.more && is_page) {
                 keys.end = [&last.key[..], &[0]].concat();
             }

@@ -78,6 +78,12 @@ fn dead_client_was_busy_and_met_a_fault() {
                 wait_for_a_key(r);
                 r.queues = [b"lock/".to_vec()].into();
             }),
+            (Fails, "it failed beside its last success", |r| {
+                r.calls.push(Call { sent: 10_009, ..read(10_010) });
+            }),
+            (Clean, "its retry succeeded, and then it had finished", |r| {
+                r.calls.push(read(10_010));
+            }),
             (Clean, "it returned late", |r| r.calls.push(read(58_000))),
             (Clean, "it had finished", |r| drop(r.calls.pop())),
             (Clean, "it had finished before a crash", |r| {
