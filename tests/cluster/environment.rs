@@ -59,6 +59,21 @@ async fn ignored_etcd_variables_are_named_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_root_password_with_stray_characters_causes_a_warning() {
+    for (text, warns) in [("hunter2 \n", true), ("hunter2\n", false)] {
+        let mut cluster = lone().await;
+        let file = cluster.root().join("password");
+        std::fs::write(&file, text).expect("the file is written");
+        cluster.member(1).set("RAFT_ROOT_PASSWORD_FILE", file.to_str().expect("UTF-8"));
+        cluster.member(1).start();
+        cluster.member(1).logged("ready to serve client requests").await;
+        let log = cluster.member(1).log();
+        assert_eq!(log.contains("root's password includes a blank"), warns, "{log}");
+        assert!(!log.contains("hunter2"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directory_opens_with_quotes_and_under_its_exact_name() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("key", "kept").await;

@@ -229,3 +229,23 @@ async fn join_with_removed_id_is_refused() {
     assert!(log.contains("a member of this id was removed"), "{log}");
     assert!(!cluster.member(3).data_dir.join("identity").exists(), "nothing was formed");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_bootstrap_policy_stops_a_new_node_but_only_warns_a_member() {
+    const REMEDY: &str = "Set RAFT_BOOTSTRAP=never";
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join(2, &[1], &[("RAFT_BOOTSTRAP_SHARED", "true"), ("RAFT_BOOTSTRAP", "all")]);
+    let status = cluster.member(2).exit(Duration::from_secs(20)).await;
+    let log = cluster.member(2).log();
+    assert!(status.code() == Some(CONFIGURATION) && log.contains(REMEDY), "{log}");
+
+    cluster.member(2).set("RAFT_BOOTSTRAP", "never");
+    cluster.restart(2);
+    cluster.voters(&[1, 2], 1).await;
+    cluster.stop(2).await;
+
+    cluster.member(2).set("RAFT_BOOTSTRAP", "all");
+    cluster.restart(2);
+    cluster.member(2).logged("WARN the members in RAFT_PEERS would form a new cluster").await;
+    cluster.client(2).surely_put("key", "value").await;
+}
