@@ -27,8 +27,8 @@ impl RevisionTimes {
             return;
         }
         if notes.len() == NOTES_MAX {
-            // A note may go if its predecessor is close, relative to its age. So the error stays
-            // a small share of the age.
+            // Old notes are thinned out more than new ones, so the error stays a small share of
+            // a note's age.
             let mut share = NOTES_MAX as u64;
             while notes.len() > NOTES_MAX * 3 / 4 {
                 share /= 2;

@@ -44,7 +44,8 @@ pub enum StartError {
         /// Its reason.
         why: String,
     },
-    /// Certificates, keys, secrets or the audit log cannot be used. There is a line for each fault.
+    /// Certificates, keys, secrets or the audit log cannot be used, or a guard would be lacking.
+    /// There is a line for each fault.
     #[error("{0}")]
     Security(String),
     /// The member cannot begin with the data of another cluster.
@@ -53,7 +54,7 @@ pub enum StartError {
     /// The member does not continue alone, although the operator has asked for it.
     #[error(transparent)]
     NewCluster(#[from] NewClusterError),
-    /// A file that a variable names cannot be used.
+    /// A variable's value, or the file that it names, cannot be used.
     #[error("{variable}: {why}")]
     File {
         /// The variable.

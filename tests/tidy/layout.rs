@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn full_folders_and_roots_beside_their_folder_are_found() {
+    fn crowded_folder_and_misplaced_root_are_findings() {
         let count = |paths: &[String]| {
             let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "")).collect();
             folders(&Tree::of(&files)).len()

@@ -184,7 +184,7 @@ fn misspelt_prefix_gets_a_warning() {
 }
 
 #[test]
-fn log_filter_of_either_variable() {
+fn raft_log_overrides_rust_log() {
     let logs = |pairs: &[(&str, &str)], level: Level| {
         let filter: Targets = config(pairs).log_filter.parse().expect("it is checked");
         filter.would_enable("raft_node::raft", &level)

@@ -180,7 +180,7 @@ impl ResponseOp<Found> {
 }
 
 impl TxnResponse<Found> {
-    /// The memory that the references to its keys keep in use.
+    /// Bytes that this result keeps alive.
     pub fn held_bytes(&self) -> u64 {
         self.responses.iter().map(ResponseOp::held_bytes).sum()
     }
@@ -194,7 +194,7 @@ impl TxnResponse<Found> {
 }
 
 impl Response<Found> {
-    /// The memory that the references to its keys keep in use.
+    /// Bytes that this result keeps alive.
     pub fn held_bytes(&self) -> u64 {
         match self {
             Self::Put(put) => put.held_bytes(),
