@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::compat::{self, Launch};
-use crate::config::{NodeConfig, PREFIX};
+use crate::config::{ArchiveUrl, NodeConfig, PREFIX};
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
 use crate::process::exit;
@@ -55,7 +55,7 @@ pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) 
     // Without any variable, a data directory at the default path shows which member is meant.
     let is_default = !own.iter().any(|(name, _)| is_ours(name))
         && configured.as_ref().is_ok_and(|config| config.data_dir.exists());
-    let found = (!is_default).then(|| Neighbour::find(&own).ok()?.config()).flatten();
+    let found = (!is_default).then(|| Neighbour::find(&own).ok()?.config(&own)).flatten();
     match found.map_or(configured, Ok) {
         Ok(config) => command(&config),
         Err(faults) => complain(exit::CONFIGURATION, &faults.to_string()),
@@ -142,7 +142,9 @@ impl Neighbour {
         Some(Self { pid, directory, flags, variables })
     }
 
-    fn config(self) -> Option<NodeConfig> {
+    /// A relative path begins at the member's working directory, unless the command has that
+    /// variable among its `own`.
+    fn config(self, own: &Variables) -> Option<NodeConfig> {
         let mut full = match &self.flags {
             None => NodeConfig::for_this_process(self.variables.into_iter()).ok()?,
             Some(flags) => match compat::launch(flags, self.variables).ok()? {
@@ -151,8 +153,21 @@ impl Neighbour {
             },
         };
         let base = fs::read_link(self.directory.join("cwd")).ok()?;
-        if std::env::current_dir().is_ok_and(|own| own != base) {
-            full.data_dir = base.join(&full.data_dir);
+        if std::env::current_dir().is_ok_and(|here| here == base) {
+            return Some(full);
+        }
+        let archive = full.archiving.as_mut().and_then(|archiving| match &mut archiving.url {
+            ArchiveUrl::Directory(path) => Some(path),
+            ArchiveUrl::Bucket { .. } => None,
+        });
+        for (variable, path) in [
+            ("RAFT_DATA_DIR", Some(&mut full.data_dir)),
+            ("RAFT_ARCHIVE_URL", archive),
+            ("RAFT_ARCHIVE_KEY_FILE", full.archive_access.key_file.as_mut()),
+        ] {
+            if let Some(path) = path.filter(|_| own.iter().all(|(name, _)| name != variable)) {
+                *path = base.join(&path);
+            }
         }
         Some(full)
     }

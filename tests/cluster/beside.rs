@@ -2,7 +2,7 @@
 
 use harness::steps::launcher::{Launched, directory};
 use harness::tls::Files;
-use harness::{Member, PATIENCE, eventually};
+use harness::{Cluster, Member, Options, PATIENCE, eventually};
 
 /// Tells the members of this test from those of all others, which run the same executable.
 const MARK: (&str, &str) = ("RAFT_SLOW_REQUEST_MS", "56056");
@@ -41,4 +41,26 @@ async fn commands_find_the_flags_of_the_only_matching_member() {
     second.member.kill();
     assert_eq!(run(&first.member, MARK.1, "stop").0, Some(0));
     assert!(first.member.exit(PATIENCE).await.success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn relative_archive_begins_at_the_directory_of_whoever_names_it() {
+    const URL: (&str, &str) = ("RAFT_ARCHIVE_URL", "./archive");
+    let options = Options::single().env(URL.0, URL.1).env(MARK.0, "56058");
+    let mut cluster = Cluster::prepare(options).await;
+    let (home, elsewhere) = (cluster.root().to_owned(), directory());
+    for folder in [&home, elsewhere.path()] {
+        std::fs::create_dir(folder.join("archive")).expect("a folder");
+    }
+    cluster.member(1).start_after(&format!("cd '{}'", home.display()));
+    cluster.settled().await;
+    let mut list = cluster.member(1).command();
+    list.args(["archive", "list"]).env_clear().env(MARK.0, "56058").current_dir(elsewhere.path());
+    eventually("the member's archive", async || {
+        let output = list.output().expect("it runs");
+        output.status.success().then_some(()).ok_or_else(|| format!("{output:?}"))
+    })
+    .await;
+    let output = list.env(URL.0, URL.1).output().expect("it runs");
+    assert_eq!(output.status.code(), Some(1), "the caller's archive is empty: {output:?}");
 }
