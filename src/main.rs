@@ -43,21 +43,16 @@ fn launch(arguments: &[OsString]) -> ExitCode {
             for warning in warnings {
                 log::print(&mut std::io::stderr(), &warning);
             }
-            print(&variables)
+            cli::answer(&variables)
         }
         Ok(Launch::Check(dry_run)) => app::check(&dry_run),
-        Ok(Launch::Help(text)) => print(&text),
+        Ok(Launch::Help(text)) => cli::answer(&text),
         // Scripts take the version from the first line.
         Ok(Launch::Version) => {
-            print(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, cli::version()))
+            cli::answer(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, cli::version()))
         }
         Err(faults) => refuse(exit::CONFIGURATION, &faults),
     }
-}
-
-fn print(answer: &str) -> ExitCode {
-    log::print(&mut std::io::stdout(), answer);
-    ExitCode::from(exit::CLEAN)
 }
 
 fn refuse(code: u8, why: &str) -> ExitCode {

@@ -3,16 +3,17 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use crate::process::exit;
 use crate::{compat, config};
 
+use super::completions::completions;
 use super::kubernetes::{hold, shrink, smoke_test};
 use super::neighbour::{Uses, beside, stop};
-use super::outcome::{complain, say};
+use super::outcome::{answer, complain};
 use super::{archive, doctor, health, inspect};
 
 const PROGRAM: &str = "raft-node";
@@ -40,9 +41,10 @@ enum Command {
     },
     /// Check the member that runs here; exit with 0 if it is serving
     Health {
-        /// `ready`: it can serve; `leader`: it leads; "": it makes progress; or a gRPC service
-        #[arg(default_value = "ready", value_name = "service")]
-        service: String,
+        /// `ready`: it can serve; `leader`: it leads; `preferred-leader`: it is ready, and awaits no
+        /// leadership; "": it makes progress; or a gRPC service
+        #[arg(default_value = "ready", value_name = "service", allow_hyphen_values = true)]
+        service: OsString,
     },
     /// Say what is wrong with the cluster, and what to do
     Doctor {
@@ -75,13 +77,15 @@ enum Command {
 pub fn run(arguments: &[OsString]) -> ExitCode {
     let command = match parse(arguments) {
         Ok(command) => command,
-        Err(error) if error.use_stderr() => return complain(exit::CONFIGURATION, &explain(&error)),
-        Err(help) => return print(help.to_string().trim_end()),
+        Err(error) if error.use_stderr() => {
+            return complain(exit::CONFIGURATION, &explain(&error, arguments));
+        }
+        Err(help) => return answer(help.to_string().trim_end()),
     };
     match command {
         Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
         Command::Health { service } => {
-            beside(Uses::ClientPort, |config| health::check(config, &service))
+            beside(Uses::ClientPort, |config| health::check(config, &service.to_string_lossy()))
         }
         Command::Doctor { address } => doctor::doctor(address.as_deref()),
         Command::Inspect(arguments) => inspect::run(&arguments),
@@ -92,12 +96,8 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Command::Hold(arguments) => hold::run(&arguments),
         Command::Shrink(arguments) => shrink::run(&arguments),
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut CommandLine::command(), PROGRAM, &mut script);
-            print(&String::from_utf8_lossy(&script))
-        }
-        Command::Version => print(&version()),
+        Command::Completions { shell } => answer(&completions(shell, CommandLine::command())),
+        Command::Version => answer(&version()),
     }
 }
 
@@ -123,33 +123,33 @@ fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
 }
 
 /// clap's message. For a flag of etcd, the command that takes it.
-fn explain(error: &clap::Error) -> String {
-    let text = error.to_string();
-    match error.get(ContextKind::InvalidArg) {
-        Some(ContextValue::String(flag))
-            if text.contains("raft-node etcd [FLAGS]") && compat::is_flag(flag) =>
-        {
-            format!(
-                "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* \
-                 variables: `raft-node etcd --print-env {flag} …` prints them\n\n{}",
-                config::USAGE
-            )
-        }
-        _ => text.trim_end().to_owned(),
+fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
+    // Not clap's own word: clap reads `-data-dir`, which etcd accepts, as the flag `-d`.
+    let first = arguments.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    let flag = first.split('=').next().unwrap_or_default();
+    if error.kind() != ErrorKind::UnknownArgument
+        || !flag.starts_with('-')
+        || !compat::is_flag(flag)
+    {
+        return error.to_string().trim_end().to_owned();
     }
-}
-
-fn print(answer: &str) -> ExitCode {
-    say(answer);
-    ExitCode::from(exit::CLEAN)
+    format!(
+        "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* variables: \
+         `raft-node etcd --print-env {flag} …` prints them\n\n{}",
+        config::USAGE
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn words(line: &str) -> Vec<OsString> {
+        line.split(' ').map(OsString::from).collect()
+    }
+
     fn parsed(line: &str) -> Result<Command, clap::Error> {
-        parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+        parse(&words(line))
     }
 
     #[test]
@@ -171,6 +171,7 @@ mod tests {
             ("docter", "'doctor'"),
             ("--data-dir=/x", "raft-node etcd --data-dir"),
             ("--listen-client-urls http://a:1", "raft-node etcd --listen-client-urls"),
+            ("-data-dir /x", "raft-node etcd -data-dir"),
             ("--no-such-flag", "unexpected argument '--no-such-flag'"),
             ("inspect --data-dir /x", "unexpected argument '--data-dir'"),
             ("inspect --jsn", "'--json'"),
@@ -181,13 +182,20 @@ mod tests {
             ("--", "takes no arguments"),
         ] {
             let error = parsed(line).unwrap_err();
-            assert!(error.use_stderr() && explain(&error).contains(expected), "{line}: {error}");
+            let text = explain(&error, &words(line));
+            assert!(error.use_stderr() && text.contains(expected), "{line}: {text}");
         }
     }
 
     #[test]
-    fn health_takes_the_empty_service() {
-        assert!(matches!(parsed("health "), Ok(Command::Health { service }) if service.is_empty()));
+    fn health_takes_any_word_as_its_service() {
+        for word in ["", "-x", "--version"] {
+            let command = parsed(&format!("health {word}"));
+            assert!(
+                matches!(command, Ok(Command::Health { service }) if service == word),
+                "{word}"
+            );
+        }
     }
 
     #[test]

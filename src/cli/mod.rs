@@ -3,6 +3,7 @@
 mod archive;
 mod check;
 mod command_line;
+mod completions;
 mod doctor;
 mod health;
 mod inspect;
@@ -15,7 +16,9 @@ use std::process::ExitCode;
 
 pub(crate) use check::check;
 pub use command_line::{run, version};
+pub use completions::completions;
 pub use health::health;
+pub use outcome::answer;
 
 /// Runs `raft-node inspect` with these arguments.
 pub fn inspect(arguments: &[&str]) -> ExitCode {

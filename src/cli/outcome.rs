@@ -1,12 +1,28 @@
 //! What a command prints, and the runtime on which it waits.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use crate::process::{exit, log};
 
 pub(super) fn say(line: &str) {
     log::print(&mut io::stdout(), line);
+}
+
+/// Prints a line of a result. A reader that has left, as after `| head`, wants no more; any other
+/// error has lost the result.
+pub(super) fn deliver(line: &str) -> Result<(), String> {
+    match writeln!(io::stdout(), "{line}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("cannot write to standard output: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Prints the result of a command whose whole work is that text.
+pub fn answer(text: &str) -> ExitCode {
+    deliver(text).map_or_else(|why| complain(exit::DISK, &why), |()| ExitCode::from(exit::CLEAN))
 }
 
 pub(super) fn complain(code: u8, why: &str) -> ExitCode {

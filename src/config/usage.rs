@@ -97,7 +97,7 @@ Exit codes:
   74  the disk failed, is damaged, or belongs to another member; `inspect`: there is damage
   75  the disk is full: with room, a start may go well
   70  a bug
-  1   `health`: not serving; `doctor`, `etcd --check`: something needs attention;
+  1   `health`: not serving; `doctor`, `archive`, `etcd --check`: something needs attention;
       `stop`, `shrink`, `smoke-test`: it failed";
 
 #[cfg(test)]

@@ -143,6 +143,51 @@ async fn version_and_help_need_no_environment() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_answer_fails_unless_its_reader_has_left() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let member = cluster.member(1);
+    let drill = || Command::new(harness::drill());
+    let leader = format!("leader --endpoints {}", member.client_addr);
+    for (mut command, line, code) in [
+        (member.command(), "inspect --json", 74),
+        (member.command(), "etcd --print-env --name a", 74),
+        (member.command(), "completions bash", 74),
+        (drill(), &leader, 1),
+    ] {
+        command.args(line.split(' '));
+        let full = std::fs::File::options().write(true).open("/dev/full").expect("a device");
+        let output = command.stdout(full).output().expect("it runs");
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        assert!(told(&output).contains("cannot write to standard output"), "{output:?}");
+        let (_, closed) = std::io::pipe().expect("a pipe");
+        assert!(command.stdout(closed).output().expect("it runs").status.success(), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn bash_completes_the_words_after_a_command() {
+    // As bash calls the function for the last word.
+    const SCRIPT: &str = r#"eval "$("$0" completions bash)"
+        COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
+        "_${1//-/__}" "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+        echo "${COMPREPLY[*]}""#;
+    let node = lone().await.member(1).command().get_program().to_owned();
+    let drill = std::ffi::OsString::from(harness::drill());
+    for (program, line, expected) in [
+        (&node, "raft-node arch", "archive"),
+        (&node, "raft-node archive rest", "restore"),
+        (&node, "raft-node archive undo --dry", "--dry-run"),
+        (&drill, "raft-drill lab run --stri", "--strict"),
+        (&drill, "raft-drill game-day --cac", "--cacert"),
+    ] {
+        let mut bash = Command::new("bash");
+        let output = bash.args(["-c", SCRIPT]).arg(program).args(line.split(' ')).output();
+        let output = output.expect("bash runs");
+        assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
+    }
+}
+
 /// The port may be held by the previous process, still shutting down, so a supervisor must retry.
 #[tokio::test]
 async fn port_in_use_is_named_and_exit_code_allows_retry() {

@@ -41,7 +41,9 @@ fn render_commands(parent: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let (man, mut part) = (Man::new(command.clone()), Vec::new());
         man.render_description_section(&mut part)?;
-        man.render_synopsis_section(&mut part)?;
+        // clap_mangen's synopsis lacks the values of options.
+        let usage = command.clone().render_usage().to_string().replace('-', r"\-");
+        writeln!(part, ".SH SYNOPSIS\n{}", usage.trim_start_matches("Usage: "))?;
         man.render_options_section(&mut part)?;
         let part = String::from_utf8_lossy(&part).replace(".SH DESCRIPTION\n", "");
         let name = command.get_bin_name().unwrap_or_default();

@@ -157,14 +157,18 @@ fn main() -> ExitCode {
         }
         Command::Summary(args) => summary::run(&args).map_err(Failure::from),
         Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "raft-drill", &mut script);
-            output::line(&String::from_utf8_lossy(&script));
+            output::line(&raft_node::cli::completions(shell, Cli::command()));
             Ok(())
         }
     };
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => output::delivered().map_or_else(
+            |why| {
+                output::progress(&format!("raft-drill: {why}"));
+                ExitCode::FAILURE
+            },
+            |()| ExitCode::SUCCESS,
+        ),
         Err(failure) => {
             output::progress(&format!("raft-drill: {failure}"));
             if let Some(advice) = grpc::tls_advice(&failure.to_string()) {

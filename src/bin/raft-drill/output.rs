@@ -4,17 +4,28 @@
 //! panic, and standard output contains the report only.
 
 use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
+
+static FIRST_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// One line of the report.
 pub fn line(text: &str) {
-    let _closed_pipe_is_fine = writeln!(std::io::stdout().lock(), "{text}");
+    if let Err(error) = writeln!(io::stdout().lock(), "{text}") {
+        FIRST_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Whether the reader has got the whole report, or has left before its end.
+pub fn delivered() -> Result<(), String> {
+    let lost = FIRST_ERROR.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
+    lost.map_or(Ok(()), |error| Err(format!("cannot write to standard output: {error}")))
 }
 
 /// One line of progress; never part of the report.
 pub fn progress(text: &str) {
-    let _closed_pipe_is_fine = writeln!(std::io::stderr().lock(), "{text}");
+    let _closed_pipe_is_fine = writeln!(io::stderr().lock(), "{text}");
 }
 
 /// The interval of progress lines on a terminal, and in a file.
@@ -30,7 +41,7 @@ pub struct Ticker {
 impl Ticker {
     /// The first line is due after one interval.
     pub fn start() -> Self {
-        let on_terminal = std::io::stderr().is_terminal();
+        let on_terminal = io::stderr().is_terminal();
         let interval = if on_terminal { ON_TERMINAL } else { ELSEWHERE };
         Self { interval, next: Instant::now() + interval }
     }

@@ -1,5 +1,6 @@
 //! The arguments of the commands, as clap reads them, and their checks.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use chrono::{DateTime, TimeZone};
@@ -20,12 +21,19 @@ RAFT_ARCHIVE_URL names the archive.";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     action: Action,
-    /// The history, as `list` names it, if the archive has several
-    #[arg(long, global = true, value_name = "NAME")]
-    history: Option<String>,
-    /// Release 0.2.0 takes the target of `restore` before that word too.
+    // Release 0.2.0 takes these two flags before the command too. With clap's global flag, one
+    // after the command would silently override one before it.
+    #[arg(long = "history", hide = true, allow_hyphen_values = true)]
+    early_history: Option<String>,
     #[arg(long = "to", hide = true)]
     early_to: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Choice {
+    /// The history, as `list` names it, if the archive has several
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    history: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,13 +53,17 @@ enum Action {
         #[arg(long, value_name = TARGET, allow_hyphen_values = true)]
         to: Option<String>,
         /// The backup to write, or - for standard output
-        file: String,
+        file: PathBuf,
+        #[command(flatten)]
+        choice: Choice,
     },
     /// Replay the archive, and compare its hash
     Verify {
         /// Fail if the last upload is older
         #[arg(long, default_value = "7d", value_parser = humantime::parse_duration)]
         max_age: Duration,
+        #[command(flatten)]
+        choice: Choice,
     },
 }
 
@@ -75,6 +87,8 @@ struct Log {
     /// Print one JSON object for each change
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    choice: Choice,
 }
 
 #[derive(Debug, Args)]
@@ -105,10 +119,26 @@ struct Undo {
     #[arg(long)]
     other_cluster: bool,
     #[command(flatten)]
+    choice: Choice,
+    #[command(flatten)]
     connection: Connection,
 }
 
 impl Arguments {
+    fn history(&self) -> Result<Option<&str>, &'static str> {
+        let late = match &self.action {
+            Action::List => None,
+            Action::Undo(undo) => undo.choice.history.as_deref(),
+            Action::Log(Log { choice, .. })
+            | Action::Restore { choice, .. }
+            | Action::Verify { choice, .. } => choice.history.as_deref(),
+        };
+        match (self.early_history.as_deref(), late) {
+            (Some(_), Some(_)) => Err("--history is given twice"),
+            (early, late) => Ok(early.or(late)),
+        }
+    }
+
     /// Reads the times. `remark` learns how a time without a zone was read.
     pub(super) fn resolve<Z: TimeZone>(
         &self,
@@ -125,21 +155,22 @@ impl Arguments {
             }
             Ok::<_, String>(target)
         };
-        let history = self.history.as_deref();
+        let history = self.history()?;
         Ok(match (&self.action, &self.early_to) {
             (Action::Restore { to: Some(_), .. }, Some(_)) => Err("--to is given twice")?,
-            (Action::Restore { to, file }, early_to) => {
+            (Action::Restore { to, file, .. }, early_to) => {
+                let name = file.to_string_lossy();
                 let to = match to.as_ref().or(early_to.as_ref()) {
                     Some(raw) => target("--to", raw)?,
-                    None if Target::parse(file, now).is_err() => Target::Latest,
-                    None => Err(format!("{file:?} is a target, and no file: put --to before it"))?,
+                    None if Target::parse(&name, now).is_err() => Target::Latest,
+                    None => Err(format!("{name:?} is a target, and no file: put --to before it"))?,
                 };
                 Command::Restore { to, history, file }
             }
             (_, Some(_)) => Err("--to must follow `restore` or `undo`")?,
             (Action::List, _) if history.is_some() => Err("`list` has no flag --history")?,
             (Action::List, _) => Command::List,
-            (Action::Verify { max_age }, _) => Command::Verify { history, age_max: *max_age },
+            (Action::Verify { max_age, .. }, _) => Command::Verify { history, age_max: *max_age },
             (Action::Log(log), _) => {
                 let since = log.since.as_ref().map(|raw| target("--since", raw)).transpose()?;
                 let until = log.until.as_ref().map(|raw| target("--until", raw)).transpose()?;
@@ -220,15 +251,17 @@ mod tests {
             let Ok(Command::Restore { to, history: None, file }) = parsed(line) else {
                 panic!("{line}")
             };
-            assert_eq!((to, file), (Target::Revision(5), "a=b"));
+            assert_eq!((to, file.to_str()), (Target::Revision(5), Some("a=b")));
         }
         for line in ["--history h verify", "verify --history=h"] {
             assert!(matches!(parsed(line), Ok(Command::Verify { history: Some("h"), .. })));
         }
-        assert!(matches!(parsed("restore -"), Ok(Command::Restore { file: "-", .. })));
+        assert!(matches!(parsed("restore -"), Ok(Command::Restore { file, .. }) if file == "-"));
         for wrong in [
             "--to 1 restore --to 2 f",
             "--to 5 verify",
+            "--history 9 verify --history 1",
+            "--history h list",
             "list --history h",
             "restore",
             "restore 14:02",

@@ -1,5 +1,6 @@
 //! A command whose arguments have been checked.
 
+use std::path::Path;
 use std::time::Duration;
 
 use crate::archive::{Target, Window};
@@ -9,7 +10,7 @@ pub(super) enum Command<'a> {
     List,
     Log(LogOptions<'a>),
     Undo(UndoOptions<'a>),
-    Restore { to: Target, history: Option<&'a str>, file: &'a str },
+    Restore { to: Target, history: Option<&'a str>, file: &'a Path },
     Verify { history: Option<&'a str>, age_max: Duration },
 }
 

@@ -1,6 +1,7 @@
 //! The commands `list`, `verify` and `restore`.
 
 use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use bytesize::ByteSize;
@@ -96,10 +97,11 @@ pub(super) async fn restore(
     listed: &Listed<'_>,
     target: Target,
     history: Option<&str>,
-    path: &str,
+    place: &Path,
 ) -> Result<(), Refusal> {
+    let path = place.to_string_lossy();
     let unwritten = |error| Refusal(exit::DISK, format!("cannot write {path:?}: {error}"));
-    let file = (path != "-").then(|| BackupFile::at(path.as_ref()));
+    let file = (path != "-").then(|| BackupFile::at(place));
     let file = file.transpose().map_err(unwritten)?;
     if file.is_none() && io::stdout().is_terminal() {
         return Err(unwritten(io::Error::other("it is a terminal; redirect the output")));

@@ -1,9 +1,10 @@
 //! The output of the commands. Keys, values and names come from clients, so they are escaped.
 
-use std::fmt::Write as _;
-use std::io::{self, Write as _};
+use std::fmt::Write;
+use std::io;
 
 use crate::archive::{Error, Failure};
+use crate::cli::outcome::deliver;
 use crate::process::{exit, log};
 
 /// An exit code, and the reason for it.
@@ -38,14 +39,8 @@ impl From<Failure> for Refusal {
     }
 }
 
-/// A reader that has left, as after `| head`, wants no more. Any other error loses a result.
 pub(super) fn print(line: &str) -> Result<(), Refusal> {
-    match writeln!(io::stdout(), "{line}") {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Refusal(exit::DISK, format!("cannot write to standard output: {error}")))
-        }
-        _ => Ok(()),
-    }
+    deliver(line).map_err(|why| Refusal(exit::DISK, why))
 }
 
 /// For the result of finished work, which the exit code tells truly even without the output.

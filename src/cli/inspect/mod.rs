@@ -5,18 +5,19 @@
 mod text;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fs, io};
 
 use serde::Serialize;
 
 use crate::backup::{self, Content, OnDisk};
-use crate::process::{exit, log};
+use crate::process::exit;
 use crate::storage::{self, RealDisk, inspect};
 
 use super::neighbour::{Uses, beside};
-use super::outcome::complain;
+use super::outcome::{answer, complain};
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
 
@@ -61,7 +62,7 @@ impl Found {
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     /// The directory or file [default: the data directory of the member that runs here]
-    path: Option<PathBuf>,
+    path: Option<OsString>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -69,7 +70,10 @@ pub(super) struct Arguments {
 
 pub(super) fn run(Arguments { path, json }: &Arguments) -> ExitCode {
     match path {
-        Some(path) => show(path, *json),
+        Some(path) if path == "-" => {
+            complain(exit::CONFIGURATION, "name a file: a pipe will not do")
+        }
+        Some(path) => show(path.as_ref(), *json),
         None => beside(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
     }
 }
@@ -84,8 +88,8 @@ fn show(path: &Path, as_json: bool) -> ExitCode {
     } else {
         text::render(&found)
     };
-    log::print(&mut io::stdout(), output.trim_end());
-    ExitCode::from(if found.damages().is_empty() { exit::CLEAN } else { exit::DISK })
+    let printed = answer(output.trim_end());
+    if found.damages().is_empty() { printed } else { ExitCode::from(exit::DISK) }
 }
 
 /// If there is damage, reads everything again, and keeps only the damage that was found both times.
