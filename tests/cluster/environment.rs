@@ -147,7 +147,7 @@ async fn version_and_help_need_no_environment() {
 async fn lost_answer_fails_unless_its_reader_has_left() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
-    let drill = || Command::new(harness::drill());
+    let drill = || Command::new(harness::programs::drill());
     let leader = format!("leader --endpoints {}", member.client_addr);
     for (mut command, line, code) in [
         (member.command(), "inspect --json", 74),
@@ -173,7 +173,7 @@ async fn bash_completes_the_words_after_a_command() {
         "_${1//-/__}" "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
         echo "${COMPREPLY[*]}""#;
     let node = lone().await.member(1).command().get_program().to_owned();
-    let drill = std::ffi::OsString::from(harness::drill());
+    let drill = std::ffi::OsString::from(harness::programs::drill());
     for (program, line, expected) in [
         (&node, "raft-node arch", "archive"),
         (&node, "raft-node archive rest", "restore"),
