@@ -138,9 +138,11 @@ impl<T: Replies> Replica<T> {
             reach(id, self.config.address_of(id, &configuration, &committed));
         }
         if configuration.members().is_empty() {
-            self.config.raft.addresses.iter().for_each(|(id, address)| {
-                reach(*id, Some(address.clone()));
-            });
+            // With the overrides already: a change of address closes the connection, and the first
+            // forwarded writes would be lost with it.
+            for &id in self.config.raft.addresses.keys() {
+                reach(id, self.config.address_of(id, &configuration, &committed));
+            }
         }
         let gone = |id: &NodeId| committed.was_removed(*id) && !peers.contains_key(id);
         let removed: BTreeSet<NodeId> = committed.removed.iter().copied().filter(gone).collect();

@@ -183,3 +183,21 @@ fn member_removed_by_an_uncommitted_change_is_reached_after_restart() {
     cluster.perform(id(1));
     assert_eq!(cluster.reached_ids(), [2], "nobody needs it any more");
 }
+
+#[test]
+fn joiner_dials_an_override_before_its_first_configuration() {
+    let mut config = config(id(3));
+    config.raft.address_overrides = [(id(1), "proxy:5001".to_owned())].into();
+    let blank = Restored {
+        hard_state: HardState::default(),
+        base: SnapshotMeta { last: raft::EntryId::default(), config: Configuration::default() },
+        entries: Vec::new(),
+        applied: Index(0),
+        rejoined_in: None,
+    };
+    let mut cluster = Cluster::new();
+    cluster.members.insert(id(3), Replica::new(config, blank, Index(0), 0));
+    cluster.perform(id(3));
+    let dialled = [(id(1), "proxy:5001".to_owned()), (id(2), "node2:5001".to_owned())];
+    assert_eq!(cluster.reached, Some(dialled.into()));
+}
