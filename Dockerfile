@@ -55,6 +55,16 @@ RUN find build.rs proto src -exec touch {} + \
  && cd "target/$(cat /target)/$PROFILE" \
  && cp raft-node raft-drill /out/
 
+# `--build-arg PGO=on` builds raft-node twice more, for profile-guided optimisation.
+ARG PGO=off
+COPY deploy/pgo deploy/
+RUN case "$PGO" in \
+      off) ;; \
+      on) rustup component add llvm-tools && deploy/pgo /out/raft-drill \
+          && cp "target/$(cat /target)/dist/raft-node" /out/ ;; \
+      *) echo "PGO must be on or off" >&2 && exit 1 ;; \
+    esac
+
 # As in the final image: with nothing beside them, the binaries start, and the member's own health
 # check gives a verdict (1: nobody listens here), not a crash.
 RUN chroot /out /raft-drill --version

@@ -112,6 +112,11 @@ compare ROUNDS="5":
     benches/compare/join.sh >> target/compare.txt
     cat target/compare.txt
 
+# Build `dist` with profile-guided optimisation, into target/HOST/dist (needs llvm-profdata)
+pgo:
+    cargo build --release --bin raft-drill
+    deploy/pgo target/release/raft-drill
+
 # Compare the public Rust items with those of earlier versions (needs cargo-semver-checks)
 public-api:
     .ci/public-api

@@ -62,7 +62,7 @@ jobs:
         run: |
           labels=(--build-arg "VERSION=$VERSION" --build-arg "REVISION=$GITHUB_SHA"
             --build-arg "SOURCE=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY")
-          docker build "${labels[@]}" --build-arg PROFILE=dist \
+          docker build "${labels[@]}" --build-arg PROFILE=dist --build-arg PGO=on \
             ${RUST_IMAGE:+--build-arg "RUST_IMAGE=$RUST_IMAGE"} --tag "$IMAGE:$VERSION-$ARCH" .
           docker build "${labels[@]}" --build-arg "NODE_IMAGE=$IMAGE:$VERSION-$ARCH" \
             --tag "$IMAGE:$VERSION-etcd-$ARCH" deploy/etcd
