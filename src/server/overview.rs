@@ -85,7 +85,8 @@ pub struct MemberView {
     pub has_stopped: bool,
     /// Whether it takes seconds to apply what is committed.
     pub lags: bool,
-    pub(crate) replica_lag: Option<ReplicaLag>,
+    /// For a replica, its distance from the cluster.
+    pub replica_lag: Option<ReplicaLag>,
 }
 
 /// The status of the cluster at one time.

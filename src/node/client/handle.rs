@@ -1,6 +1,7 @@
 //! The interface of the node for the rest of the process, independent of protocols. It is cheap to
 //! clone.
 
+use std::panic::catch_unwind;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::{Duration, Instant};
 
@@ -76,6 +77,9 @@ pub struct Handle<S = SharedStore> {
     freshness: Arc<Freshness>,
     created: Instant,
 }
+
+// Since release 0.1.0, callers may hold a handle across `catch_unwind`.
+const _: fn(Handle) = |handle| drop(catch_unwind(move || drop(handle)));
 
 impl Handle {
     /// A handle of the driver behind `requests`.

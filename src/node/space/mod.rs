@@ -14,6 +14,7 @@ mod ledger;
 mod quota;
 mod rules;
 
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,6 +103,9 @@ struct Shared {
     /// The quotas of the other voters, as far as they are known.
     peers: std::sync::Mutex<Vec<(NodeId, Quota)>>,
 }
+
+// The two asynchronous locks guard no data, so a panic leaves nothing half changed in them.
+impl RefUnwindSafe for Shared {}
 
 impl Space {
     pub(crate) fn new(quota: Quota, figures: StoreFigures) -> Self {

@@ -13,7 +13,7 @@ use crate::sync::MutexExt;
 
 /// The distance of a replica from its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ReplicaLag {
+pub struct ReplicaLag {
     /// A lower bound: the observer may not know the newest revision.
     pub(crate) revisions: u64,
     /// An upper bound. None if the replica is not known to have ever been current.
