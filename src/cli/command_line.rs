@@ -41,8 +41,8 @@ enum Command {
     },
     /// Check the member that runs here; exit with 0 if it is serving
     Health {
-        /// `ready`: it can serve; `leader`: it leads; `preferred-leader`: it is ready, and awaits no
-        /// leadership; "": it makes progress; or a gRPC service
+        /// `ready`: it can serve; `leader`: it leads; `preferred-leader`: it is ready, and awaits
+        /// no leadership; "": it makes progress; or a gRPC service
         #[arg(default_value = "ready", value_name = "service", allow_hyphen_values = true)]
         service: OsString,
     },
@@ -134,8 +134,8 @@ fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
         return error.to_string().trim_end().to_owned();
     }
     format!(
-        "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* variables: \
-         `raft-node etcd --print-env {flag} …` prints them\n\n{}",
+        "error: '{flag}' is a flag of etcd. Run `raft-node etcd {flag} …`, or set RAFT_* \
+         variables: `raft-node etcd --print-env {flag} …` prints them\n\n{}",
         config::USAGE
     )
 }
