@@ -49,6 +49,7 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, rea
                 measure(&handle, &disk, recorded.take()).await;
                 drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
             } else {
+                // Backoff: if a replica cannot open its directory, the wait below returns at once.
                 sleep(INTERVAL).await;
             }
             // A promotion that is not committed may be undone.
