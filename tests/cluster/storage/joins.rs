@@ -82,10 +82,22 @@ async fn emptied_member_answers_while_it_waits_for_a_quorum() {
     doctor_says(cluster.member(3), 0, "sees nothing that needs attention").await;
 }
 
+/// Each directory begins with an origin of its own, and learns the earliest one from a survey. A
+/// directory that is moved away sooner has no evidence that it belongs to the same history.
+async fn origins_agree(cluster: &mut Cluster) {
+    eventually("one origin", async || {
+        let origins = [1, 2, 3].map(|id| fs::read(cluster.member(id).data_dir.join("origin")).ok());
+        let agree = origins.iter().all(|origin| origin.is_some() && *origin == origins[0]);
+        if agree { Ok(()) } else { Err(format!("{origins:?}")) }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("early", "v").await;
+    origins_agree(&mut cluster).await;
     for id in cluster.ids() {
         cluster.caught_up(id, cluster.others(id)[0]).await;
         cluster.kill(id);
@@ -93,14 +105,7 @@ async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
         cluster.restart(id);
         cluster.member(id).logged("begins again with an empty directory").await;
         cluster.settled().await;
-        // A rebuilt directory learns the origin of its history from its peers.
-        let origin =
-            |cluster: &mut Cluster, id| fs::read(cluster.member(id).data_dir.join("origin")).ok();
-        eventually("the origin", async || {
-            let [own, peer] = [id, id % 3 + 1].map(|id| origin(&mut cluster, id));
-            if own == peer { Ok(()) } else { Err(format!("{own:?} and {peer:?}")) }
-        })
-        .await;
+        origins_agree(&mut cluster).await;
     }
     cluster.kill(1);
     empty(&mut cluster, 1);
