@@ -75,3 +75,9 @@ fn inspect_does_not_report_empty_directory_as_intact() {
     assert_eq!(code, Some(DISK));
     assert!(text.contains("no data of a member"), "{text}");
 }
+
+#[test]
+fn inspect_refuses_standard_input_and_asks_for_a_file() {
+    let (code, text) = inspect(&["-"]);
+    assert!(code == Some(78) && text.contains("name a file"), "{code:?}: {text}");
+}

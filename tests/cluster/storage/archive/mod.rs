@@ -78,6 +78,22 @@ async fn commands_follow_links_and_name_the_archive() {
     assert!(code == 1 && text.contains("below mistyped"), "{text}");
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_keeps_a_name_that_is_not_utf8() {
+    use std::os::unix::ffi::OsStrExt;
+
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let file = cluster.root().join(std::ffi::OsStr::from_bytes(b"caf\xe9.db"));
+    let restored = cluster.member(1).command().args(["archive", "restore"]).arg(&file).output();
+    let restored = restored.expect("it runs");
+    assert!(restored.status.success(), "{restored:?}");
+    assert!(!fs::read(&file).expect("the backup").is_empty());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_from_a_directory_needs_a_revision() {
     let folder = tempfile::tempdir().expect("a folder");
