@@ -85,6 +85,12 @@ impl Watchdog {
         self.beat_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
+    /// Keeps the watchdog fresh until the next beat, so that a slow machine fails no test.
+    #[cfg(test)]
+    pub(super) fn suspend(&self) {
+        self.beat_ms.store(u64::MAX, Ordering::Relaxed);
+    }
+
     /// Whether the driver has completed an iteration lately.
     pub fn is_fresh(&self) -> bool {
         let idle_ms = self.elapsed_ms().saturating_sub(self.beat_ms.load(Ordering::Relaxed));
@@ -116,6 +122,19 @@ pub fn seed(node_id: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn member_counts_as_hung_when_the_beats_stop() {
+        let (handle, ends) = crate::node::Handle::for_tests(Arc::default(), vec![]);
+        let verdicts = || {
+            let status = handle.status();
+            [status.alive, status.ready, status.leader_confirmed]
+        };
+        assert_eq!(verdicts(), [true; 3]);
+        ends.watchdog.beat();
+        std::thread::sleep(WATCHDOG_TIMEOUT);
+        assert_eq!(verdicts(), [false; 3]);
+    }
 
     /// With a heartbeat interval of seconds, nothing else wakes an idle leader.
     #[test]

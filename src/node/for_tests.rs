@@ -40,6 +40,8 @@ impl Handle {
         let (sender, requests) = mpsc::channel(64);
         let (status, statuses) = watch::channel(Arc::new(Status::leading(id)));
         let watchdog = Watchdog::new();
+        #[cfg(test)]
+        watchdog.suspend();
         let limits = Limits::for_tests();
         let handle = Self::new(sender, statuses, watchdog.clone(), machine, members, limits);
         (handle, TestEnds { requests, status, watchdog })

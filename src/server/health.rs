@@ -113,7 +113,6 @@ mod tests {
         let monitor = HealthMonitor::new(handle.without_store());
         let (mut changes, stopping) = (monitor.changes(), monitor.stopping());
         let mut wakes = |change: fn(&mut Status)| {
-            ends.watchdog.beat();
             ends.status.send_modify(|status| change(Arc::make_mut(status)));
             monitor.look();
             let is_woken = changes.has_changed().expect("it is open");

@@ -21,7 +21,6 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::kv;
 use crate::net::dial::Dialer;
-use crate::node::clock::Watchdog;
 use crate::node::{
     self, Applied, Event, Handle, Limits, Member, ReplyChannels, RequestError, TestEnds,
 };
@@ -86,7 +85,7 @@ async fn member(leads: bool) -> TestServer {
         replica: false,
     }];
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), members);
-    let TestEnds { requests, status, watchdog } = ends;
+    let TestEnds { requests, status, .. } = ends;
     status.send_replace(Arc::new(node::Status {
         role: if leads { Role::Leader } else { Role::PreCandidate },
         leader: leads.then_some(id),
@@ -94,7 +93,7 @@ async fn member(leads: bool) -> TestServer {
         leader_confirmed: leads,
         ..node::Status::leading(id)
     }));
-    tokio::spawn(drive(requests, machine, leads, watchdog));
+    tokio::spawn(drive(requests, machine, leads));
 
     let metrics = Arc::new(Metrics::of(Constants::default(), super::rpc_names()));
     let rpcs = Arc::clone(&metrics.rpcs);
@@ -145,11 +144,9 @@ async fn drive(
     mut inbox: mpsc::Receiver<Event<ReplyChannels>>,
     machine: Arc<RwLock<kv::Machine>>,
     leads: bool,
-    watchdog: Watchdog,
 ) {
     let mut index = 0;
     while let Some(event) = inbox.recv().await {
-        watchdog.beat();
         match event {
             Event::Propose { reply, .. } if !leads => {
                 drop(reply.send(Err(RequestError::NoLeader)));
