@@ -38,9 +38,16 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
-/// A member that keeps its data directory when it restarts.
+/// A member that keeps its data directory when it restarts. Its timeouts outlast a pause of a slow
+/// machine, and still expire within `TIMEOUT`.
 fn config(id: u64) -> Config {
-    Config { directory_id: 10 * id, ..Config::new(CLUSTER, node(id)) }
+    Config {
+        directory_id: 10 * id,
+        dial_timeout: TIMEOUT / 4,
+        keepalive_timeout: TIMEOUT / 4,
+        vote_timeout: TIMEOUT / 4,
+        ..Config::new(CLUSTER, node(id))
+    }
 }
 
 /// Like `config`, but all members share a secret, so every caller is authenticated.
