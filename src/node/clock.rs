@@ -132,6 +132,7 @@ mod tests {
         };
         assert_eq!(verdicts(), [true; 3]);
         ends.watchdog.beat();
+        // Only a lower bound matters: a slow machine makes the beat older still.
         std::thread::sleep(WATCHDOG_TIMEOUT);
         assert_eq!(verdicts(), [false; 3]);
     }
