@@ -17,7 +17,7 @@ RUN apt-get update \
  && ln -s raft-node /usr/local/bin/etcd
 COPY --from=node /raft-node /usr/local/bin/
 
-ARG VERSION=0.3.0
+ARG VERSION=0.4.0
 ARG REVISION=unknown
 ARG SOURCE=unknown
 LABEL org.opencontainers.image.title="raft-node" \

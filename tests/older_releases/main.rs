@@ -1,11 +1,12 @@
 //! Upgrades from the releases before the previous one. `EARLIER_NODE` names the binary of 0.1.0,
-//! and `FB6FC0D_NODE` that of a later build with the same number.
+//! `FB6FC0D_NODE` that of a later build with the same number, and `SECOND_NODE` that of 0.2.0.
 
 mod advice;
 #[path = "../upgrade/scenarios.rs"]
 mod scenarios;
 
-use scenarios::release;
+use harness::{Load, Options, PATIENCE};
+use scenarios::{of_the_earlier_release, release};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
@@ -47,4 +48,50 @@ async fn emptied_members_are_rebuilt_from_and_by_earlier_release() {
 #[ignore = "needs release 0.1.0"]
 async fn members_join_and_are_joined_by_earlier_release() {
     scenarios::members_join_across_releases(release("EARLIER_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.2.0"]
+async fn rolling_upgrade_from_and_back_to_second_release() {
+    scenarios::upgrade_and_downgrade_under_load(release("SECOND_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.2.0"]
+async fn emptied_members_are_rebuilt_from_and_by_second_release() {
+    scenarios::emptied_members_are_rebuilt(release("SECOND_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.2.0"]
+async fn members_join_and_are_joined_by_second_release() {
+    scenarios::members_join_across_releases(release("SECOND_NODE")).await;
+}
+
+/// Release 0.2.0 cannot accept a replica, but can lead one and keeps its mark.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.2.0"]
+async fn replica_shares_a_cluster_with_second_release() {
+    let earlier = release("SECOND_NODE");
+    let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
+    cluster.join(4, &[2, 3], &[("RAFT_ROLE", "replica")]);
+    assert_eq!(cluster.member(4).exit(PATIENCE).await.code(), Some(78));
+    let (log, old) = (cluster.member(4).log(), cluster.member(2).peer_addr.clone());
+    assert!(log.contains(&old) && log.contains("knows no replicas"), "{log}");
+
+    cluster.stop(1).await;
+    cluster.member(1).program = current;
+    cluster.restart(1);
+    cluster.lead_with(2, &[1, 2, 3]).await;
+    cluster.join_replica(5, &[]).await;
+    let traffic = Load::start(&[1, 2, 5].map(|id| cluster.client(id).clone()));
+    for leader in [3, 1, 2] {
+        cluster.lead_with(leader, &[1, 2, 3]).await;
+        cluster.stop(5).await;
+        cluster.restart(5);
+        cluster.settled_among(&[1, 2, 3, 5]).await;
+        traffic.acknowledged(10).await;
+    }
+    traffic.stop().await.judge(&mut cluster).await;
+    assert_eq!(cluster.status_page(5).await["replica"], true);
 }

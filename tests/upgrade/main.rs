@@ -1,9 +1,8 @@
-//! The upgrade from the previous release, 0.2.0, and the way back. `PREVIOUS_NODE` is its binary.
+//! The upgrade from the previous release, 0.3.0, and the way back. `PREVIOUS_NODE` is its binary.
 
 mod scenarios;
 
-use harness::{Load, Options, PATIENCE};
-use scenarios::{of_the_earlier_release, release};
+use scenarios::release;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
@@ -39,32 +38,4 @@ async fn emptied_members_are_rebuilt_from_and_by_previous_release() {
 #[ignore = "needs the previous release"]
 async fn members_join_and_are_joined_by_previous_release() {
     scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
-}
-
-/// The previous release cannot accept a replica, but can lead one and keeps its mark.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the previous release"]
-async fn replica_shares_a_cluster_with_previous_release() {
-    let earlier = release("PREVIOUS_NODE");
-    let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
-    cluster.join(4, &[2, 3], &[("RAFT_ROLE", "replica")]);
-    assert_eq!(cluster.member(4).exit(PATIENCE).await.code(), Some(78));
-    let (log, old) = (cluster.member(4).log(), cluster.member(2).peer_addr.clone());
-    assert!(log.contains(&old) && log.contains("knows no replicas"), "{log}");
-
-    cluster.stop(1).await;
-    cluster.member(1).program = current;
-    cluster.restart(1);
-    cluster.lead_with(2, &[1, 2, 3]).await;
-    cluster.join_replica(5, &[]).await;
-    let traffic = Load::start(&[1, 2, 5].map(|id| cluster.client(id).clone()));
-    for leader in [3, 1, 2] {
-        cluster.lead_with(leader, &[1, 2, 3]).await;
-        cluster.stop(5).await;
-        cluster.restart(5);
-        cluster.settled_among(&[1, 2, 3, 5]).await;
-        traffic.acknowledged(10).await;
-    }
-    traffic.stop().await.judge(&mut cluster).await;
-    assert_eq!(cluster.status_page(5).await["replica"], true);
 }
