@@ -10,7 +10,8 @@ WORKDIR /build
 # Static glibc: an empty image has no loader, and names still resolve without one. cargo must be
 # told the target even though it is the host's own, else it links proc-macros statically too and
 # fails; the triple is asked of the compiler, so that the image builds on arm64 as well.
-ENV RUSTFLAGS="-C target-feature=+crt-static \
+# getrandom finds no function in a static glibc, so without the `cfg` it would need /dev/urandom.
+ENV RUSTFLAGS="-C target-feature=+crt-static --cfg getrandom_backend=\"linux_getrandom\" \
         --remap-path-prefix=/usr/local/cargo=/cargo --remap-path-prefix=/root/.cargo=/cargo" \
     CARGO_TERM_COLOR=never CARGO_NET_RETRY=5
 
@@ -75,7 +76,7 @@ FROM scratch
 # The version is Cargo.toml's, and tests/tidy holds it to that. The revision and where the source is
 # are the builder's to give: `--build-arg REVISION="$(git rev-parse HEAD)" --build-arg SOURCE=URL`.
 # No date: the same source makes the same labels.
-ARG VERSION=0.3.0
+ARG VERSION=0.4.0
 ARG REVISION=unknown
 ARG SOURCE=unknown
 LABEL org.opencontainers.image.title="raft-node" \
