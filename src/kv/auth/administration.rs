@@ -1,10 +1,8 @@
 //! Executes requests that read or change users and roles. Their permission was checked before.
 
-use std::sync::OnceLock;
-
 use super::super::error::Error;
 use super::requests::{AuthAnswer, AuthRequest, Permission};
-use super::{Auth, ROOT, Role, User};
+use super::{Auth, Permissions, ROOT, Role, User};
 
 /// Executes `request`.
 pub(in super::super) fn administer(
@@ -89,7 +87,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
                 auth.role(role)?;
             }
             if user.roles.insert(role.clone()) {
-                auth.set_user(name, Some(User { allowed: OnceLock::new(), ..user }));
+                auth.set_user(name, Some(user));
                 auth.changed();
             }
         }
@@ -101,7 +99,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             if !user.roles.remove(role) {
                 return Err(Error::RoleNotGranted);
             }
-            auth.set_user(name, Some(User { allowed: OnceLock::new(), ..user }));
+            auth.set_user(name, Some(user));
             auth.changed();
         }
         other => unreachable!("{other:?} changes no user"),
@@ -118,7 +116,7 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             if auth.roles.contains_key(name) {
                 return Err(Error::RoleExists);
             }
-            auth.set_role(name, Some(Role::new()));
+            auth.set_role(name, Some(Permissions::new()));
         }
         AuthRequest::RoleDelete { name } => {
             if auth.enabled && name == ROOT {
@@ -141,12 +139,12 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             if key.is_empty() || is_range && range_end <= key {
                 return Err(Error::InvalidAuthManagement);
             }
-            let mut role = auth.role(name)?.clone();
+            let mut role = auth.role(name)?.permissions.clone();
             role.insert((key.clone(), range_end.clone()), *kind);
             auth.set_role(name, Some(role));
         }
         AuthRequest::RoleRevokePermission { name, key, range_end } => {
-            let mut role = auth.role(name)?.clone();
+            let mut role = auth.role(name)?.permissions.clone();
             let removed = role.remove(&(key.clone(), range_end.clone()));
             removed.ok_or(Error::PermissionNotGranted)?;
             auth.set_role(name, Some(role));

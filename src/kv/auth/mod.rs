@@ -44,6 +44,9 @@ pub const ROOT: &str = "root";
 /// The estimated size in memory of a user, a role or a permission, without names and keys.
 const ENTRY_BYTES: usize = 256;
 
+/// The memory for one role of one user, besides the role's name.
+const GRANT_BYTES: u64 = 64;
+
 /// The auth revision before the first change, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
@@ -57,6 +60,8 @@ pub struct Auth {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     bytes: u64,
+    /// The number of roles of all users together.
+    grants: u64,
 }
 
 impl Default for Auth {
@@ -68,12 +73,41 @@ impl Default for Auth {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             bytes: 0,
+            grants: 0,
         }
     }
 }
 
 /// The permissions of a role, by key and end of the range.
-type Role = BTreeMap<(Bytes, Bytes), PermissionKind>;
+type Permissions = BTreeMap<(Bytes, Bytes), PermissionKind>;
+
+#[derive(Debug)]
+struct Role {
+    permissions: Permissions,
+    /// Computed when it is first needed. A union for each user would take memory for each pair of
+    /// a user and a permission.
+    allowed: OnceLock<Allowed>,
+}
+
+/// The unions of a role's permissions.
+#[derive(Debug)]
+struct Allowed {
+    reads: Ranges,
+    writes: Ranges,
+}
+
+impl Role {
+    fn allowed(&self) -> &Allowed {
+        let of = |allows: fn(PermissionKind) -> bool| {
+            let ranges = self.permissions.iter().filter(|(_, kind)| allows(**kind));
+            Ranges::new(ranges.map(|(range, _)| range.clone()))
+        };
+        self.allowed.get_or_init(|| Allowed {
+            reads: of(PermissionKind::reads),
+            writes: of(PermissionKind::writes),
+        })
+    }
+}
 
 #[derive(Clone, Debug, Default)]
 struct User {
@@ -84,14 +118,6 @@ struct User {
     roles: BTreeSet<String>,
     /// The auth revision at which the password was last set. Earlier tokens are invalid.
     credential: u64,
-    /// The union of the permissions of its roles, computed when it is first needed.
-    allowed: OnceLock<Allowed>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Allowed {
-    reads: Ranges,
-    writes: Ranges,
 }
 
 /// The permissions of `role`, ordered by key.
@@ -101,7 +127,7 @@ fn permissions(role: &Role) -> Vec<Permission> {
         key: key.clone(),
         range_end: range_end.clone(),
     };
-    role.iter().map(permission).collect()
+    role.permissions.iter().map(permission).collect()
 }
 
 /// The data for verifying a user's passwords and tokens.
@@ -144,13 +170,22 @@ impl Auth {
     /// The permissions of all roles of user `name`. None if the user has the role `root`.
     pub(crate) fn permissions_of(&self, name: &str) -> Option<Vec<Permission>> {
         let Some(user) = self.users.get(name) else { return Some(Vec::new()) };
-        let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        (!user.roles.contains(ROOT)).then(|| roles.flat_map(permissions).collect())
+        (!user.roles.contains(ROOT)).then(|| self.roles_of(user).flat_map(permissions).collect())
+    }
+
+    fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Role> + Clone {
+        user.roles.iter().filter_map(|role| self.roles.get(role))
     }
 
     /// The estimated size in memory, which is equal on all members.
     pub(super) fn size_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The memory that the size leaves out. The size cannot change, because members of all releases
+    /// compare it with their quotas.
+    pub(super) fn uncounted_bytes(&self) -> u64 {
+        self.grants * GRANT_BYTES
     }
 
     /// Replaces user `name`, or removes it.
@@ -159,43 +194,31 @@ impl Auth {
             let roles: usize = user.roles.iter().map(String::len).sum();
             (ENTRY_BYTES + name.len() + user.password_hash.len() + roles) as u64
         };
+        let grants = |user: &User| user.roles.len() as u64;
         self.bytes += user.as_ref().map_or(0, weight);
+        self.grants += user.as_ref().map_or(0, grants);
         let before = match user {
             Some(user) => self.users.insert(name.to_owned(), user),
             None => self.users.remove(name),
         };
         self.bytes -= before.as_ref().map_or(0, weight);
+        self.grants -= before.as_ref().map_or(0, grants);
     }
 
-    /// Replaces role `name`, or removes it. The permissions of its users have to be computed again.
-    fn set_role(&mut self, name: &str, role: Option<Role>) {
+    /// Replaces role `name`, or removes it.
+    fn set_role(&mut self, name: &str, permissions: Option<Permissions>) {
         let weight = |role: &Role| {
-            let ranges = role.keys().map(|(key, end)| ENTRY_BYTES + key.len() + end.len());
+            let ranges = role.permissions.keys();
+            let ranges = ranges.map(|(key, end)| ENTRY_BYTES + key.len() + end.len());
             (ENTRY_BYTES + name.len() + ranges.sum::<usize>()) as u64
         };
+        let role = permissions.map(|permissions| Role { permissions, allowed: OnceLock::new() });
         self.bytes += role.as_ref().map_or(0, weight);
         let before = match role {
             Some(role) => self.roles.insert(name.to_owned(), role),
             None => self.roles.remove(name),
         };
         self.bytes -= before.as_ref().map_or(0, weight);
-        for user in self.users.values_mut().filter(|user| user.roles.contains(name)) {
-            user.allowed = OnceLock::new();
-        }
-    }
-
-    fn allowed<'a>(&self, user: &'a User) -> &'a Allowed {
-        user.allowed.get_or_init(|| {
-            let permissions = || {
-                let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-                roles.flatten().map(|((key, end), kind)| (key, end, *kind))
-            };
-            let of = |allows: fn(PermissionKind) -> bool| {
-                let ranges = permissions().filter(|(_, _, kind)| allows(*kind));
-                Ranges::new(ranges.map(|(key, end, _)| (key.clone(), end.clone())))
-            };
-            Allowed { reads: of(PermissionKind::reads), writes: of(PermissionKind::writes) }
-        })
     }
 }
 

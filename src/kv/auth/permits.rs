@@ -8,7 +8,7 @@ use super::super::types::{
 };
 use super::super::watch::KeySet;
 use super::origin::{Identity, Origin};
-use super::ranges::Ranges;
+use super::ranges::{Ranges, Union};
 use super::requests::AuthRequest;
 use super::{Allowed, Auth, ROOT, User};
 use crate::testpoints::mutate;
@@ -37,7 +37,7 @@ pub enum Access<'a> {
 /// The permissions that apply to a request: all, or those of a user.
 enum Standing<'a> {
     Root,
-    User(&'a Allowed),
+    User(&'a User),
 }
 
 /// Selects the permissions to read or those to write.
@@ -161,7 +161,7 @@ impl Store {
             return Ok(());
         }
         match self.auth.standing(identity)? {
-            Standing::User(allowed) if !kind(allowed).cover_all(keys) => {
+            Standing::User(user) if !self.auth.union(user, kind).covers_all(keys) => {
                 Err(Error::PermissionDenied)
             }
             Standing::Root | Standing::User(_) => Ok(()),
@@ -176,7 +176,7 @@ impl Store {
         range_end: &[u8],
     ) -> Result<(), Error> {
         match self.auth.standing(identity)? {
-            Standing::User(allowed) if !kind(allowed).cover(key, range_end) => {
+            Standing::User(user) if !self.auth.union(user, kind).covers(key, range_end) => {
                 Err(Error::PermissionDenied)
             }
             Standing::Root | Standing::User(_) => Ok(()),
@@ -204,7 +204,15 @@ impl Auth {
             return Err(Error::OldAuthRevision);
         }
         let user = self.users.get(&*identity.user).ok_or(Error::PermissionDenied)?;
-        if is_root(user) { Ok(Standing::Root) } else { Ok(Standing::User(self.allowed(user))) }
+        if is_root(user) { Ok(Standing::Root) } else { Ok(Standing::User(user)) }
+    }
+
+    fn union<'a>(
+        &'a self,
+        user: &'a User,
+        kind: Kind,
+    ) -> Union<impl Iterator<Item = &'a Ranges> + Clone> {
+        Union(self.roles_of(user).map(move |role| kind(role.allowed())))
     }
 
     /// Unlike for keys, the auth revision does not matter: as in etcd, an administrator with an old

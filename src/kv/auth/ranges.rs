@@ -1,4 +1,4 @@
-//! Unions of ranges of keys, for the permissions of several roles.
+//! Unions of ranges of keys: stored for one role, and computed on the fly for the roles of a user.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -52,23 +52,43 @@ impl Ranges {
         let range = self.0.get(behind.checked_sub(1)?)?;
         range.end.as_ref().is_none_or(|end| key < &end[..]).then_some(range)
     }
+}
+
+/// The union of the ranges of several roles.
+pub(super) struct Union<I>(pub(super) I);
+
+impl<'a, I: Iterator<Item = &'a Ranges> + Clone> Union<I> {
+    /// A range that contains `key`, of any role.
+    fn around(&self, key: &[u8]) -> Option<&'a Range> {
+        self.0.clone().find_map(|ranges| ranges.around(key))
+    }
+
+    /// Whether the union has no gap from `start` to an end that `is_enough`, or to no end at all.
+    fn reaches(&self, start: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> bool {
+        let mut found = self.around(start);
+        while let Some(range) = found {
+            match &range.end {
+                Some(end) if !is_enough(end) => found = self.around(end),
+                Some(_) | None => return true,
+            }
+        }
+        false
+    }
 
     /// Whether the union covers the whole range from `key` to `range_end`, as in requests.
-    pub(super) fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(super) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         match range_end {
             [] => self.around(key).is_some(),
-            [0] => self.around(key).is_some_and(|range| range.end.is_none()),
-            end if end > key => self
-                .around(key)
-                .is_some_and(|range| range.end.as_ref().is_none_or(|last| end <= &last[..])),
+            [0] => self.reaches(key, |_| false),
+            end if end > key => self.reaches(key, |reached| end <= reached),
             // The range is empty. As in etcd, both ends must be in one range of the union.
-            end => self.around(key).is_some_and(|range| &range.start[..] <= end),
+            end => self.reaches(end, |reached| key < reached),
         }
     }
 
     /// Whether the union covers all `keys`. The time is proportional to the number of ranges, not
     /// of keys.
-    pub(super) fn cover_all(&self, keys: &BTreeSet<Key>) -> bool {
+    pub(super) fn covers_all(&self, keys: &BTreeSet<Key>) -> bool {
         let mut next = keys.first();
         while let Some(key) = next {
             let Some(range) = self.around(key.as_slice()) else { return false };
@@ -77,5 +97,39 @@ impl Ranges {
             next = keys.range::<[u8], _>(rest).next();
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Bytes> {
+        vec(0..4_u8, 0..3).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        /// Members of earlier releases merge the roles, and all members must decide alike.
+        #[test]
+        fn separate_roles_cover_what_their_merged_ranges_cover(
+            roles in vec(vec((key(), key()), 0..4), 0..4),
+            requests in vec((key(), key()), 32),
+        ) {
+            let merged = Ranges::new(roles.iter().flatten().cloned());
+            let roles: Vec<_> = roles.into_iter().map(|one| Ranges::new(one.into_iter())).collect();
+            for (key, end) in requests {
+                let expected = merged.around(&key).is_some_and(|range| match &end[..] {
+                    [] => true,
+                    [0] => range.end.is_none(),
+                    _ if end > key => range.end.as_ref().is_none_or(|last| end <= last),
+                    _ => range.start <= end,
+                });
+                let found = Union(roles.iter()).covers(&key, &end);
+                prop_assert_eq!(found, expected, "{:?} to {:?}", key, end);
+            }
+        }
     }
 }

@@ -1,13 +1,11 @@
 //! Users and roles in a snapshot: three tables. A table without content has no rows.
 
-use std::sync::OnceLock;
-
 use bytes::Bytes;
 
 use crate::kv::command::codec::{Reader, put_bytes, put_u64};
 use crate::kv::snapshot::error::SnapshotError;
 
-use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Role, User, permissions};
+use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Permissions, User, permissions};
 
 /// A user, for exchange with other formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -84,8 +82,8 @@ impl Auth {
         }
         for (name, role) in &self.roles {
             put_bytes(&mut out, name.as_bytes());
-            put_u64(&mut out, role.len() as u64);
-            for ((key, range_end), kind) in role {
+            put_u64(&mut out, role.permissions.len() as u64);
+            for ((key, range_end), kind) in &role.permissions {
                 put_bytes(&mut out, key);
                 put_bytes(&mut out, range_end);
                 out.push(kind.number());
@@ -129,7 +127,7 @@ impl Auth {
 
     fn read_role(&mut self, reader: &mut Reader<'_>) -> Result<bool, SnapshotError> {
         let name = reader.text("role")?;
-        let mut role = Role::new();
+        let mut role = Permissions::new();
         let mut sound = self.roles.last_key_value().is_none_or(|(last, _)| *last < name);
         for _ in 0..reader.u64("permissions")? {
             let key = Bytes::copy_from_slice(reader.slice("key")?);
@@ -147,13 +145,8 @@ impl Auth {
         let name = reader.text("user")?;
         let password_hash = Bytes::copy_from_slice(reader.slice("password")?);
         let (no_password, credential) = (reader.u8("no password")?, reader.u64("credential")?);
-        let mut user = User {
-            password_hash,
-            no_password: no_password == 1,
-            credential,
-            allowed: OnceLock::new(),
-            ..User::default()
-        };
+        let mut user =
+            User { password_hash, no_password: no_password == 1, credential, ..User::default() };
         let in_order = self.users.last_key_value().is_none_or(|(last, _)| *last < name);
         let mut sound = in_order && no_password <= 1 && credential <= self.revision;
         for _ in 0..reader.u64("roles")? {

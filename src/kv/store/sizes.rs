@@ -79,6 +79,7 @@ impl Store {
         mutate!(HeldHistoryCounted => let used = used + held);
         let overhead = self.leases.len() as u64 * lease_index::SURCHARGE_BYTES
             + self.auth.size_bytes() * AUTH_COPIES
+            + self.auth.uncounted_bytes()
             + tombstones.memory_bytes
             + self.index.size_bytes().1;
         let surcharge = self.index.surcharge_bytes(all) + overhead;

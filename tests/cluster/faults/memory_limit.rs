@@ -6,8 +6,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use harness::steps::users::{done, login, with_users};
 use harness::{Client, Cluster, Options, bulk, eventually};
 use raft_node::proto::etcdserverpb as pb;
+use serde_json::json;
 
 const LIMIT_BYTES: u64 = 128 << 20;
 const VALUE_BYTES: usize = 500_000;
@@ -132,4 +134,32 @@ async fn data_beyond_a_lowered_limit_are_reported_with_their_sizes() {
         assert_eq!([log.contains(WARNING), log.contains("hardly fit")], [!fits; 2], "{log}");
     }
     cluster.member(1).logged("alarm NOSPACE").await;
+}
+
+/// A copy of the permissions for each user would take 48 MB.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_of_one_role_share_its_permissions() {
+    let (mut cluster, _) = with_users(Options::single()).await;
+    let root = login(&mut cluster, 1, "root").await;
+    done(&mut cluster, 1, "auth/role/add", &root, r#"{"name":"large"}"#).await;
+    for number in 0..1000 {
+        // Twelve digits are valid base64.
+        let perm = json!({"permType": "READWRITE", "key": format!("{number:012}")});
+        let grant = json!({"name": "large", "perm": perm}).to_string();
+        done(&mut cluster, 1, "auth/role/grant", &root, &grant).await;
+    }
+    let names: Vec<_> = (0..300).map(|number| format!("host{number}")).collect();
+    for name in &names {
+        let user = json!({"name": name, "password": name}).to_string();
+        done(&mut cluster, 1, "auth/user/add", &root, &user).await;
+        let grant = json!({"user": name, "role": "large"}).to_string();
+        done(&mut cluster, 1, "auth/user/grant", &root, &grant).await;
+    }
+    let before = cluster.member(1).memory_peak_bytes();
+    for name in &names {
+        let token = login(&mut cluster, 1, name).await;
+        done(&mut cluster, 1, "kv/put", &token, r#"{"key":"000000000007"}"#).await;
+    }
+    let grown = cluster.member(1).memory_peak_bytes() - before;
+    assert!(grown < 16 << 20, "{grown} bytes");
 }
