@@ -4,12 +4,13 @@
 //! succeeds. So a member records the mount point, and refuses to work while that is not mounted.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::NamedTempFile;
@@ -17,11 +18,18 @@ use tempfile::NamedTempFile;
 use crate::archive::error::Error;
 use crate::archive::format::name::History;
 use crate::platform::threads::off_loop;
+use crate::sync::MutexExt;
 
 use super::Bucket;
 
 /// The file in the data directory that names the archive's mount point.
 const MOUNT_RECORD: &str = "archive-mount";
+
+/// The beginning of the name of a file that is being written.
+const TEMPORARY: &str = ".tmp";
+
+/// How often a writer looks for the files of writers that have crashed.
+const TIDY_INTERVAL: Duration = Duration::from_hours(1);
 
 pub(crate) struct Directory(Arc<Place>);
 
@@ -29,14 +37,14 @@ struct Place {
     root: PathBuf,
     /// None for a command, which only reads.
     data_dir: Option<PathBuf>,
-    closed_to_others: Once,
+    tidied: Mutex<Option<Instant>>,
 }
 
 impl Directory {
     /// The directory need not exist.
     pub(super) fn new(root: &Path, data_dir: Option<&Path>) -> io::Result<Self> {
         let (root, data_dir) = (std::path::absolute(root)?, data_dir.map(Path::to_owned));
-        Ok(Self(Arc::new(Place { root, data_dir, closed_to_others: Once::new() })))
+        Ok(Self(Arc::new(Place { root, data_dir, tidied: Mutex::default() })))
     }
 
     /// Runs `work` on another thread, because a network file system may hang.
@@ -93,24 +101,47 @@ impl Place {
         let folder = path.parent().unwrap_or(&self.root);
         let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        self.closed_to_others.call_once(|| self.close_to_others());
+        self.tidy();
         // Its mode is 600.
-        let mut file = NamedTempFile::new_in(folder)?;
+        let mut file = NamedTempFile::with_prefix_in(TEMPORARY, folder)?;
+        // The lock ends with this process. Not every file system has locks.
+        drop(file.as_file().try_lock());
         file.as_file_mut().write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
         folder.ancestors().take(missing + 1).try_for_each(|folder| File::open(folder)?.sync_all())
     }
 
-    /// Release 0.2.0 left the histories in an existing directory readable for every user.
-    fn close_to_others(&self) {
+    /// Cleans up after other writers, if that is due. No failure here stops a write.
+    fn tidy(&self) {
+        let mut tidied = self.tidied.locked();
+        if tidied.is_some_and(|at| at.elapsed() < TIDY_INTERVAL) {
+            return;
+        }
+        *tidied = Some(Instant::now());
         let names = names_in(&self.root).unwrap_or_default();
         for name in names.iter().filter(|name| History::parse(name).is_some()) {
-            let path = self.root.join(name);
-            if let Ok(found) = path.metadata() {
-                // Only the owner may, and some file systems have no modes.
-                drop(fs::set_permissions(&path, Permissions::from_mode(found.mode() & !0o007)));
+            let history = self.root.join(name);
+            // Release 0.2.0 left the histories in an existing directory readable for every user.
+            if let Ok(found) = history.metadata() {
+                drop(fs::set_permissions(&history, Permissions::from_mode(found.mode() & !0o007)));
             }
+            for folder in names_in(&history).unwrap_or_default() {
+                remove_abandoned(&history.join(folder));
+            }
+        }
+    }
+}
+
+/// Removes the temporary files in `folder` that no writer holds. A writer without a lock loses its
+/// file, and repeats the upload.
+fn remove_abandoned(folder: &Path) {
+    let names = names_in(folder).unwrap_or_default();
+    for path in names.iter().filter(|name| name.starts_with(TEMPORARY)).map(|one| folder.join(one))
+    {
+        let locked = File::options().write(true).open(&path).map(|file| file.try_lock());
+        if !matches!(locked, Ok(Err(TryLockError::WouldBlock))) {
+            drop(fs::remove_file(path));
         }
     }
 }
@@ -192,6 +223,19 @@ mod tests {
         let mode = |name| root.path().join(name).metadata().expect(name).mode() & 0o777;
         let modes = ["new/log/a", "new", OLD, "unrelated", ""].map(mode);
         assert_eq!(modes, [0o600, 0o700, 0o750, 0o755, 0o755]);
+    }
+
+    #[tokio::test]
+    async fn file_of_a_crashed_writer_is_removed_and_that_of_a_running_one_stays() {
+        let root = tempfile::tempdir().expect("a folder");
+        let folder = root.path().join("1-0000000000000001-00000001/state");
+        fs::create_dir_all(&folder).expect("a folder");
+        let names = [".tmpCrashd", ".tmpRuning", "object.base"];
+        let files = names.map(|name| File::create(folder.join(name)).expect("a file"));
+        files[1].lock().expect("a lock");
+        let directory = Directory::new(root.path(), None).expect("a path");
+        directory.put("new/log/a", "x".into()).await.expect("a write");
+        assert_eq!(names.map(|name| folder.join(name).exists()), [false, true, true]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Writes a restored store as a backup in etcd's format.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
-use tempfile::NamedTempFile;
+use tempfile::Builder;
 
 use crate::backup::Export;
 
@@ -46,8 +46,12 @@ impl BackupFile {
     }
 
     pub(crate) fn write(&self, restored: &Restored) -> io::Result<()> {
-        // In the same directory, because a rename is atomic only within one file system.
-        let mut file = NamedTempFile::new_in(&self.directory)?;
+        // In the same directory, because a rename is atomic only within one file system. The name
+        // is fixed, so that the next attempt removes what a crash has left.
+        let partial = self.path.with_added_extension("part");
+        drop(fs::remove_file(&partial));
+        let name = partial.file_name().unwrap_or_default();
+        let mut file = Builder::new().prefix(name).rand_bytes(0).tempfile_in(&self.directory)?;
         export(restored, file.as_file_mut())?;
         file.as_file().sync_all()?;
         file.persist(&self.path)?;
