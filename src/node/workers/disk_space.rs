@@ -76,7 +76,7 @@ impl DiskSpace {
         }
         let free_bytes = self.free_bytes();
         if short {
-            warn!(free_bytes, "the disk is full: requests that add data are refused");
+            warn!(free_bytes, "the disk is full at the data directory: writes that add data fail");
         } else {
             info!(free_bytes, "the disk has enough free space again");
         }

@@ -41,12 +41,18 @@ pub(super) enum Error {
         /// The I/O error.
         source: io::Error,
     },
+    /// The backups have a file system of their own.
+    #[error("the file system of {} (RAFT_BACKUP_DIR) is full", .0.display())]
+    Full(PathBuf),
     /// The member needs the space that is left.
     #[error(
-        "{} MiB are left on the file system of the data directory, and the member needs {} of them",
-        .left_bytes >> 20, .needed_bytes >> 20
+        "{} (RAFT_BACKUP_DIR) shares the file system of the data directory: {} MiB are left there, \
+         and the member needs {} of them",
+        .dir.display(), .left_bytes >> 20, .needed_bytes >> 20
     )]
     Room {
+        /// The directory of the backups.
+        dir: PathBuf,
         /// The free bytes on the file system.
         left_bytes: u64,
         /// The bytes that must stay free.
@@ -286,7 +292,11 @@ impl Writing {
         let free_bytes = Space::of(&self.dir).at(&self.dir)?.free_bytes;
         let needed_bytes = self.left_bytes;
         if free_bytes < needed_bytes + piece.len() as u64 {
-            return Err(Error::Room { left_bytes: free_bytes, needed_bytes });
+            let dir = self.dir.clone();
+            return Err(match needed_bytes {
+                0 => Error::Full(dir),
+                _ => Error::Room { dir, left_bytes: free_bytes, needed_bytes },
+            });
         }
         self.file.write_all(piece).at(&self.temporary)?;
         self.unsynced_bytes += piece.len() as u64;
