@@ -20,10 +20,10 @@ enum Check {
     EventLoop,
     /// There is no CORRUPT alarm for this member. (Damage on disk stops the process.)
     DataCorruption,
-    /// This member's own data can be read.
+    /// This member's store can be read, whatever it holds. A restart would bring it no data.
+    StoreRead,
+    /// A client's serializable read succeeds.
     SerializableRead,
-    /// The same, and they are within `RAFT_REPLICA_MAX_LAG`.
-    FreshRead,
     /// The latest data of the cluster can be read here.
     LinearizableRead,
     /// This release understands all committed entries.
@@ -34,11 +34,11 @@ enum Check {
     Started,
 }
 
-const LIVEZ: &[Check] = &[Check::EventLoop, Check::SerializableRead];
+const LIVEZ: &[Check] = &[Check::EventLoop, Check::StoreRead];
 
 const READYZ: &[Check] = &[
     Check::DataCorruption,
-    Check::FreshRead,
+    Check::SerializableRead,
     Check::LinearizableRead,
     Check::Apply,
     Check::NonLearner,
@@ -52,12 +52,14 @@ fn read_own_data(server: &Server) {
 
 /// Runs the steps that every read with this consistency takes.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
-    if matches!(consistency, Consistency::Linearizable) && server.handle().status().lacks_data {
-        // The read would wait for its whole time-out, and so would the probe.
+    if server.handle().status().lacks_data {
+        // A linearizable read would wait for its whole time-out, and so would the probe.
         return Err("this member has not received the cluster's data yet".to_owned());
     }
     server.wait_for(consistency).await.map_err(|error| match error {
         server::Error::Request(error) => format!("etcdserver: {error}"),
+        server::Error::NotReady => server::NOT_READY.to_owned(),
+        server::Error::ReplicaStale => server::REPLICA_STALE.to_owned(),
         other => format!("{other:?}"),
     })?;
     read_own_data(server);
@@ -138,7 +140,7 @@ impl Check {
         match self {
             Self::EventLoop => "event_loop",
             Self::DataCorruption => "data_corruption",
-            Self::SerializableRead | Self::FreshRead => "serializable_read",
+            Self::StoreRead | Self::SerializableRead => "serializable_read",
             Self::LinearizableRead => "linearizable_read",
             Self::Apply => "apply",
             Self::NonLearner => "non_learner",
@@ -151,11 +153,11 @@ impl Check {
             Self::EventLoop if server.handle().status().alive => Ok(()),
             Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
             Self::DataCorruption => data_corruption(server),
-            Self::FreshRead if server.handle().is_stale() => Err(server::REPLICA_STALE.to_owned()),
-            Self::SerializableRead | Self::FreshRead => {
+            Self::StoreRead => {
                 read_own_data(server);
                 Ok(())
             }
+            Self::SerializableRead => read(server, Consistency::Serializable).await,
             Self::LinearizableRead => read(server, Consistency::Linearizable).await,
             Self::Apply => applies(server),
             Self::NonLearner => non_learner(server),

@@ -185,6 +185,15 @@ async fn an_alarm_shows_until_it_is_excluded() {
 }
 
 #[tokio::test]
+async fn member_without_data_is_live_and_fails_the_serializable_read_of_readiness() {
+    let routes = routes(|status| status.lacks_data = true);
+    assert_eq!(get(&routes, "/livez/serializable_read").await, ok("ok\n"));
+    let failed =
+        "[-]serializable_read failed: this member has not received the cluster's data yet\n\n";
+    assert_eq!(get(&routes, "/readyz/serializable_read").await, unavailable(failed));
+}
+
+#[tokio::test]
 async fn stopping_member_is_live_and_not_ready() {
     let routes = routes(|status| status.shutting_down = true);
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"));

@@ -168,7 +168,7 @@ impl Parts {
         runtime.spawn(refuse(requested, handle.clone(), watchdog, awaited));
 
         let memory = server::ResponseMemory::new(0, thread_channel::sync_channel(0).0);
-        let operations = server::Server::new(handle.clone(), memory);
+        let operations = server::Server::new(handle.clone(), memory).without_node();
         let overview =
             server::Overview::new(handle, Arc::new(CallsByTransport::new(Arc::default())));
         runtime.spawn(operations.leases().clone().run());

@@ -39,6 +39,10 @@ pub enum Error {
     NotEnoughStarted,
     /// Learners do not serve this request.
     Learner,
+    /// This member starts, joins, is rebuilt or leaves. The request had no effect.
+    NotReady,
+    /// The data do not fit the quota of the learner that is to be promoted.
+    QuotaTooSmall,
     /// The data of this replica may be older than its operator allows.
     ReplicaStale,
     /// Authentication is off, so there are no logins.

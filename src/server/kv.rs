@@ -33,7 +33,7 @@ impl Server {
         consistency: Consistency,
     ) -> Result<Outcome<RangeResponse<Found>>, Error> {
         if consistency == Consistency::Linearizable {
-            self.refuse_at_learner()?;
+            self.admit()?;
         }
         request.validate()?;
         self.wait_for(consistency).await?;

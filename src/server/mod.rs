@@ -10,6 +10,7 @@
 
 mod alarm;
 mod auth;
+mod availability;
 mod compactor;
 mod concurrency;
 mod corruption;
@@ -33,7 +34,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::node::{Handle, RequestError};
+use crate::node::Handle;
 use crate::raft::Term;
 
 pub use auth::{
@@ -74,10 +75,14 @@ pub const LEASE_TTL_MIN_S: i64 = 2;
 pub(crate) const REPLICA_STALE: &str =
     "etcdserver: replica is further behind than RAFT_REPLICA_MAX_LAG";
 
+/// The text of [`Error::NotReady`].
+pub(crate) const NOT_READY: &str = "etcdserver: member is not ready";
+
 /// The operations of one node. Clones share the state.
 #[derive(Clone)]
 pub struct Server {
     handle: Handle,
+    has_node: bool,
     response_memory: ResponseMemory,
     watches: Hub,
     watch_progress_interval: Duration,
@@ -128,6 +133,7 @@ impl Server {
         let health = HealthMonitor::new(handle.without_store());
         Self {
             handle,
+            has_node: true,
             response_memory,
             watches,
             watch_progress_interval: WATCH_PROGRESS_INTERVAL,
@@ -189,8 +195,7 @@ impl Server {
     /// known.
     pub fn watch(&self, requires_leader: bool) -> Result<WatchStream, Error> {
         self.refuse_when_halted()?;
-        self.refuse_without_data()?;
-        self.refuse_when_stale()?;
+        self.refuse_without_recent_data()?;
         if requires_leader {
             self.require_leader()?;
         }
@@ -216,48 +221,13 @@ impl Server {
         self.wait_for_root().await?;
         self.refuse_when_halted()?;
         match consistency {
-            Consistency::Serializable => {
-                self.refuse_without_data()?;
-                self.refuse_when_stale()?;
+            Consistency::Serializable => self.refuse_without_recent_data()?,
+            Consistency::Linearizable => {
+                self.wait_for_start().await?;
+                self.handle.read_index().await?;
             }
-            Consistency::Linearizable => self.handle.read_index().await?,
         }
         // After a restart, the alarm may be among the entries that were waited for.
         self.refuse_when_corrupt()
-    }
-
-    /// Rejects serializable reads and watches while the state machine is halted, since their data
-    /// would become ever more stale.
-    pub fn refuse_when_halted(&self) -> Result<(), Error> {
-        match self.handle.status().halted_before {
-            Some(_) => Err(RequestError::ApplyHalted.into()),
-            None => Ok(()),
-        }
-    }
-
-    /// Rejects a request that is answered from this member's store alone, if the store lacks the
-    /// cluster's data. Clients take the error as a reason to try another member.
-    pub(crate) fn refuse_without_data(&self) -> Result<(), Error> {
-        if self.handle.status().lacks_data { Err(RequestError::NoLeader.into()) } else { Ok(()) }
-    }
-
-    /// Rejects a request that is answered from the store of this replica alone, if that may be
-    /// older than `RAFT_REPLICA_MAX_LAG`.
-    pub(crate) fn refuse_when_stale(&self) -> Result<(), Error> {
-        if self.handle.is_stale() { Err(Error::ReplicaStale) } else { Ok(()) }
-    }
-
-    /// Rejects a request that learners do not serve, if this member is a learner and no replica.
-    pub fn refuse_at_learner(&self) -> Result<(), Error> {
-        let status = self.handle.status();
-        if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
-    }
-
-    /// Rejects a request that requires a leader, if this member knows none.
-    pub fn require_leader(&self) -> Result<(), Error> {
-        match self.handle.status().leader {
-            Some(_) => Ok(()),
-            None => Err(RequestError::NoLeader.into()),
-        }
     }
 }

@@ -112,7 +112,14 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
     cluster.join_replica(2, &[]).await;
     cluster.join_replica(3, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
     let revision = cluster.client(2).put("key", "value").await.expect("written");
+    let watch = eventually("a watch", async || {
+        watches::open(cluster.client(3), watches::everything(0))
+            .await
+            .map_err(|why| why.to_string())
+    })
+    .await;
     cluster.kill(1);
+    assert_eq!(watches::end(watch).await.message(), STALE);
     eventually("replica 3 to refuse", async || match cluster.client(3).get_local("key").await {
         Err(status) if (status.code(), status.message()) == (Code::Unavailable, STALE) => Ok(()),
         other => Err(format!("{other:?}")),

@@ -69,6 +69,11 @@ impl ClusterService {
         self.context.header_now(0)
     }
 
+    async fn admit_change<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        self.context.server.wait_for_start().await.map_err(to_status)?;
+        self.context.authorize(request, Access::Administration).await.map(drop)
+    }
+
     fn members(&self) -> Vec<pb::Member> {
         self.membership.list().into_iter().map(|one| member(one, self.schemes)).collect()
     }
@@ -81,10 +86,8 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         self.context.authorize(&request, Access::Anything).await?;
-        // Until its start is complete, a member knows only itself, and clients would take that list
-        // for their endpoints.
-        let is_starting = self.membership.handle().conditions().start_awaits.is_some();
-        if request.get_ref().linearizable || is_starting {
+        if request.get_ref().linearizable {
+            self.context.server.wait_for_start().await.map_err(to_status)?;
             self.membership.list_linearizable().await.map_err(to_status)?;
         }
         let (header, members) = (Some(self.header()), self.members());
@@ -97,7 +100,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberAddResponse>, Status> {
         let address = address_in(&request.get_ref().peer_ur_ls, self.schemes.peers);
         let address = address.map_err(to_status)?;
-        self.context.authorize(&request, Access::Administration).await?;
+        self.admit_change(&request).await?;
         let request = request.into_inner();
         let role = if request.is_learner {
             TargetRole::Learner
@@ -114,7 +117,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        self.context.authorize(&request, Access::Administration).await?;
+        self.admit_change(&request).await?;
         let id = known_id(request.get_ref().id).map_err(to_status)?;
         self.membership.remove(id).await.map_err(to_status)?;
         let (header, members) = (Some(self.header()), self.members());
@@ -127,7 +130,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let address = address_in(&request.get_ref().peer_ur_ls, self.schemes.peers);
         let address = address.map_err(to_status)?;
-        self.context.authorize(&request, Access::Administration).await?;
+        self.admit_change(&request).await?;
         let request = request.into_inner();
         let id = known_id(request.id).map_err(to_status)?;
         self.membership.update_address(id, &address).await.map_err(to_status)?;
@@ -139,7 +142,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        self.context.authorize(&request, Access::Administration).await?;
+        self.admit_change(&request).await?;
         let id = known_id(request.get_ref().id).map_err(to_status)?;
         self.membership.promote(id).await.map_err(to_status)?;
         let (header, members) = (Some(self.header()), self.members());

@@ -57,6 +57,12 @@ const fn row(error: Error) -> (Code, &'static str) {
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         Error::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner"),
+        Error::NotReady => (Code::Unavailable, server::NOT_READY),
+        Error::QuotaTooSmall => (
+            Code::FailedPrecondition,
+            "etcdserver: the data exceed the quota of that member: give it the voters' \
+             RAFT_QUOTA_BYTES and memory limit",
+        ),
         Error::ReplicaStale => (Code::Unavailable, server::REPLICA_STALE),
         Error::AuthDisabled => {
             (Code::FailedPrecondition, "etcdserver: authentication is not enabled")

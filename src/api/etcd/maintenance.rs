@@ -168,7 +168,6 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.context.authorize(&request, Access::Administration).await?;
-        self.context.server.refuse_without_data().map_err(to_status)?;
         let traffic = super::context::traffic_of(request.extensions().get());
         Ok(Response::new(Box::pin(self.snapshots.stream_over(&self.context.server, &traffic)?)))
     }

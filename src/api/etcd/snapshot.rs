@@ -19,8 +19,10 @@ use crate::backup::cluster::{Cluster, Peer};
 use crate::net::listener::Traffic;
 use crate::node::Member;
 use crate::proto::etcdserverpb::SnapshotResponse;
-use crate::server::{Outgoing, STEP_KEYS, Server};
+use crate::server::{Error, Outgoing, REPLICA_STALE, STEP_KEYS, Server};
 use crate::sync::MutexExt;
+
+use super::error::to_status;
 
 /// The size of the pieces that are sent, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
@@ -43,7 +45,7 @@ impl Snapshots {
     ///
     /// # Errors
     ///
-    /// Too many snapshots are in progress.
+    /// This member has no recent data, or too many snapshots are in progress.
     pub fn stream(
         &self,
         server: &Server,
@@ -64,6 +66,11 @@ impl Snapshots {
     }
 
     fn begin(&self, server: &Server, traffic: &Traffic) -> Result<Sending, Status> {
+        server.refuse_without_recent_data().map_err(|error| match error {
+            // etcdctl saves from one member only, and would repeat the call for ever.
+            Error::ReplicaStale => Status::failed_precondition(REPLICA_STALE),
+            other => to_status(other),
+        })?;
         let permit = Arc::clone(&self.0).try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("too many snapshots"))?;
         let status = server.status();

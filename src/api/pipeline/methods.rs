@@ -19,6 +19,8 @@ pub(crate) const LONG: Flags = 4;
 pub(crate) const LEARNER: Flags = 8;
 /// Its request contains little more than a name.
 pub(crate) const SMALL: Flags = 16;
+/// Every release of etcd's Go client repeats it after `UNAVAILABLE`, whatever the text.
+pub(crate) const RETRIED: Flags = 32;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
@@ -63,14 +65,14 @@ pub(crate) const ELECTION: &str = "v3electionpb.Election";
 /// The most frequent calls come first, since the lookup is linear.
 pub(crate) const METHODS: &[Method] = methods! {
     // The handler refuses a linearizable range at a learner.
-    KV Range Unary [LEARNER] kv::range;
+    KV Range Unary [LEARNER RETRIED] kv::range;
     KV Put Unary [WRITE] kv::put;
     KV Txn Unary [WRITE] kv::txn;
     KV DeleteRange Unary [WRITE] kv::delete_range;
     KV Compact Unary [WRITE AUDITED] kv::compact;
     KV RangeStream ServerStream [] kv::range_stream;
-    WATCH Watch BidiStream [LONG] watch::watch;
-    LEASE LeaseKeepAlive BidiStream [LONG] lease::keep_alive;
+    WATCH Watch BidiStream [LONG RETRIED] watch::watch;
+    LEASE LeaseKeepAlive BidiStream [LONG RETRIED] lease::keep_alive;
     LEASE LeaseGrant Unary [WRITE] lease::grant;
     LEASE LeaseRevoke Unary [WRITE] lease::revoke;
     LEASE LeaseTimeToLive Unary [] lease::time_to_live;
@@ -78,14 +80,14 @@ pub(crate) const METHODS: &[Method] = methods! {
     CLUSTER MemberAdd Unary [WRITE AUDITED];
     CLUSTER MemberRemove Unary [WRITE AUDITED];
     CLUSTER MemberUpdate Unary [WRITE AUDITED];
-    CLUSTER MemberList Unary [];
+    CLUSTER MemberList Unary [RETRIED];
     CLUSTER MemberPromote Unary [WRITE AUDITED];
     MAINTENANCE Status Unary [LEARNER];
     MAINTENANCE Alarm Unary [WRITE AUDITED];
     MAINTENANCE Defragment Unary [AUDITED];
     MAINTENANCE Hash Unary [AUDITED];
     MAINTENANCE HashKV Unary [AUDITED];
-    MAINTENANCE Snapshot ServerStream [AUDITED LEARNER];
+    MAINTENANCE Snapshot ServerStream [AUDITED LEARNER RETRIED];
     MAINTENANCE MoveLeader Unary [WRITE AUDITED];
     MAINTENANCE Downgrade Unary [AUDITED];
     LOCK Lock Unary [LONG];

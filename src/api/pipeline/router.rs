@@ -25,7 +25,8 @@ use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 use crate::server::{Error, Server};
 use crate::telemetry::metrics::Rpcs;
 
-use super::methods::{LEARNER, METHODS, Method, WATCH, WRITE};
+use super::failover::{Client, Failover};
+use super::methods::{LEARNER, METHODS, Method, WATCH};
 use super::observer::{CallLogs, Observer};
 
 /// The target of a request. It is decided once, and all checks and the dispatch follow it.
@@ -104,7 +105,7 @@ impl Multiplexer {
             } else {
                 Answer::refused(unknown_method(request.uri().path()))
             };
-            return MultiplexFuture { observer: None, quirks: Quirks::default(), timeout, answer };
+            return MultiplexFuture { observer: None, failover: None, timeout, answer };
         };
         let method = &METHODS[at];
         let client_minor = client_minor_version(request.headers());
@@ -120,9 +121,12 @@ impl Multiplexer {
             Ok(()) => shared.answer(method, request, connection),
             Err(error) => Answer::refused(to_status(error)),
         };
-        let is_old_client = client_minor.is_some_and(|minor| minor < 6);
-        let quirks = Quirks { is_write: method.is(WRITE), is_old_client };
-        MultiplexFuture { observer, quirks, timeout, answer }
+        let client = match client_minor {
+            _ if shared.behind_gateway => Client::Json,
+            Some(..6) => Client::OldGo,
+            Some(_) | None => Client::Grpc,
+        };
+        MultiplexFuture { observer, failover: Some(Failover { method, client }), timeout, answer }
     }
 }
 
@@ -142,7 +146,7 @@ impl Shared {
             return Err(Error::CertificateAtGateway);
         }
         if !method.is(LEARNER) {
-            server.refuse_at_learner()?;
+            server.admit()?;
         }
         if requires_leader(headers) {
             server.require_leader()?;
@@ -210,35 +214,6 @@ fn unknown_method(path: &str) -> Status {
     })
 }
 
-/// Adapts errors to the retry rules of etcd's Go client.
-#[derive(Clone, Copy, Default)]
-struct Quirks {
-    is_write: bool,
-    is_old_client: bool,
-}
-
-impl Quirks {
-    /// The client repeats a call that fails with `DEADLINE_EXCEEDED` before its own deadline, and a
-    /// write may still apply.
-    fn timed_out(self) -> Status {
-        if self.is_write {
-            return to_status(RequestError::Timeout);
-        }
-        Status::deadline_exceeded("context deadline exceeded")
-    }
-
-    /// Clients before 3.6 leave a learner for another endpoint only if it answers `UNAVAILABLE`.
-    /// Later ones do so only for `FAILED_PRECONDITION`.
-    fn adapt_learner_refusal(self, response: &mut Response<Body>) {
-        if self.is_old_client
-            && let Some(status) = Status::from_header_map(response.headers())
-            && status.message() == to_status(Error::Learner).message()
-        {
-            *response = Status::unavailable(status.message()).into_http();
-        }
-    }
-}
-
 enum Answer {
     Handler(BoxFuture<'static, Result<Body, Status>>),
     /// Boxed, to keep the future of frequent calls small.
@@ -280,7 +255,7 @@ impl Answer {
 /// A response of [`Multiplexer`] in progress.
 pub struct MultiplexFuture {
     observer: Option<Observer>,
-    quirks: Quirks,
+    failover: Option<Failover>,
     timeout: Option<Pin<Box<Sleep>>>,
     answer: Answer,
 }
@@ -289,7 +264,7 @@ impl Future for MultiplexFuture {
     type Output = Result<Response<Body>, Infallible>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Self::Output> {
-        let Self { observer, quirks, timeout, answer } = self.get_mut();
+        let Self { observer, failover, timeout, answer } = self.get_mut();
         let answered = match observer {
             Some(observer) => observer.during(|| answer.poll(cx)),
             None => answer.poll(cx),
@@ -299,10 +274,12 @@ impl Future for MultiplexFuture {
             (Poll::Pending, None) => return Poll::Pending,
             (Poll::Pending, Some(timeout)) => {
                 ready!(timeout.as_mut().poll(cx));
-                quirks.timed_out().into_http()
+                Failover::timed_out(*failover).into_http()
             }
         };
-        quirks.adapt_learner_refusal(&mut response);
+        if let Some(failover) = failover {
+            failover.adapt(&mut response);
+        }
         Poll::Ready(Ok(match observer.take() {
             Some(observer) => observer.end(response),
             None => response,

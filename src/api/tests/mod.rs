@@ -38,6 +38,7 @@ use crate::telemetry::metrics::{Constants, Format, Metrics, RpcKind};
 use super::pipeline::methods::{LEARNER, METHODS, Method};
 
 mod auth;
+mod failover;
 mod health;
 mod leases;
 mod old_tokens;
@@ -72,6 +73,16 @@ struct TestServer {
     audited: std::sync::mpsc::Receiver<String>,
 }
 
+impl TestServer {
+    /// Makes the member a learner that an operator has asked for.
+    fn become_learner(&self) {
+        let mut config = crate::raft::Configuration::of_voters(NodeId::new(2));
+        config.learners.extend(NodeId::new(1));
+        self.handle.member_registry().set(&config);
+        self.status.send_modify(|status| Arc::make_mut(status).learner = true);
+    }
+}
+
 /// A member that leads if `leads`, and otherwise knows no leader.
 async fn member(leads: bool) -> TestServer {
     let id = NodeId::new(1).expect("positive");
@@ -85,6 +96,8 @@ async fn member(leads: bool) -> TestServer {
         replica: false,
     }];
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), members);
+    // It counts only once a test makes the member a replica, whose lag is then unknown.
+    let handle = handle.with_lag_max(Some(Duration::from_secs(1)));
     let TestEnds { requests, status, .. } = ends;
     status.send_replace(Arc::new(node::Status {
         role: if leads { Role::Leader } else { Role::PreCandidate },
@@ -496,7 +509,7 @@ async fn call(channel: &Channel, method: &Method) -> Result<(), Status> {
 async fn learner_serves_only_calls_that_need_no_quorum() {
     let node = member(true).await;
     let text = "etcdserver: rpc not supported for learner";
-    node.status.send_modify(|status| Arc::make_mut(status).learner = true);
+    node.become_learner();
     for method in METHODS {
         let answer = call(&node.client, method).await;
         let refused = answer.is_err_and(|status| {

@@ -1,7 +1,6 @@
 //! Requests that are small on the wire, but large in memory or in their responses.
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
@@ -142,7 +141,7 @@ async fn only_the_exact_path_of_a_method_is_served() {
 #[tokio::test]
 async fn learner_refusal_has_the_clients_failover_code() {
     let node = member(true).await;
-    node.status.send_modify(|status| Arc::make_mut(status).learner = true);
+    node.become_learner();
     let (mut kv, text) = (KvClient::new(node.client), "etcdserver: rpc not supported for learner");
     for (version, code) in [
         ("3.4", Code::Unavailable),

@@ -10,7 +10,6 @@ use tokio::sync::SetOnce;
 use tracing::{debug, info, warn};
 
 use crate::kv::{self, AuthRequest, ROOT, Store};
-use crate::node::RequestError;
 
 use super::super::{Error, Server};
 use super::Caller;
@@ -75,7 +74,7 @@ impl Server {
         self.require_leader()?;
         // Boxed, so that the future of every request stays small.
         let waited = Box::pin(tokio::time::timeout(CLIENT_WAIT, created.wait())).await;
-        waited.map(drop).map_err(|_| RequestError::NoLeader.into())
+        waited.map(drop).map_err(|_| Error::NotReady)
     }
 }
 

@@ -97,6 +97,8 @@ impl Server {
         caller: &Caller,
         lease: LeaseId,
     ) -> Result<LeaseAnswer, Error> {
+        // A member without the data knows no users.
+        self.refuse_without_data()?;
         let _ = self.authorize(caller, Access::LeaseRenewal(lease)).await?;
         self.leases.request(LeaseRequest { lease, keep_alive: true }).await
     }
@@ -108,6 +110,7 @@ impl Server {
         lease: LeaseId,
         wants_keys: bool,
     ) -> Result<LeaseDetails, Error> {
+        self.wait_for_start().await?;
         let _ = self.authorize(caller, Access::Anything).await?;
         let answer = self.leases.request(LeaseRequest { lease, keep_alive: false }).await?;
         let time = answer.received().await?;

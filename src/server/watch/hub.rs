@@ -171,26 +171,28 @@ impl Hub {
         self.release_history(Instant::now());
         let status = self.handle().status();
         let leaderless = is_leaderless(&status, led);
+        let ends_all = if status.shutting_down {
+            Some(RequestError::Stopped.into())
+        } else if status.halted_before.is_some() {
+            Some(RequestError::ApplyHalted.into())
+        } else {
+            self.handle().is_stale().then_some(Error::ReplicaStale)
+        };
         let end = |stream: &Stream| {
-            if status.shutting_down {
-                Some(RequestError::Stopped)
-            } else if status.halted_before.is_some() {
-                Some(RequestError::ApplyHalted)
-            } else {
-                (leaderless && stream.requires_leader).then_some(RequestError::NoLeader)
-            }
+            let lacks_leader = leaderless && stream.requires_leader;
+            ends_all.or(lacks_leader.then_some(RequestError::NoLeader.into()))
         };
         let mut state = self.shared.state.locked();
         let told = state.synced.revision();
         state.synced.end_denied(self.handle(), told);
         state.stopped |= status.shutting_down;
-        if !(status.shutting_down || status.halted_before.is_some() || leaderless) {
+        if ends_all.is_none() && !leaderless {
             // Skips the scan: there may be very many streams, and none has to end.
             return;
         }
         state.synced.streams.retain(|_, stream| match end(stream) {
             Some(why) => {
-                stream.queue.push(Item::End(Error::Request(why)));
+                stream.queue.push(Item::End(why));
                 false
             }
             None => true,

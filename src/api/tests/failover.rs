@@ -1,0 +1,148 @@
+//! Each passing state of a member, against each kind of call and each generation of Go's client.
+
+use prost::Message;
+use tonic::codec::Streaming;
+
+use crate::proto::v3lockpb::LockRequest;
+
+use super::*;
+
+/// A state, whether the node has a leader for requests, and the status that it publishes.
+type State = (&'static str, bool, fn(&mut node::Status));
+
+const STATES: [State; 6] = [
+    ("starting", false, |status| (status.lacks_data, status.applied_at_start) = (true, false)),
+    ("rebuilding", false, |status| {
+        (status.lacks_data, status.applied_at_start) = (true, false);
+        status.leader = NodeId::new(2);
+    }),
+    ("joining", false, |status| (status.lacks_data, status.learner) = (true, true)),
+    ("waiting for its promotion", true, |status| status.learner = true),
+    ("stale replica", true, |status| (status.learner, status.replica) = (true, true)),
+    ("removed", true, |status| status.removed = true),
+];
+
+/// How the Go client treats the errors of a call.
+#[derive(Clone, Copy, Debug)]
+enum Policy {
+    NonRepeatable,
+    Repeatable,
+    Stream,
+}
+
+impl Policy {
+    /// The rules that all releases share.
+    fn retries(self, status: &Status) -> bool {
+        status.code() == Code::Unavailable
+            && match self {
+                Self::NonRepeatable => status.message() == "there is no connection available",
+                Self::Repeatable => true,
+                Self::Stream => status.message() != "etcdserver: no leader",
+            }
+    }
+}
+
+fn calls() -> [(&'static str, Policy, Vec<u8>); 9] {
+    let lease = pb::LeaseKeepAliveRequest { id: 1 };
+    let lock = LockRequest { name: "k".into(), lease: 1 };
+    [
+        ("/etcdserverpb.KV/Put", Policy::NonRepeatable, put("k", "v").encode_to_vec()),
+        ("/etcdserverpb.KV/Range", Policy::Repeatable, get("k", false).encode_to_vec()),
+        ("/etcdserverpb.Auth/Authenticate", Policy::NonRepeatable, Vec::new()),
+        ("/etcdserverpb.Cluster/MemberRemove", Policy::NonRepeatable, Vec::new()),
+        ("/etcdserverpb.Lease/LeaseGrant", Policy::NonRepeatable, Vec::new()),
+        ("/etcdserverpb.Lease/LeaseTimeToLive", Policy::Repeatable, lease.encode_to_vec()),
+        ("/etcdserverpb.Lease/LeaseKeepAlive", Policy::Stream, lease.encode_to_vec()),
+        ("/etcdserverpb.Watch/Watch", Policy::Stream, Vec::new()),
+        ("/v3lockpb.Lock/Lock", Policy::NonRepeatable, lock.encode_to_vec()),
+    ]
+}
+
+/// The error that ends the call before its first response.
+async fn error_of(node: &TestServer, path: &str, message: &[u8], headers: [&str; 2]) -> Status {
+    let length = u32::try_from(message.len()).expect("short").to_be_bytes();
+    let body = axum::body::Body::from([&[0], &length[..], message].concat());
+    let request = http::Request::post(path)
+        .version(http::Version::HTTP_2)
+        .header("content-type", "application/grpc")
+        .header("client-api-version", headers[0])
+        .header("hasleader", headers[1])
+        .body(tonic::body::Body::new(body));
+    let service = node.service.clone();
+    let Ok(response) = tower::ServiceExt::oneshot(service, request.expect("a request")).await;
+    if let Some(status) = Status::from_header_map(response.headers()) {
+        return status;
+    }
+    let decoder = tonic::codec::Codec::decoder(&mut ProstCodec::<(), ()>::default());
+    let mut stream =
+        Streaming::new_response(decoder, response.into_body(), http::StatusCode::OK, None, None);
+    stream.message().await.expect_err(path)
+}
+
+#[tokio::test]
+async fn member_in_a_passing_state_sends_every_client_on() {
+    for (state, leads, change) in STATES {
+        let node = member(leads).await;
+        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        for (path, policy, message) in calls() {
+            for headers in ["3.4", "3.5", "3.6"].map(|one| [[one, "true"], [one, "false"]]).concat()
+            {
+                let status = error_of(&node, path, &message, headers).await;
+                assert!(policy.retries(&status), "{state}, {path}, {headers:?}: {status}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn backup_needs_recent_data() {
+    for (state, leads, change) in STATES {
+        let node = member(leads).await;
+        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        let mut maintenance = MaintenanceClient::new(node.client.clone());
+        let refusal = maintenance.snapshot(pb::SnapshotRequest {}).await.err();
+        let expected = match state {
+            "waiting for its promotion" | "removed" => None,
+            "stale replica" => Some(Code::FailedPrecondition),
+            _ => Some(Code::Unavailable),
+        };
+        assert_eq!(refusal.map(|status| status.code()), expected, "{state}");
+    }
+}
+
+#[tokio::test]
+async fn member_without_a_leader_says_so_unless_it_starts_or_stops() {
+    let changes: [(fn(&mut node::Status), bool); 3] = [
+        (|_| (), false),
+        (|status| status.applied_at_start = false, true),
+        (|status| status.shutting_down = true, true),
+    ];
+    for (change, is_retried) in changes {
+        let node = member(false).await;
+        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        let status = error_of(&node, "/etcdserverpb.Watch/Watch", &[], ["3.6", "true"]).await;
+        assert_eq!(Policy::Stream.retries(&status), is_retried, "{status}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_waits_for_an_election_but_not_for_a_long_catch_up() {
+    for (leader, read_ms, expected) in [
+        (None, 3000, Ok(())),
+        (Some(2), 100, Ok(())),
+        (Some(2), 3000, Err(server::Error::NotReady)),
+    ] {
+        let (handle, mut ends) = Handle::for_tests(Arc::default(), Vec::new());
+        ends.status.send_modify(|status| {
+            let status = Arc::make_mut(status);
+            (status.applied_at_start, status.leader) = (false, leader.and_then(NodeId::new));
+        });
+        tokio::spawn(async move {
+            let Some(Event::Read { reply }) = ends.requests.recv().await else { return };
+            tokio::time::sleep(Duration::from_millis(read_ms)).await;
+            let _ = reply.send(Ok(()));
+        });
+        let memory = server::ResponseMemory::new(0, std::sync::mpsc::sync_channel(0).0);
+        assert_eq!(Server::new(handle, memory).wait_for_start().await, expected, "{leader:?}");
+    }
+}
