@@ -102,7 +102,6 @@ impl Consensus {
         let incoming = peer_port(&runtime, listeners, driver.metrics.peers.clone(), security)?;
         let transport_config =
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
-        let incoming = incoming.with_server_pings(transport_config.keepalive_timeout);
         let (remedies, host) = (Remedies::new(config, identity), network.host.clone());
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
@@ -253,7 +252,12 @@ impl Clients {
         guard_memory(config, &incoming, &operations, &host)?;
         start_server_tasks(&runtime, config, &operations, host);
         runtime.spawn(load::sample(operations.clone(), Arc::clone(metrics)));
-        conditions::start(&runtime, config, &operations, metrics, security);
+        runtime.spawn(conditions::record(
+            operations.clone(),
+            Arc::clone(metrics),
+            security.clone(),
+            Arc::clone(&peer_calls),
+        ));
         scheduled_backups::start(&runtime, config, &operations, metrics);
         scrub::start(config, &handle, metrics)?;
         stale_files::start(&runtime, config, identity, &handle);

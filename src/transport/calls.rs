@@ -10,6 +10,7 @@
 //! is separate from the lanes and dialled when it is first needed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -192,6 +193,11 @@ impl PeerCalls {
             peer.beat_replies.close_any();
         }
         tokio::time::sleep(STOP_NOTICE).await;
+    }
+
+    /// How much has arrived of the snapshot that this member receives. Zero if there is none.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.0.counters.snapshot_bytes.load(Ordering::Relaxed)
     }
 
     /// The traffic counters of each peer.

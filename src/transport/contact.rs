@@ -17,6 +17,9 @@ const SILENCE_MAX: Duration = Duration::from_millis(800);
 /// A peer whose last message is not older than this needs no additional pings.
 const MESSAGE_AGE_MAX: Duration = Duration::from_millis(100);
 
+/// How many times [`Contact::silence`] looks for a frame within its limit.
+const SILENCE_STEPS: u32 = 6;
+
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
 #[derive(Debug, Default)]
 pub struct Contact {
@@ -69,6 +72,18 @@ impl Contact {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
     }
 
+    /// Waits until no frame has come for `limit`, and returns that as a reason. It counts steps
+    /// instead of reading the clock, so a pause of this process costs the peer one step.
+    pub(super) async fn silence(&self, limit: Duration) -> String {
+        let (mut seen_us, mut steps) = (self.frame_us.load(Ordering::Relaxed), 0);
+        while steps < SILENCE_STEPS {
+            tokio::time::sleep(limit / SILENCE_STEPS).await;
+            let before_us = std::mem::replace(&mut seen_us, self.frame_us.load(Ordering::Relaxed));
+            steps = if seen_us == before_us { steps + 1 } else { 0 };
+        }
+        format!("the peer has been silent for {limit:?}")
+    }
+
     /// Whether messages are frequent enough to make pings redundant.
     pub fn has_recent_message(&self, now_us: u64) -> bool {
         age(&self.message_us, now_us).is_some_and(|age| age <= MESSAGE_AGE_MAX)
@@ -97,6 +112,18 @@ mod tests {
         contact.message_came(SECOND_US);
         assert_eq!(contact.age(SECOND_US + 7), Some(Duration::from_micros(7)));
         assert!(contact.is_recent(SECOND_US));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_begins_again_with_each_frame() {
+        let (contact, limit) = (Contact::default(), Duration::from_secs(3));
+        let mut silence = std::pin::pin!(contact.silence(limit));
+        for frame in 1..10 {
+            let early = tokio::time::timeout(limit * 9 / 10, &mut silence).await;
+            early.expect_err("the peer is slow");
+            contact.ping_came(frame);
+        }
+        tokio::time::timeout(limit * 5 / 4, silence).await.expect("the peer is gone");
     }
 
     #[test]

@@ -91,6 +91,8 @@ pub struct Counters {
     pub snapshots_sent: Counter,
     pub snapshots_failed: Counter,
     pub snapshots_received: Counter,
+    /// How much has arrived of the snapshot that is being received.
+    pub snapshot_bytes: AtomicU64,
 }
 
 impl Counters {

@@ -30,6 +30,18 @@
 //! The task that reads a socket also decodes the frames and passes them to the [`Inbox`]. While the
 //! inbox is full, the stream is not read, and HTTP/2 flow control slows the sender down.
 //!
+//! # Timeouts
+//!
+//! An HTTP/2 ping waits behind the data of its connection, so its timeout would end a transfer on
+//! a slow link. A connection ends only when nothing moves (ADR 52):
+//!
+//! | what has failed | who notices it |
+//! |---|---|
+//! | the peer, or every path to it | the dialling side: no frame comes on any connection (`contact`) |
+//! | the path of one connection | the dialling side's kernel: no byte is acknowledged |
+//! | the dialling side | the peer port: no byte moves |
+//! | the disk of a snapshot's receiver | the receiver |
+//!
 //! # Tasks
 //!
 //! [`start`] gets a function that spawns tasks, and calls it for the three lanes of each peer.
@@ -115,6 +127,9 @@ const STREAMS_MAX: u32 = 256;
 /// The HTTP/2 flow control windows, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The time that a whole window needs at 100 kbit/s. This is the last resort, for a proxy that
+/// acknowledges the bytes of one connection and delivers none.
+const WINDOW_TIMEOUT: Duration = Duration::from_secs(STREAM_WINDOW_BYTES as u64 / 12_500);
 /// Large frames need fewer headers.
 const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
@@ -286,7 +301,7 @@ pub struct Config {
     pub dial_timeout: Duration,
     /// How often a silent connection is probed.
     pub keepalive_interval: Duration,
-    /// How long a probe may stay unanswered before the connection is closed.
+    /// How much longer a peer may stay silent before its connections are closed.
     pub keepalive_timeout: Duration,
     /// How often the round-trip time to a peer is measured with a ping. A peer that sends no
     /// messages is pinged twice as often.
@@ -344,6 +359,11 @@ impl Config {
         self.dial_timeout = self.dial_timeout.max(patience);
         self.vote_timeout = self.vote_timeout.max(patience);
         self.keepalive_timeout = self.keepalive_timeout.max(patience);
+    }
+
+    /// The silence after which a peer or a connection counts as dead.
+    fn silence_max(&self) -> Duration {
+        self.keepalive_interval + self.keepalive_timeout
     }
 }
 
@@ -504,5 +524,5 @@ pub fn server_builder(config: &Config) -> Server {
         .http2_max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         .http2_keepalive_interval(Some(config.keepalive_interval))
-        .http2_keepalive_timeout(Some(config.keepalive_timeout))
+        .http2_keepalive_timeout(Some(WINDOW_TIMEOUT))
 }

@@ -168,6 +168,11 @@ impl<I: Inbox> Outbound<I> {
                     biased;
                     why = self.read(control.beat_replies) => why,
                     why = self.read(control.forward_replies) => why,
+                    why = self.silence() => {
+                        // The connections that the peer has dialled stay open for longer.
+                        self.peer.report_loss();
+                        why
+                    }
                     never = self.measure() => match never {},
                     never = self.make_calls(&control.client, calls, waiting) => match never {},
                 };
@@ -196,7 +201,7 @@ impl<I: Inbox> Outbound<I> {
     async fn open_control(&self) -> Result<Control, End> {
         let (config, peer) = (&self.peers.config, &self.peer);
         self.peers.counters.dials.add();
-        let mut client = dial::connect(config, peer.id, peer.addr()).await?;
+        let mut client = dial::connect(config, peer.id, peer.addr(), config.silence_max()).await?;
         let mut second = client.clone();
         let route = self.peers.route(peer.id);
         let hello = encode::append_hello(route, Lane::Control);
@@ -292,6 +297,10 @@ impl<I: Inbox> Outbound<I> {
         }
     }
 
+    async fn silence(&self) -> String {
+        self.peer.contact.silence(self.peers.config.silence_max()).await
+    }
+
     /// Measures the round-trip time regularly. In between, it pings a peer that sends no messages,
     /// so that its silence shows early (`contact`).
     async fn measure(&self) -> Infallible {
@@ -358,7 +367,11 @@ impl<I: Inbox> Outbound<I> {
                 Ok(replies) => {
                     let began = Instant::now();
                     self.peer.set_bulk_connected(true);
-                    let why = self.read(replies).await;
+                    let why = tokio::select! {
+                        biased;
+                        why = self.read(replies) => why,
+                        why = self.silence() => why,
+                    };
                     self.peer.set_bulk_connected(false);
                     let given = self.peer.appends.close_any();
                     self.bulk_broke(given > 1).await;
@@ -376,7 +389,7 @@ impl<I: Inbox> Outbound<I> {
     async fn open_bulk(&self) -> Result<Streaming<wire::AppendReply>, End> {
         let (config, peer) = (&self.peers.config, &self.peer);
         self.peers.counters.dials.add();
-        let mut client = dial::connect(config, peer.id, peer.addr()).await?;
+        let mut client = dial::connect(config, peer.id, peer.addr(), config.silence_max()).await?;
         let hello = encode::append_hello(self.peers.route(peer.id), Lane::Bulk);
         let appends = peer.appends.open_with(config.bulk, hello);
         let known = self.inbox.known_directory(peer.id);

@@ -4,8 +4,13 @@
 //! the next piece when its sink has taken the last one, so HTTP/2 flow control stops the sender.
 //! Each piece has its offset and a checksum, and the last frame marks the end. The core of the
 //! receiver gets the message after the snapshot is stored.
+//!
+//! Only the receiver can tell whether a transfer moves: on a slow link, the sender waits for
+//! minutes while its window drains.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -18,7 +23,10 @@ use super::decode::{self, Decoder, Error};
 use super::encode::snapshot_header;
 use super::log::Line;
 use super::peers::{Peer, Peers};
-use super::{Config, Delivery, Inbox, SnapshotSink, SnapshotSource, Snapshots, dial, metadata};
+use super::{
+    Config, Delivery, Inbox, SnapshotSink, SnapshotSource, Snapshots, WINDOW_TIMEOUT, dial,
+    metadata,
+};
 use crate::proto::raft as wire;
 use crate::proto::raft::snapshot_frame::Body;
 use crate::raft::message::Message;
@@ -26,8 +34,9 @@ use crate::raft::types::{Index, Term};
 
 /// Maximum number of pieces that wait for the socket.
 const PIECES_WAITING_MAX: usize = 2;
-/// The timeout for making a snapshot durable, as a multiple of the timeout for a piece.
-const FINISH_STALLS: u32 = 6;
+/// The timeout for the arrival of a piece, and for beginning and finishing the file, as a multiple
+/// of the timeout for a stall.
+const STEP_STALLS: u32 = 6;
 
 /// The work of the snapshot lane to `peer`: sends the newest snapshot at each request. It does not
 /// end by itself.
@@ -81,7 +90,12 @@ impl Outgoing<'_> {
                     info!(peer, last_index, "sending a snapshot");
                 }
                 let header = snapshot_header(term, &meta);
-                (meta.last.index, self.stream(header, source).await)
+                let silence = self.peer.contact.silence(self.peers.config.snapshot_stall_timeout);
+                let sent = tokio::select! {
+                    sent = self.stream(header, source) => sent,
+                    why = silence => Err(why),
+                };
+                (meta.last.index, sent)
             }
             Ok(None) => (Index(0), Err("no snapshot exists".to_owned())),
             Err(error) => (Index(0), Err(error.to_string())),
@@ -96,7 +110,8 @@ impl Outgoing<'_> {
         source: R,
     ) -> Result<u64, String> {
         let config = &self.peers.config;
-        let mut client = dial::connect(config, self.peer.id, self.peer.addr()).await?;
+        let stall_max = config.snapshot_stall_timeout;
+        let mut client = dial::connect(config, self.peer.id, self.peer.addr(), stall_max).await?;
         let (frames, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let feed = Feed { config, route: self.peers.route(self.peer.id), frames };
         let feeding = feed.run(header, source);
@@ -110,7 +125,7 @@ impl Outgoing<'_> {
                 Err(status) => dial::explain(&status),
             }),
         };
-        match timeout(config.snapshot_stall_timeout * FINISH_STALLS, answer).await {
+        match timeout(WINDOW_TIMEOUT, answer).await {
             Ok(Ok(_)) => Ok(bytes),
             Ok(Err(status)) => Err(dial::explain(&status)),
             Err(_) => Err("timed out waiting for the receiver to store the snapshot".to_owned()),
@@ -152,7 +167,7 @@ impl Feed<'_> {
 
     async fn push(&self, body: Body) -> Result<(), String> {
         let frame = wire::SnapshotFrame { route: Some(self.route), body: Some(body) };
-        match timeout(self.config.snapshot_stall_timeout, self.frames.send(frame)).await {
+        match timeout(WINDOW_TIMEOUT, self.frames.send(frame)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the stream closed".to_owned()),
             Err(_) => Err("timed out sending a piece".to_owned()),
@@ -189,9 +204,11 @@ impl Incoming<'_> {
             .try_acquire()
             .map_err(|_| Status::resource_exhausted("another snapshot is being received"))?;
         let began = Instant::now();
-        let mut sink = snapshots.receive(&meta).await.map_err(|error| not_stored(&error))?;
+        let step_max = self.peers.config.snapshot_stall_timeout * STEP_STALLS;
+        let mut sink = stored_within(step_max, snapshots.receive(&meta)).await?;
+        let _progress = Progress(self.peers);
         let bytes = self.store(&mut sink, &mut inbound).await?;
-        sink.finish().await.map_err(|error| not_stored(&error))?;
+        stored_within(step_max, sink.finish()).await?;
         self.peers.counters.snapshots_received.add();
         let took_ms = began.elapsed().as_millis() as u64;
         info!(
@@ -209,9 +226,9 @@ impl Incoming<'_> {
         sink: &mut W,
         inbound: &mut Streaming<wire::SnapshotFrame>,
     ) -> Result<u64, Status> {
-        let mut stored = 0;
+        let (mut stored, stall_max) = (0, self.peers.config.snapshot_stall_timeout);
         loop {
-            let frame = timeout(self.peers.config.snapshot_stall_timeout, inbound.message())
+            let frame = timeout(stall_max * STEP_STALLS, inbound.message())
                 .await
                 .map_err(|_| Status::deadline_exceeded("timed out waiting for a piece"))??
                 .ok_or_else(|| Status::data_loss("the snapshot is truncated"))?;
@@ -227,7 +244,8 @@ impl Incoming<'_> {
                         return Err(Status::data_loss(format!("piece at {stored} is damaged")));
                     }
                     stored += chunk.data.len() as u64;
-                    sink.write(chunk.data).await.map_err(|error| not_stored(&error))?;
+                    stored_within(stall_max, sink.write(chunk.data)).await?;
+                    self.peers.counters.snapshot_bytes.store(stored, Ordering::Relaxed);
                 }
                 Body::End(end) if end.bytes == stored => return Ok(stored),
                 Body::End(end) => {
@@ -245,6 +263,20 @@ impl Incoming<'_> {
     }
 }
 
-fn not_stored(error: &std::io::Error) -> Status {
-    Status::internal(format!("not stored: {error}"))
+/// Resets the count of received bytes when a transfer ends, for any reason.
+struct Progress<'a>(&'a Peers);
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.0.counters.snapshot_bytes.store(0, Ordering::Relaxed);
+    }
+}
+
+async fn stored_within<T>(
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> Result<T, Status> {
+    let outcome = timeout(limit, work).await;
+    let outcome = outcome.unwrap_or_else(|_| Err(io::Error::other("the disk has stalled")));
+    outcome.map_err(|error| Status::internal(format!("not stored: {error}")))
 }

@@ -24,6 +24,7 @@ mod nemesis;
 mod packet;
 mod self_checks;
 mod sites;
+mod thin_links;
 mod wire;
 
 use std::pin::Pin;
@@ -34,7 +35,7 @@ use harness::trials;
 /// A test.
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
-const TESTS: [(&str, Test); 10] = [
+const TESTS: [(&str, Test); 13] = [
     ("injected_delay_and_cut_take_effect", || Box::pin(self_checks::as_told())),
     ("packet_loss_loses_no_write", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
@@ -46,6 +47,9 @@ const TESTS: [(&str, Test); 10] = [
         Box::pin(sites::round_trips_of_reads())
     }),
     ("watch_at_a_distant_replica_misses_nothing", || Box::pin(sites::watch_misses_nothing())),
+    ("snapshot_crosses_a_thin_link_to_a_replica", || Box::pin(thin_links::snapshot("replica"))),
+    ("snapshot_crosses_a_thin_link_to_a_voter", || Box::pin(thin_links::snapshot("voter"))),
+    ("log_and_forwarded_write_cross_a_thin_link", || Box::pin(thin_links::log())),
     ("combined_faults_lose_no_write_and_crash_no_member", || Box::pin(nemesis::everything())),
 ];
 

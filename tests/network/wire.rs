@@ -25,6 +25,8 @@ pub struct Way {
     pub lost_of_1000: u32,
     /// The packets that are blocked.
     pub cut: Cut,
+    /// The bandwidth, if it is limited.
+    pub bytes_per_s: Option<u32>,
 }
 
 /// Which packets do not pass.
@@ -71,6 +73,8 @@ struct State {
     ways: BTreeMap<(u8, u8), Way>,
     /// When the last packet of a direction is due: none overtakes another.
     last: BTreeMap<(u8, u8), Instant>,
+    /// When a direction of limited bandwidth has sent its queue.
+    idle_at: BTreeMap<(u8, u8), Instant>,
     under_way: BinaryHeap<InProgress>,
     count: u64,
 }
@@ -98,6 +102,8 @@ impl PartialOrd for InProgress {
 
 /// The socket buffer size; with less, the kernel drops packets in bursts.
 const BUFFER_BYTES: usize = 32 << 20;
+/// A direction of limited bandwidth drops the packets that would wait for longer.
+const QUEUE_MAX: Duration = Duration::from_millis(200);
 /// How often the threads check for shutdown.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -223,8 +229,17 @@ impl Shared {
             return;
         }
         let now = Instant::now();
+        let mut sent = now;
+        if let Some(bytes_per_s) = way.bytes_per_s {
+            let idle_at = state.idle_at.entry((from, to)).or_insert(now);
+            if *idle_at > now + QUEUE_MAX {
+                return;
+            }
+            sent = now.max(*idle_at) + Duration::from_secs(datagram.len() as u64) / bytes_per_s;
+            *idle_at = sent;
+        }
         let last = state.last.get(&(from, to)).copied().unwrap_or(now);
-        let due = (now + way.delay).max(last);
+        let due = (sent + way.delay).max(last);
         if due <= now {
             drop(state);
             self.send(to, datagram);

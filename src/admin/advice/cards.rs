@@ -179,7 +179,7 @@ pub(super) const MEMBER_DOWN: Card = Card {
 pub(super) const REBUILDING: Card = Card {
     kind: "rebuilding",
     severity: Severity::Warning,
-    title: "A member is being rebuilt",
+    title: "A member is being rebuilt, or joins",
     effect: "That member refuses clients until it has the cluster's data.",
     remedy: "Start any member that is down, because the rebuild needs a leader. Then wait, and \
              stop no member meanwhile.",

@@ -262,10 +262,11 @@ impl Advisor<'_> {
         if let Some(index) = report.conditions.halted_before {
             return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
         }
-        let card = match (report.conditions.is_empty(), view.lags && !view.member.replica) {
+        let card = match (report.conditions.is_empty(), report.conditions.snapshot_bytes > 0) {
             (true, _) => &cards::REBUILDING,
-            (false, true) => &cards::LAGGING,
-            (false, false) => return,
+            (false, true) if view.member.replica => &cards::REPLICA,
+            (false, receives) if receives || (view.lags && !view.member.replica) => &cards::LAGGING,
+            (false, _) => return,
         };
         let committed = self.facts.reports().map(|(_, report)| report.commit_index.0).max();
         let (applied, committed) = (report.applied_index.0, committed.unwrap_or_default());
@@ -279,6 +280,8 @@ impl Advisor<'_> {
             let text =
                 format!("{} has applied {applied} of {committed} entries.", self.facts.name(id));
             self.add(card, id, Finding { text, percent: Some(percent(applied, committed)) });
+        } else if report.conditions.is_empty() && self.facts.has_leader {
+            self.find(card, id, "waits for the cluster's data");
         }
     }
 

@@ -148,6 +148,23 @@ fn only_a_member_without_its_data_is_being_rebuilt() {
 }
 
 #[test]
+fn snapshot_on_its_way_is_shown_for_every_role() {
+    for (lacks_data, is_replica, expected) in
+        [(true, true, "rebuilding"), (false, true, "replica"), (false, false, "lagging")]
+    {
+        let receives = |members: &mut [MemberView]| {
+            members[1].member.replica = is_replica;
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            (conditions.lacks_data, conditions.snapshot_bytes) = (lacks_data, 5);
+            conditions.is_intact = !lacks_data;
+        };
+        let advice = advice(&[2, 3], receives, |_| ());
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert!(card.kind == expected && card.findings[0].percent.is_some(), "{card:?}");
+    }
+}
+
+#[test]
 fn silent_member_that_asks_to_rejoin_is_not_down() {
     let advice = [10_000, 40_000].map(|now_ms| {
         kinds(&[2], |members| {

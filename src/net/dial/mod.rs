@@ -39,6 +39,7 @@ pub use error::DialError;
 pub struct Dialer {
     tls: Option<Dialling>,
     member: Option<u64>,
+    user_timeout: Option<Duration>,
     names: Names,
 }
 
@@ -66,6 +67,12 @@ impl Dialer {
     #[must_use]
     pub fn to_member(&self, id: u64) -> Self {
         Self { member: Some(id), ..self.clone() }
+    }
+
+    /// Sets `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so
+    /// long.
+    pub(crate) fn with_user_timeout(self, timeout: Duration) -> Self {
+        Self { user_timeout: Some(timeout), ..self }
     }
 
     /// The endpoint for `addr`, with `patience` as its connect timeout.
@@ -139,15 +146,18 @@ impl Dialer {
     }
 
     fn in_plain(&self, patience: Duration) -> Connector<TcpStream> {
-        connector(self.names.clone(), patience, move |uri, found| tcp(uri, found, patience))
+        let user_timeout = self.user_timeout;
+        connector(self.names.clone(), patience, move |uri, found| {
+            tcp(uri, found, patience, user_timeout)
+        })
     }
 
     fn over_tls(&self, tls: &Dialling, patience: Duration) -> Connector<TlsStream<TcpStream>> {
-        let (tls, member) = (tls.clone(), self.member);
+        let (tls, member, user_timeout) = (tls.clone(), self.member, self.user_timeout);
         connector(self.names.clone(), patience, move |uri, found| {
             let tls = tls.clone();
             async move {
-                let stream = tcp(uri.clone(), found, patience).await?;
+                let stream = tcp(uri.clone(), found, patience, user_timeout).await?;
                 tls.secure(uri.host().unwrap_or_default(), member, stream).await
             }
         })
@@ -193,12 +203,19 @@ where
 }
 
 /// Connects to the port of `uri` at one of the addresses `found`, racing IPv4 and IPv6.
-async fn tcp(uri: Uri, found: Addresses, patience: Duration) -> io::Result<TcpStream> {
+async fn tcp(
+    uri: Uri,
+    found: Addresses,
+    patience: Duration,
+    user_timeout: Option<Duration>,
+) -> io::Result<TcpStream> {
     let resolver =
         tower::service_fn(move |_: Name| ready(Ok::<_, Infallible>(found.clone().into_iter())));
     let mut connector = HttpConnector::new_with_resolver(resolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    connector.set_tcp_user_timeout(user_timeout);
     // Divided among the addresses, so that a dead one leaves time for the others.
     connector.set_connect_timeout(Some(patience));
     Ok(connector.call(uri).await.map_err(io::Error::other)?.into_inner())

@@ -25,9 +25,10 @@ use crate::net::token_bucket::{Rate, TokenBucket};
 use crate::platform::threads::SystemError;
 use crate::telemetry::log_limit::LogLimit;
 
-use super::connection::{ByteStream, Connection, PingLimit, Timeouts, set_options};
+use super::connection::{ByteStream, Connection, Timeouts, set_options};
 use super::connections::{ConnectionSlot, Connections};
 use super::socket::{Encryption, Registered, Socket};
+use super::timers::{PINGED_AFTER, PingLimit};
 use super::tls_stream::{LazyTlsStream, TlsAcceptor};
 
 /// Connections that the kernel holds until they are accepted: thousands of clients may reconnect at
@@ -83,8 +84,8 @@ impl IntakeLimits {
     /// The limits of the client port: a burst of one listen backlog, then the configured rate of
     /// connections. Any response earns back the cost of its request.
     pub fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
-        let timeouts =
-            Timeouts { opening, unread, ping: PingLimit::Own(unread.max(PING_TIMEOUT_MIN)) };
+        let ping = PingLimit { sent_after: PINGED_AFTER, reply: unread.max(PING_TIMEOUT_MIN) };
+        let timeouts = Timeouts { opening, unread, ping };
         let rate = Rate { burst: BACKLOG.unsigned_abs(), per_s: connections_per_s };
         Self { rate, request_price: 16, timeouts }
     }
@@ -177,12 +178,6 @@ impl<I> Incoming<I> {
     pub fn with_tls(self, port: &'static str, tls: Option<tls::Port>) -> Result<Self, SystemError> {
         let tls = tls.map(|tls| TlsAcceptor::new(port, tls)).transpose()?;
         Ok(Self { tls: tls.map(Arc::new), ..self })
-    }
-
-    /// Reports the connections that the server closes because a ping took `timeout`.
-    pub(crate) fn with_server_pings(mut self, timeout: Duration) -> Self {
-        self.limits.timeouts.ping = PingLimit::OfServer(timeout);
-        self
     }
 
     /// How many requests may be in progress on one connection.

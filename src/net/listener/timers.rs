@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::traffic::{Close, Direction, Progress, Traffic};
+use super::traffic::{Direction, Progress, Traffic};
 
 /// The time without a request or a reply after which hyper pings a client.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -46,11 +46,19 @@ impl StallTimer {
     }
 }
 
+/// How long a client of HTTP/2 may leave a ping unanswered.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PingLimit {
+    /// The silence after which the server has certainly sent a ping.
+    pub(super) sent_after: Duration,
+    pub(super) reply: Duration,
+}
+
 /// Expires when a client neither replies to a ping nor reads. It replaces hyper's timeout, which
 /// also runs while the ping waits behind a response.
 #[derive(Debug)]
 pub(super) struct PingTimer {
-    timeout: Duration,
+    limit: PingLimit,
     /// When the client last sent anything.
     heard: Instant,
     silence: Pin<Box<Sleep>>,
@@ -58,8 +66,9 @@ pub(super) struct PingTimer {
 }
 
 impl PingTimer {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { timeout, heard: Instant::now(), silence: Box::pin(sleep(PINGED_AFTER)), reply: None }
+    pub(super) fn new(limit: PingLimit) -> Self {
+        let silence = Box::pin(sleep(limit.sent_after));
+        Self { limit, heard: Instant::now(), silence, reply: None }
     }
 
     pub(super) fn on_read(&mut self) {
@@ -69,40 +78,12 @@ impl PingTimer {
     pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>, traffic: &Traffic) -> Poll<()> {
         while self.reply.is_none() {
             ready!(self.silence.as_mut().poll(cx));
-            if self.heard.elapsed() >= PINGED_AFTER {
+            if self.heard.elapsed() >= self.limit.sent_after {
                 break;
             }
-            self.silence.as_mut().reset(self.heard + PINGED_AFTER);
+            self.silence.as_mut().reset(self.heard + self.limit.sent_after);
         }
-        let begin = || StallTimer::new(traffic.progress(Direction::ToClient), self.timeout);
+        let begin = || StallTimer::new(traffic.progress(Direction::ToClient), self.limit.reply);
         self.reply.get_or_insert_with(begin).poll_expired(cx)
-    }
-}
-
-/// Reports, when it is dropped with its connection, that the server's own ping has timed out.
-/// tonic closes such a connection without a report.
-#[derive(Debug)]
-pub(super) struct PingWitness {
-    timeout: Duration,
-    /// When the other side last sent anything, or the connection failed for another reason.
-    heard: Instant,
-    traffic: Traffic,
-}
-
-impl PingWitness {
-    pub(super) fn new(timeout: Duration, traffic: Traffic) -> Self {
-        Self { timeout, heard: Instant::now(), traffic }
-    }
-
-    pub(super) fn reset(&mut self) {
-        self.heard = Instant::now();
-    }
-}
-
-impl Drop for PingWitness {
-    fn drop(&mut self) {
-        if self.heard.elapsed() >= self.timeout {
-            self.traffic.report_close(Close::TimedOut, &"the peer replies to no ping");
-        }
     }
 }

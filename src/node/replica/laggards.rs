@@ -41,6 +41,8 @@ pub(super) struct Laggard {
     /// A transfer failed or the follower was stuck, so this attempt may hang as well.
     has_failed: bool,
     progressed_at: Tick,
+    /// When it was last in touch. On a slow link, it acknowledges entries far less often.
+    heard_at: Tick,
     /// It has caught up if it holds this index by this tick.
     goal: (Index, Tick),
     is_pacing_logged: bool,
@@ -95,7 +97,7 @@ impl<T: Replies> Replica<T> {
 
     /// Whether a replica is on its way from a snapshot to the end of the log.
     pub(super) fn has_replica_catching_up(&self) -> bool {
-        self.progressing().any(|(id, _)| self.is_replica(id) && self.raft.is_in_touch(id))
+        self.laggards.keys().any(|id| self.is_replica(*id))
     }
 
     pub(super) fn is_replica(&self, id: NodeId) -> bool {
@@ -155,7 +157,10 @@ impl<T: Replies> Replica<T> {
                     return false;
                 }
             }
-            peer.recent_active || laggard.progresses(now, patience)
+            if peer.recent_active {
+                laggard.heard_at = now;
+            }
+            now < laggard.heard_at + patience || laggard.progresses(now, patience)
         });
     }
 

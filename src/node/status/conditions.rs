@@ -27,7 +27,7 @@ pub struct Conditions {
     pub(crate) is_intact: bool,
     /// What the start waits for, while there is no node yet.
     pub(crate) start_awaits: Option<String>,
-    /// How much of a snapshot has arrived, while it lacks the data.
+    /// How much of a snapshot has arrived, while it receives one.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
     /// When the certificate of each port expires, in seconds since 1970.

@@ -46,6 +46,7 @@ fn config(id: u64) -> Config {
         dial_timeout: TIMEOUT / 4,
         keepalive_timeout: TIMEOUT / 4,
         vote_timeout: TIMEOUT / 4,
+        snapshot_stall_timeout: TIMEOUT / 4,
         ..Config::new(CLUSTER, node(id))
     }
 }
@@ -109,6 +110,8 @@ struct Store {
     received: Arc<Mutex<Option<SnapshotMeta>>>,
     /// Where reading it fails.
     fail_at: Option<u64>,
+    /// Whether writing it never ends.
+    hangs: bool,
 }
 
 fn meta() -> SnapshotMeta {
@@ -151,6 +154,9 @@ impl SnapshotSink for Store {
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let at = self.written.load(Ordering::SeqCst);
         assert!(piece == content(at, piece.len() as u64), "content differs behind {at}");
+        if self.hangs {
+            std::future::pending::<()>().await;
+        }
         // A disk slower than the network.
         tokio::time::sleep(Duration::from_millis(1)).await;
         self.written.fetch_add(piece.len() as u64, Ordering::SeqCst);
@@ -484,6 +490,16 @@ fn a_snapshot_that_cannot_be_sent_is_reported_and_not_installed() {
     assert_eq!(one.next(), failed);
     assert_eq!(two.next_within(Duration::from_millis(100)), None);
     assert!(!failing.finished.load(Ordering::SeqCst));
+}
+
+#[test]
+fn receiver_with_a_hung_disk_ends_the_transfer() {
+    let store = Store { bytes: 1 << 20, hangs: true, ..Store::default() };
+    let (mut one, mut two) = pair([store.clone(), store]);
+    one.say(2, beat(1));
+    two.next_message();
+    one.transport.send_snapshot(node(2));
+    assert_eq!(one.next(), Delivery::SnapshotSent { to: node(2), upto: Index(77), ok: false });
 }
 
 #[test]

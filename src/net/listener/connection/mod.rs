@@ -20,7 +20,7 @@ use tonic::transport::server::Connected;
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
-use super::timers::{PingTimer, PingWitness, StallTimer};
+use super::timers::{PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
 /// Plain TCP, or TLS.
@@ -45,23 +45,13 @@ pub(super) struct Timeouts {
     pub(super) ping: PingLimit,
 }
 
-/// How long a client of HTTP/2 may leave a ping unanswered.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum PingLimit {
-    /// The server sends no pings.
-    None,
-    /// The connection fails if its client does not read either.
-    Own(Duration),
-    /// The server closes the connection.
-    OfServer(Duration),
-}
-
 impl Timeouts {
     /// The timeouts of the peer port.
     pub(crate) const PEERS: Self = Self {
         opening: Duration::from_secs(10),
         unread: Duration::from_secs(30),
-        ping: PingLimit::None,
+        // The transport pings after a second. The reply may take a few retransmissions.
+        ping: PingLimit { sent_after: Duration::from_secs(2), reply: Duration::from_secs(10) },
     };
 }
 
@@ -94,7 +84,6 @@ pub struct Connection<I> {
     /// Whether a flush waits for the socket, which happens only with TLS.
     is_flushing: bool,
     ping: Option<PingTimer>,
-    ping_witness: Option<PingWitness>,
     timeouts: Timeouts,
     /// Whether its failure was counted.
     has_failed: bool,
@@ -160,7 +149,6 @@ impl<I> Connection<I> {
             unread: None,
             is_flushing: false,
             ping: None,
-            ping_witness: None,
             timeouts,
             has_failed: false,
             writes_vectored: false,
@@ -194,13 +182,7 @@ impl<I> Connection<I> {
             }
             Protocol::Http2 => {
                 self.slot.set_http2(self.is_local);
-                match self.timeouts.ping {
-                    PingLimit::None => {}
-                    PingLimit::Own(timeout) => self.ping = Some(PingTimer::new(timeout)),
-                    PingLimit::OfServer(timeout) => {
-                        self.ping_witness = Some(PingWitness::new(timeout, self.traffic()));
-                    }
-                }
+                self.ping = Some(PingTimer::new(self.timeouts.ping));
             }
         }
     }
@@ -232,9 +214,6 @@ impl<I> Connection<I> {
             self.slot.traffic().count(Direction::FromClient, read.len());
             if let Some(ping) = &mut self.ping {
                 ping.on_read();
-            }
-            if let Some(witness) = &mut self.ping_witness {
-                witness.reset();
             }
             self.detect_protocol(read);
             if self.filter.as_mut().is_none_or(|filter| filter.skip(read.len())) || read.is_empty()
@@ -281,9 +260,6 @@ impl<I> Connection<I> {
 
     /// Reports a failure caused by the client, once per connection.
     fn fail(&mut self, error: io::Error) -> io::Error {
-        if let Some(witness) = &mut self.ping_witness {
-            witness.reset();
-        }
         if !mem::replace(&mut self.has_failed, true) {
             let kind = match error.kind() {
                 io::ErrorKind::TimedOut => Close::TimedOut,

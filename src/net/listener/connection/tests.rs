@@ -16,7 +16,7 @@ use crate::telemetry::metrics::PortMetrics;
 const TIMEOUTS: Timeouts = Timeouts {
     opening: Duration::from_secs(3),
     unread: Duration::from_secs(50),
-    ping: PingLimit::None,
+    ping: PingLimit { sent_after: PINGED_AFTER, reply: PING_TIMEOUT },
 };
 
 /// A connection, and its client.
@@ -103,7 +103,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// does not pass while it waits.
 async fn pinged() -> (Connection<()>, std::net::TcpStream) {
     let (mut connection, mut client) = connected().await;
-    connection.timeouts.ping = PingLimit::Own(PING_TIMEOUT);
     client.write_all(PREFACE).await.expect("written");
     connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
     let client = client.into_std().expect("a socket");
@@ -205,24 +204,6 @@ async fn the_protocol_is_known_from_the_first_bytes() {
     let mut like_it = ProtocolDetection::new(TIMEOUTS.opening);
     assert_eq!(like_it.protocol(b"P"), None);
     assert_eq!(like_it.protocol(b"OST / HTTP/1.1\r\n"), Some(Protocol::Http1));
-}
-
-#[tokio::test(start_paused = true)]
-async fn close_for_the_servers_own_ping_is_counted() {
-    let timeout = Duration::from_secs(2);
-    for (silence, expected) in [(timeout, 1), (timeout / 2, 0)] {
-        let (mut connection, mut client) = connected().await;
-        connection.timeouts.ping = PingLimit::OfServer(timeout);
-        connection.opening = Some(ProtocolDetection::new(Duration::from_hours(1)));
-        client.write_all(PREFACE).await.expect("written");
-        tokio::time::resume();
-        connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
-        tokio::time::pause();
-        let counted = connection.slot.counts().timed_out.clone();
-        tokio::time::advance(silence).await;
-        drop(connection);
-        assert_eq!(counted.get(), expected, "after {silence:?}");
-    }
 }
 
 impl ByteStream for tokio::io::BufWriter<tokio::io::DuplexStream> {
