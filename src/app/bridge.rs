@@ -76,7 +76,7 @@ impl Inbox for DriverInbox {
         let event = match delivery {
             Delivery::Message(message) => Event::Message(message),
             Delivery::PeerReached { peer, address } => {
-                self.members.changed().notify_one();
+                self.members.note_change();
                 // Fails only if the member ends.
                 let _ = self.rejections.send((peer, None)).await;
                 Event::PeerReached { peer, address }
@@ -125,18 +125,28 @@ impl Inbox for DriverInbox {
 
 /// Passes messages from the driver to the transport.
 pub(crate) struct TransportOutbox {
-    transport: Transport,
-    members: Members,
-    directories: SharedDirectories,
+    pub(super) transport: Transport,
+    pub(super) inbox: DriverInbox,
+    pub(super) has_archive: bool,
 }
 
 impl TransportOutbox {
-    pub(crate) fn new(
-        transport: Transport,
-        members: Members,
-        directories: SharedDirectories,
-    ) -> Self {
-        Self { transport, members, directories }
+    /// Drops what is kept about former members. The archive recognises its history by the
+    /// directory of the last writer, so it keeps those that the configuration still lists.
+    fn forget_removed(&self, table: &PeerTable) {
+        let DriverInbox { directories, round_trips, host, remedies, .. } = &self.inbox;
+        round_trips.retain(&table.peers);
+        let config = &table.configuration;
+        let is_forgotten = |id: NodeId| {
+            let is_needed = self.has_archive && config.removed.contains(&id);
+            config.was_removed(id) && !table.peers.contains_key(&id) && !is_needed
+        };
+        // On a full disk, the records stay until the next start.
+        if let Err(error) = directories.locked().forget_all(is_forgotten)
+            && !error.is_full()
+        {
+            host.fail(exit::of_storage(&error), remedies.on_storage(&error));
+        }
     }
 }
 
@@ -150,10 +160,9 @@ impl PeerSender for TransportOutbox {
     }
 
     fn set_peers(&self, table: PeerTable) {
-        self.members.set(&table.configuration);
-        let mut directories = self.directories.locked();
-        let replaced = directories.set_named(&table.configuration.directories);
-        drop(directories);
+        self.inbox.members.set(&table.configuration);
+        let replaced = self.inbox.directories.locked().set_named(&table.configuration.directories);
+        self.forget_removed(&table);
         self.transport.disconnect(&replaced);
         self.transport.set_removed(table.removed);
         self.transport.update_peers(table.peers);

@@ -64,16 +64,23 @@ impl RoundTrips {
         Self { own, metrics, election_timeout_min, seen: Mutex::default() }
     }
 
+    /// Forgets all but these `peers`.
+    pub(super) fn retain(&self, peers: &BTreeMap<NodeId, String>) {
+        for (gone, _) in self.seen.locked().extract_if(.., |id, _| !peers.contains_key(id)) {
+            self.metrics.forget_round_trips(gone.get());
+        }
+    }
+
     /// Takes a measured round-trip time to `peer`. Elections depend only on those between voters.
     pub(super) fn observe(&self, peer: NodeId, took: Duration, members: &Members) {
         self.metrics.observe_round_trip(peer.get(), took);
+        let mut seen = self.seen.locked();
+        let seen = seen.entry(peer).or_default();
         if !members.is_voter(self.own) || !members.is_voter(peer) {
             return;
         }
         let limit = self.election_timeout_min / COMFORT_SHARE;
-        let change =
-            self.seen.locked().entry(peer).or_default().observe(took, limit, Instant::now());
-        match change {
+        match seen.observe(took, limit, Instant::now()) {
             Some(Change::Long(round_trip)) => {
                 let least_ms = (round_trip * TIMEOUT_ROUND_TRIPS).as_millis() as u64;
                 warn!(

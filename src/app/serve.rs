@@ -54,7 +54,7 @@ use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
     conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader, publish,
-    readiness, scheduled_backups, scrub, stale_files, traces,
+    quotas, readiness, scheduled_backups, scrub, stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -107,6 +107,7 @@ impl Consensus {
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
         let token_hash = Token::of(config, identity).map(|token| token.0);
+        let has_archive = config.archiving.is_some();
         let (end, ended) = oneshot::channel();
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
@@ -125,7 +126,7 @@ impl Consensus {
                 let inbox = DriverInbox::new(
                     messages,
                     members.clone(),
-                    Arc::clone(&directories),
+                    directories,
                     rejections,
                     remedies,
                     round_trips,
@@ -141,7 +142,7 @@ impl Consensus {
                 // This is the only place that sets it.
                 let _ = peer_calls.set(transport.calls());
                 let membership = inbox.membership(handle).with_token_hash(token_hash);
-                let votes = inbox.vote_requests(transport.clone());
+                let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
                 let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
                 let routes = match client.secret {
@@ -155,7 +156,7 @@ impl Consensus {
                         error!(error, "the peer port has failed");
                     }
                 });
-                let outbox = TransportOutbox::new(transport.clone(), members.clone(), directories);
+                let outbox = TransportOutbox { transport: transport.clone(), inbox, has_archive };
                 let driver = Driver::new(driver, outbox).with_names(members);
                 tokio::select! {
                     () = driver.run() => {}
@@ -236,6 +237,7 @@ impl Clients {
         let calls = Arc::new(CallsByTransport::new(Arc::clone(&peer_calls)));
         let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
         let operations = operations.with_transfers(Arc::clone(&calls) as _);
+        runtime.spawn(quotas::learn(handle.clone(), Arc::clone(&calls) as _));
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let operations = operations.with_overview(overview.clone());

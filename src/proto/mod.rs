@@ -60,6 +60,9 @@ pub mod otlp {
 /// The metadata of a `ReportReply` that has the member's conditions, as JSON.
 pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 
+/// The metadata of a `JoinRequest` that has the node's quota and memory limit, as JSON.
+pub(crate) const CAPACITY_KEY: &str = "raft-capacity-bin";
+
 /// The metadata of a `TransferRequest` that has the id of the next leader, if an operator chose it.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 

@@ -99,7 +99,7 @@ impl Server {
     }
 
     /// The alarm that this member has to raise or clear. The alarm names the member with the
-    /// smallest quota. A learner stops no writes.
+    /// smallest quota. A learner that serves no clients stops no writes.
     fn alarm_due(&self, has_refused: bool) -> Option<(AlarmAction, Alarm)> {
         let (status, level) = (self.handle().status(), self.handle().space().level());
         let member = level.limit.peer.unwrap_or(status.node_id).get();
@@ -107,7 +107,7 @@ impl Server {
         if status.leader.is_none() || status.lacks_data || status.halted_before.is_some() {
             return None;
         }
-        if level.raises_alarm(has_refused) && !status.learner {
+        if level.raises_alarm(has_refused) && (status.replica || !status.learner) {
             return Some((AlarmAction::Raise, Alarm { member, kind: AlarmKind::NoSpace }));
         }
         let is_over = |alarm: Alarm| match alarm.kind {

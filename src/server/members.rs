@@ -166,8 +166,11 @@ impl<S> Membership<S> {
         self.change(Change::UpdateAddress { id, address: address.to_string() }).await
     }
 
-    /// Promotes a learner that has caught up to a voter.
+    /// Promotes a learner that has caught up to a voter, unless its quota would stop all writes.
     pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
+        if self.handle.space().is_too_small(id) {
+            return Err(Error::QuotaTooSmall);
+        }
         self.change(Change::Promote(id)).await
     }
 

@@ -1,11 +1,12 @@
-//! The status of the whole cluster as this member sees it, for the console.
+//! The status of the whole cluster as this member sees it: for the console and its advice, for the
+//! lag of replicas, and for the alarm of a member that is away.
 //!
 //! Other members are polled often while there are subscribers, and less often without. So the
 //! events and last values of a member outlive it, even if the console is opened only after its
 //! death.
 //!
 //! Each member has at most one call in progress, so one that does not respond delays no other. It
-//! is shown as silent after [`REPORT_TIMEOUT`].
+//! is shown as silent after [`REPORT_TIMEOUT`], unless it is heard and only its link is slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -18,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::node::space::{Quota, Raiser};
+use crate::node::space::Raiser;
 use crate::node::status::freshness::ReplicaLag;
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::raft::{Index, NodeId};
@@ -36,6 +37,9 @@ const PAST_MAX: usize = 64;
 /// The time in which a member has to report. It is shorter than two intervals, so that the second
 /// view after the call shows that a member does not answer: within a second of its death.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The same for a member that is heard. Its report may share a slow link with a snapshot.
+const SLOW_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member lags if it has not applied an entry this long after that was committed.
 const LAG_MIN: Duration = Duration::from_secs(5);
@@ -263,10 +267,14 @@ impl Overview {
 
     /// Collects reports, and makes views while there are subscribers. To be spawned.
     pub async fn run(self) {
-        let (mut calls, members) = (FuturesUnordered::new(), self.0.handle.member_registry());
+        let mut calls = FuturesUnordered::new();
+        let mut changes = self.0.handle.member_registry().changes();
         loop {
             if self.0.views.receiver_count() == 0 {
-                while calls.next().await.is_some() {}
+                let late_reports = async {
+                    while calls.next().await.is_some() {}
+                    std::future::pending().await
+                };
                 // The others record their parts of an election a moment later.
                 let election = async {
                     self.0.handle.timeline().added().await;
@@ -275,7 +283,8 @@ impl Overview {
                 tokio::select! {
                     () = self.0.wanted.notified() => {}
                     () = election => {}
-                    () = members.changed().notified() => {}
+                    Ok(()) = changes.changed() => {}
+                    () = late_reports => {}
                     () = sleep(UNWATCHED_INTERVAL) => {}
                 }
             }
@@ -283,7 +292,6 @@ impl Overview {
             calls.extend(self.to_call().into_iter().map(|member| self.call(member.id)));
             let _ = timeout_at(next_round, async { while calls.next().await.is_some() {} }).await;
             self.observe_lags();
-            self.0.handle.space().set_peers(self.quotas());
             if self.0.views.receiver_count() > 0 {
                 self.0.views.send_replace(Arc::new(self.view()));
                 sleep_until(next_round).await;
@@ -310,22 +318,35 @@ impl Overview {
         }
     }
 
-    /// The quotas of the other voters. One that is away has to hold the data when it returns.
-    fn quotas(&self) -> Vec<(NodeId, Quota)> {
-        let (members, heard) = (self.0.handle.members(), self.heard());
-        let quota = |member: &Member| {
-            let report = heard.get(&member.id)?.report.as_ref()?;
-            // Release 0.2.0 reports only the present size of its quota, and 0.1.0 nothing.
-            let fixed = (report.quota_bytes > 0).then(|| Quota::fixed(report.quota_bytes));
-            Some((member.id, report.conditions.quota.or(fixed)?))
-        };
-        members.iter().filter(|member| !member.learner).filter_map(quota).collect()
+    /// The members to show. A member that waits for its data is in no configuration that it knows,
+    /// but it dials those that have accepted it.
+    fn members(&self) -> Vec<Member> {
+        let (status, mut members) = (self.0.handle.status(), self.0.handle.members());
+        let is_listed = |members: &[Member], id| members.iter().any(|member| member.id == id);
+        if status.lacks_data && !is_listed(&members, status.node_id) {
+            let unlisted = |id, name: &str, learner| Member {
+                id,
+                name: name.to_owned(),
+                peer_addr: String::new(),
+                client_addrs: Vec::new(),
+                learner,
+                replica: false,
+            };
+            members.push(unlisted(status.node_id, &status.name, true));
+            for peer in self.contacts() {
+                if !is_listed(&members, peer.id) {
+                    members.push(unlisted(peer.id, "", false));
+                }
+            }
+            members.sort_by_key(|member| member.id);
+        }
+        members
     }
 
     /// The other members without a call in progress.
     fn to_call(&self) -> Vec<Member> {
         let own = self.0.handle.status().node_id;
-        let mut members = self.0.handle.members();
+        let mut members = self.members();
         let mut heard = self.heard();
         heard.retain(|id, _| members.iter().any(|member| member.id == *id));
         members.retain(|member| {
@@ -342,8 +363,7 @@ impl Overview {
             Err("not connected".to_owned())
         } else {
             let load = self.heard().get(&id).map(|known| known.load.clone()).unwrap_or_default();
-            let report = timeout(REPORT_TIMEOUT, self.0.peers.report(id, load)).await;
-            report.unwrap_or_else(|_| Err("no answer".to_owned()))
+            self.report(id, load).await
         };
         let unheard = result.is_err().then(lost).flatten().and_then(|peer| peer.last_contact);
         if let Some(known) = self.heard().get_mut(&id) {
@@ -351,6 +371,19 @@ impl Overview {
             match result {
                 Ok(report) => known.reported(report, clock::unix_ms()),
                 Err(why) => known.fail(why, unheard, self.0.peers.has_stopped(id)),
+            }
+        }
+    }
+
+    async fn report(&self, id: NodeId, load: LoadHistory) -> Result<MemberReport, String> {
+        let (began, mut report) = (Instant::now(), self.0.peers.report(id, load));
+        loop {
+            if let Ok(report) = timeout(REPORT_TIMEOUT, &mut report).await {
+                return report;
+            }
+            let is_heard = self.contacts().iter().any(|peer| peer.id == id && peer.reached);
+            if !is_heard || began.elapsed() >= SLOW_REPORT_TIMEOUT {
+                return Err("no answer".to_owned());
             }
         }
     }
@@ -385,7 +418,7 @@ impl Overview {
                 replica_lag,
             }
         };
-        ClusterView { by, members: self.0.handle.members().into_iter().map(view).collect() }
+        ClusterView { by, members: self.members().into_iter().map(view).collect() }
     }
 }
 

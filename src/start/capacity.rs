@@ -7,6 +7,7 @@ use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
 use crate::config::{MemoryLimit, NodeConfig};
 use crate::kv::Sizes;
+pub(crate) use crate::node::space::Capacity;
 use crate::node::space::Quota;
 
 /// The memory of a member without data.
@@ -19,13 +20,6 @@ const ROUNDING_PART: u64 = 4;
 const MEASURING_BYTES_PER_KEY: u64 = 256;
 /// The [surcharge](Sizes::surcharge) of a short key with a small value.
 const SURCHARGE_BYTES_PER_KEY: u64 = 160;
-
-/// The limits of a member.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Capacity {
-    quota: Quota,
-    memory_bytes: Option<u64>,
-}
 
 /// Data that do not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

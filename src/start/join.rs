@@ -13,11 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Extensions, Request, Status};
 use tracing::{info, warn};
 
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
+use crate::proto::CAPACITY_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_client::MembershipClient;
 use crate::proto::raft::replicas_client::ReplicasClient;
@@ -27,6 +29,7 @@ use crate::transport::Callee;
 
 use super::ask::{self, Awaited};
 use super::bootstrap::Bootstrap;
+use super::capacity::Capacity;
 use super::error::StartError;
 use super::identity::Identity;
 use super::listeners::listen_for_peers;
@@ -197,7 +200,7 @@ async fn enter(
         let (sponsors, mut failures) =
             sponsors::find(&security.client, identity, token, addrs).await;
         for addr in sponsors {
-            match send(security, addr, applicant, &request).await {
+            match send(security, addr, applicant, &request, Capacity::of(config)).await {
                 Err(status) if !is_final(&status, addr, contacts) => {
                     failures.insert(0, (addr, status.message().to_owned()));
                 }
@@ -272,8 +275,11 @@ async fn send(
     addr: &HostPort,
     applicant: Applicant<'_>,
     request: &wire::JoinRequest,
+    capacity: Capacity,
 ) -> Result<wire::JoinReply, Status> {
-    let call = async |channel, metadata| {
+    let call = async |channel, mut metadata: MetadataMap| {
+        let capacity = serde_json::to_vec(&capacity).expect("numbers");
+        metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
         let request = Request::from_parts(metadata, Extensions::new(), request.clone());
         if !matches!(applicant, Applicant::Replica) {
             return Ok(MembershipClient::new(channel).join(request).await?.into_inner());

@@ -9,6 +9,7 @@ pub(crate) mod memory_guard;
 pub(crate) mod metrics_port;
 pub(crate) mod preferred_leader;
 pub(crate) mod publish;
+pub(crate) mod quotas;
 pub(crate) mod readiness;
 pub(crate) mod scheduled_backups;
 pub(crate) mod scrub;

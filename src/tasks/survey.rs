@@ -300,7 +300,9 @@ impl Task {
                 finding,
                 Some(Finding::OtherHistory | Finding::Contradicts | Finding::Stranger)
             );
+        let config = handle.membership();
         let fenced = &mut handle.conditions().fenced_peers;
+        fenced.retain(|id, _| NodeId::new(*id).is_some_and(|id| !config.was_removed(id)));
         if is_apart && !theirs.is_unused {
             fenced.insert(theirs.id.get(), theirs.process);
         } else if fenced.get(&theirs.id.get()) != Some(&theirs.process) {

@@ -17,6 +17,7 @@ mod launcher;
 mod launcher_ports;
 mod leases;
 mod membership;
+mod newcomers;
 mod page;
 mod preferred_leader;
 mod replicas;

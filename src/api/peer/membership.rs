@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
+use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
@@ -11,6 +12,7 @@ use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::net::tls::PeerConnection;
 use crate::node::{Handle, NoStore, RequestError};
+use crate::proto::CAPACITY_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::proto::raft::replicas_server::{Replicas, ReplicasServer};
@@ -150,7 +152,7 @@ impl Membership for MembershipService {
         &self,
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (metadata, extensions, request) = request.into_parts();
         let wire::JoinRequest { id, address, replaces, directory_id, cluster, met } = request;
         check_caller(&extensions, id, || Some(address.clone()))?;
         let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
@@ -160,6 +162,7 @@ impl Membership for MembershipService {
         }
         let address = parse_address(&address)?;
         let (directory, term) = if directory_id == 0 {
+            check_capacity(&self.membership, &metadata, id, true).await?;
             self.membership.register(id, &address, replaces).await.map_err(refusal)?;
             (DirectoryId(0), Term(0))
         } else {
@@ -171,6 +174,8 @@ impl Membership for MembershipService {
             }
             self.membership.note_rejoin_request(id, &address);
             self.check_origin(&extensions, id, &address).await?;
+            self.membership.check_address(id, &address).await.map_err(refusal_to_rejoin)?;
+            check_capacity(&self.membership, &metadata, id, true).await?;
             let met = met.into_iter();
             let met =
                 met.filter_map(|one| Some((NodeId::new(one.id)?, DirectoryId(one.directory_id))));
@@ -199,12 +204,33 @@ impl Replicas for ReplicasService {
         &self,
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinReply>, Status> {
-        let (_, extensions, wire::JoinRequest { id, address, .. }) = request.into_parts();
+        let (metadata, extensions, wire::JoinRequest { id, address, .. }) = request.into_parts();
         check_caller(&extensions, id, || Some(address.clone()))?;
         let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
+        check_capacity(&self.0, &metadata, id, false).await?;
         self.0.register_replica(id, &parse_address(&address)?).await.map_err(refusal)?;
         Ok(Response::new(acceptance(&self.0)))
     }
+}
+
+/// Refuses a node that the data do not fit. A member keeps its role, whether it `asks_to_vote` or
+/// not. Nodes before release 0.4.0 name no capacity.
+async fn check_capacity(
+    membership: &server::Membership<NoStore>,
+    metadata: &MetadataMap,
+    id: NodeId,
+    asks_to_vote: bool,
+) -> Result<(), Status> {
+    let bytes = metadata.get_bin(CAPACITY_KEY).and_then(|value| value.to_bytes().ok());
+    let Some(capacity) = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()) else {
+        return Ok(());
+    };
+    let handle = membership.handle();
+    handle.read_index().await.map_err(to_status)?;
+    let config = handle.membership();
+    let votes = if config.is_member(id) { !config.stays_learner(id) } else { asks_to_vote };
+    let checked = handle.space().check_node(capacity, votes);
+    checked.map_err(|why| Status::failed_precondition(why.to_string()))
 }
 
 /// The reply to a new member.

@@ -8,9 +8,11 @@
 //! |---|---|
 //! | `rules` | the decisions |
 //! | `quota` | how the quota follows the memory limit |
+//! | `peers` | the quotas of the other members, and of nodes that join |
 //! | `ledger` | the commands in flight |
 
 mod ledger;
+mod peers;
 mod quota;
 mod rules;
 
@@ -22,7 +24,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::kv::{Command, StoreFigures};
-use crate::raft::NodeId;
+use crate::raft::{Configuration, NodeId};
 use crate::sync::MutexExt;
 use crate::telemetry::stages::{self, Stage};
 use crate::testpoints::mutate;
@@ -30,8 +32,10 @@ use crate::testpoints::mutate;
 use super::error::RequestError;
 use super::workers::disk_space::DiskSpace;
 use ledger::{Charged, Ledger};
-use rules::{Charge, Decision, Limit};
+use peers::Peers;
+use rules::{Charge, Decision};
 
+pub(crate) use peers::{Capacity, TooSmall};
 pub(crate) use quota::Quota;
 pub(crate) use rules::{Level, Raiser};
 
@@ -100,8 +104,7 @@ struct Shared {
     /// so that a flood of them does not hold up the other writes.
     kept_values_queue: Mutex<()>,
     refused: Notify,
-    /// The quotas of the other voters, as far as they are known.
-    peers: std::sync::Mutex<Vec<(NodeId, Quota)>>,
+    peers: std::sync::Mutex<Peers>,
 }
 
 // The two asynchronous locks guard no data, so a panic leaves nothing half changed in them.
@@ -115,13 +118,33 @@ impl Space {
     pub(crate) fn level(&self) -> Level {
         let (sizes, has_alarm) = self.figures.space();
         let quota_bytes = self.quota.bytes(&sizes);
-        let limit = Limit::of(self.quota, &self.shared.peers.locked(), &sizes);
-        Level { sizes, quota_bytes, limit, has_alarm, is_disk_short: self.disk.is_short() }
+        let peers = self.shared.peers.locked();
+        let (limit, is_replica) = (peers.limit(self.quota, &sizes), peers.is_replica);
+        let is_disk_short = self.disk.is_short();
+        Level { sizes, quota_bytes, limit, has_alarm, is_disk_short, is_replica }
     }
 
-    /// Replaces the quotas of the other voters. This member admits nothing that exceeds one.
-    pub(crate) fn set_peers(&self, quotas: Vec<(NodeId, Quota)>) {
-        *self.shared.peers.locked() = quotas;
+    /// Sets the members, and so the quotas that count. `own` is this member.
+    pub(crate) fn follow(&self, own: NodeId, config: &Configuration) {
+        self.shared.peers.locked().follow(own, config);
+    }
+
+    /// Sets the quota of another member.
+    pub(crate) fn learn(&self, id: NodeId, quota: Quota) {
+        self.shared.peers.locked().learn(id, quota);
+    }
+
+    /// Checks that the data fit a node that joins or is rebuilt, and that perhaps `votes`.
+    pub(crate) fn check_node(&self, capacity: Capacity, votes: bool) -> Result<(), TooSmall> {
+        let Level { sizes, limit, .. } = self.level();
+        capacity.check(votes, &sizes, limit)
+    }
+
+    /// Whether the learner `id` is known to stop all writes once it votes.
+    pub(crate) fn is_too_small(&self, id: NodeId) -> bool {
+        let quota = self.shared.peers.locked().quota(id);
+        let capacity = quota.map(|quota| Capacity { quota, memory_bytes: None });
+        capacity.is_some_and(|capacity| self.check_node(capacity, true).is_err())
     }
 
     /// Notified when a command is refused.

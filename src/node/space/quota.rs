@@ -40,6 +40,12 @@ impl Quota {
         ordinary.max(costly).max(self.bytes_min).min(self.bytes_max)
     }
 
+    /// Whether more memory would raise the quota for a store with these `sizes`.
+    pub(super) fn follows_memory(self, sizes: &Sizes) -> bool {
+        self.bytes_min < self.bytes_max
+            && (self.fitting_bytes <= self.bytes_max || self.bytes(sizes) < self.bytes_max)
+    }
+
     /// What the quota gains when the next compaction frees the tombstones of the last one.
     pub(super) fn returning_bytes(self, sizes: &Sizes) -> u64 {
         let Sizes { surcharge, overhead, tombstones, .. } = *sizes;

@@ -30,9 +30,10 @@ pub(crate) struct Level {
     /// Whether the alarm `NOSPACE` is active.
     pub(crate) has_alarm: bool,
     pub(crate) is_disk_short: bool,
+    pub(super) is_replica: bool,
 }
 
-/// The smallest quota among this member and the voters that have reported theirs.
+/// The quota by which this member admits writes: the smallest that it knows of a voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limit {
     pub(crate) bytes: u64,
@@ -43,10 +44,7 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    pub(super) fn of(own: Quota, peers: &[(NodeId, Quota)], sizes: &Sizes) -> Self {
-        let peers = peers.iter().map(|&(id, quota)| (Some(id), quota));
-        let quotas = std::iter::once((None, own)).chain(peers);
-        let (peer, quota) = quotas.min_by_key(|(_, quota)| quota.bytes(sizes)).expect("its own");
+    pub(super) fn of(peer: Option<NodeId>, quota: Quota, sizes: &Sizes) -> Self {
         Self { bytes: quota.bytes(sizes), returning_bytes: quota.returning_bytes(sizes), peer }
     }
 }
@@ -100,11 +98,13 @@ impl Level {
     }
 
     /// Whether this member raises the alarm. Data beyond its own quota need no refusal: a member
-    /// that does not know that quota would go on writing until this one is killed.
+    /// that does not know that quota would go on writing until this one is killed. A replica's
+    /// own quota stops no writes.
     pub(crate) fn raises_alarm(&self, has_refused: bool) -> bool {
-        let is_beyond = self.sizes.used > self.quota_bytes;
+        let is_beyond = self.sizes.used > self.quota_bytes && !self.is_replica;
         mutate!(SmallMemberSilent => let is_beyond = false);
-        let is_full = is_beyond || (has_refused && !self.has_headroom());
+        let is_voters_limit = !self.is_replica || self.limit.peer.is_some();
+        let is_full = is_beyond || (has_refused && is_voters_limit && !self.has_headroom());
         is_full && !self.has_alarm && !self.sizes.is_shrinking
     }
 
@@ -152,6 +152,12 @@ mod tests {
         Level { limit: Limit { bytes: 800, ..Limit::default() }, ..level(used) }
     }
 
+    /// A replica with a quota of 100, which may know the voters' quota.
+    fn small_replica(used: u64, voter: Option<NodeId>) -> Level {
+        let limit = Limit { peer: voter, ..level(0).limit };
+        Level { quota_bytes: 100, limit, is_replica: true, ..level(used) }
+    }
+
     fn with_tombstones(used: u64, returning_bytes: u64) -> Level {
         Level { limit: Limit { returning_bytes, ..level(0).limit }, ..level(used) }
     }
@@ -192,6 +198,9 @@ mod tests {
             (level(1600), [false, true]),
             (level(1601), [true, true]),
             (beside_small_peer(801), [false, true]),
+            (small_replica(1400, NodeId::new(1)), [false, false]),
+            (small_replica(1401, NodeId::new(1)), [false, true]),
+            (small_replica(1401, None), [false, false]),
             (shrinking(1601), [false, false]),
             (Level { has_alarm: true, ..level(1601) }, [false, false]),
         ] {
@@ -221,18 +230,6 @@ mod tests {
         ] {
             let clears = [false, true].map(|leads| level.clears_alarm(raiser, leads));
             assert_eq!(clears, expected, "{level:?} {raiser:?}");
-        }
-    }
-
-    #[test]
-    fn limit_is_the_smallest_quota() {
-        let peer = NodeId::new(2).expect("positive");
-        for (peer_bytes, expected) in
-            [(99, (99, Some(peer))), (100, (100, None)), (101, (100, None))]
-        {
-            let peers = [(peer, Quota::fixed(peer_bytes))];
-            let limit = Limit::of(Quota::fixed(100), &peers, &Sizes::default());
-            assert_eq!((limit.bytes, limit.peer), expected);
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::sync::RwLockExt;
@@ -36,7 +36,7 @@ const UNKNOWN_MAX: usize = 64;
 #[derive(Clone, Debug)]
 pub struct Members {
     registry: Arc<RwLock<Registry>>,
-    changed: Arc<Notify>,
+    changed: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -54,13 +54,17 @@ impl Members {
         let configuration = Configuration::of_voters(voters);
         let unknown = BTreeMap::new();
         let registry = Arc::new(RwLock::new(Registry { members, configuration, unknown }));
-        Self { registry, changed: Arc::default() }
+        Self { registry, changed: watch::Sender::new(()) }
     }
 
-    /// Notified when the configuration changes, or a member is reached that may have restarted
-    /// with other settings.
-    pub(crate) fn changed(&self) -> &Notify {
-        &self.changed
+    /// Wakes when the configuration changes, or a member is reached that may have restarted with
+    /// other settings.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    pub(crate) fn note_change(&self) {
+        self.changed.send_replace(());
     }
 
     /// All members, in order of id.
@@ -115,7 +119,7 @@ impl Members {
         }
         registry.members = next;
         registry.configuration = config.clone();
-        self.changed.notify_one();
+        self.note_change();
     }
 
     /// Sets the name and the client address that a member gave itself, unless the log has them.

@@ -164,7 +164,15 @@ impl<D: Disk> PeerDirectories<D> {
     /// Deletes the record of `peer`'s first directory, so that its next one is accepted. Only a
     /// member without a history may do that: it has counted on no vote or entry of that directory.
     pub fn forget(&mut self, peer: NodeId) -> Result<(), Error> {
-        self.content.recorded.remove(&peer).map_or(Ok(()), |_| self.write())
+        self.forget_all(|id| id == peer)
+    }
+
+    /// The same for several peers. Any member may do that for those that were removed for good.
+    pub(crate) fn forget_all(&mut self, is_gone: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+        let before = self.content.recorded.len();
+        self.content.recorded.retain(|id, _| !is_gone(*id));
+        self.later.retain(|id, _| !is_gone(*id));
+        if self.content.recorded.len() == before { Ok(()) } else { self.write() }
     }
 
     /// Remembers a directory that was not known.

@@ -279,6 +279,10 @@ pub struct Metrics {
     round_trip_seconds: Family<Labels, Histogram, fn() -> Histogram>,
 }
 
+fn to(peer: u64) -> Labels {
+    vec![("To", format!("{peer:x}"))]
+}
+
 /// 50 µs to about 1.6 s.
 fn latency_buckets() -> impl Iterator<Item = f64> {
     prometheus_client::metrics::histogram::exponential_buckets(0.000_05, 2.0, 16)
@@ -524,8 +528,12 @@ impl Metrics {
 
     /// Records a round-trip time to `peer`.
     pub fn observe_round_trip(&self, peer: u64, took: Duration) {
-        let labels = vec![("To", format!("{peer:x}"))];
-        self.round_trip_seconds.get_or_create(&labels).observe(took.as_secs_f64());
+        self.round_trip_seconds.get_or_create(&to(peer)).observe(took.as_secs_f64());
+    }
+
+    /// Removes the series of a former peer.
+    pub(crate) fn forget_round_trips(&self, peer: u64) {
+        self.round_trip_seconds.remove(&to(peer));
     }
 
     /// Records the duration of applying one batch.

@@ -1,0 +1,141 @@
+//! Members that join, replace another or are rebuilt: what their clients see, whether the data fit,
+//! and what a removed member leaves behind.
+
+use std::fs;
+
+use harness::steps::kv::{put, range, refused};
+use harness::steps::watches;
+use harness::{Client, Cluster, Options, PATIENCE, eventually, http};
+use raft_node::proto::etcdserverpb as pb;
+use tonic::{Code, Request, Status};
+
+const SMALL: (&str, &str) = ("RAFT_QUOTA_BYTES", "1MiB");
+
+async fn with_values(options: Options, count: usize) -> Cluster {
+    let cluster = Cluster::start(options).await;
+    for number in 0..count {
+        cluster.client(1).surely_put(&format!("large/{number}"), vec![7; 500_000]).await;
+    }
+    cluster
+}
+
+fn of_new_go_client<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("client-api-version", "3.6".parse().expect("text"));
+    request.metadata_mut().insert("hasleader", "true".parse().expect("text"));
+    request
+}
+
+/// Calls a member until it serves. After each error, etcd's Go client must try another member.
+async fn sends_clients_on(client: Client) {
+    let served = |outcome: Result<(), Status>, is_retried: fn(&str) -> bool| {
+        let Err(status) = outcome else { return true };
+        let is_unconnected = std::error::Error::source(&status).is_some();
+        let is_retried = status.code() == Code::Unavailable && is_retried(status.message());
+        assert!(is_unconnected || is_retried, "{status}");
+        false
+    };
+    let is_write_retried = |text: &str| text == "there is no connection available";
+    let serving = async {
+        loop {
+            let write = client.kv().put(of_new_go_client(put("key", "value"))).await.map(drop);
+            let read = client.kv().range(of_new_go_client(range("key", ""))).await.map(drop);
+            let watch = watches::open(&client, watches::everything(0)).await.map(drop);
+            let outcomes = [
+                served(write, is_write_retried),
+                served(read, |_| true),
+                served(watch, |text| text != "etcdserver: no leader"),
+            ];
+            if outcomes == [true; 3] {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(3 * PATIENCE, serving).await.expect("the member serves in the end");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn go_clients_see_no_error_during_a_rebuild_a_join_and_a_replacement() {
+    let mut cluster = with_values(Options::default().patient(), 20).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    cluster.kill(3);
+    fs::remove_dir_all(&cluster.member(3).data_dir).expect("removed");
+    cluster.restart(3);
+    sends_clients_on(cluster.new_client(3)).await;
+    cluster.join(4, &[1], &[]);
+    sends_clients_on(cluster.new_client(4)).await;
+    cluster.kill(2);
+    cluster.join(5, &[1], &[("RAFT_REPLACES", "2")]);
+    sends_clients_on(cluster.new_client(5)).await;
+    cluster.voters(&[1, 3, 4, 5], 1).await;
+}
+
+async fn is_refused(cluster: &mut Cluster, id: u64, setting: &str) {
+    assert_eq!(cluster.member(id).exit(PATIENCE).await.code(), Some(78));
+    cluster.member(id).logged(setting).await;
+    cluster.client(1).surely_put("writes", "go on").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_that_the_data_do_not_fit_is_refused_until_they_do() {
+    let mut cluster = with_values(Options::default(), 3).await;
+    cluster.join(4, &[2], &[SMALL]);
+    is_refused(&mut cluster, 4, "Set its RAFT_QUOTA_BYTES").await;
+    cluster.voters(&[1, 2, 3], 1).await;
+
+    cluster.kill(3);
+    fs::remove_dir_all(&cluster.member(3).data_dir).expect("removed");
+    cluster.member(3).set(SMALL.0, SMALL.1);
+    cluster.restart(3);
+    is_refused(&mut cluster, 3, "Set its RAFT_QUOTA_BYTES").await;
+
+    for id in [3, 4] {
+        cluster.member(id).set(SMALL.0, "2MiB");
+        cluster.restart(id);
+    }
+    cluster.voters(&[1, 2, 3, 4], 1).await;
+    cluster.client(3).surely_put("it", "serves").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_replica_takes_writes_and_is_not_promoted() {
+    let mut cluster = with_values(Options::single(), 3).await;
+    cluster.join_replica(2, &[SMALL]).await;
+    cluster.client(2).surely_put("beyond", "its own quota").await;
+    // The voter has asked for the replica's quota before it answers this.
+    http::get(&cluster.member(1).client_addr, "/advice").await;
+    let client = cluster.client(1);
+    let request = pb::MemberPromoteRequest { id: 2 };
+    let promoted = client.timely(client.members().member_promote(request)).await;
+    let text = "etcdserver: the data exceed the quota of that member: give it the voters' \
+                RAFT_QUOTA_BYTES and memory limit";
+    refused(promoted, Code::FailedPrecondition, text);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_member_leaves_no_series_and_no_record() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let (addr, file) =
+        (cluster.member(1).client_addr.clone(), cluster.member(1).data_dir.join("instances"));
+    let traces = async |id: u64| {
+        let metrics = http::get(&addr, "/metrics").await.body;
+        let records = fs::read_to_string(&file).expect("the file");
+        let series = format!("round_trip_time_seconds_count{{To=\"{id}\"}}");
+        [metrics.contains(&series), records.contains(&format!("node {id} "))]
+    };
+    let await_traces = async |id, expected| {
+        eventually(&format!("the traces of {id} to be {expected:?}"), async || {
+            let found = traces(id).await;
+            if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    };
+    for id in [2, 3] {
+        cluster.join_replica(id, &[]).await;
+        await_traces(id, [true; 2]).await;
+    }
+    cluster.remove(2, 1).await;
+    await_traces(2, [false; 2]).await;
+    assert_eq!(traces(3).await, [true; 2]);
+}
