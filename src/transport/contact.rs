@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::net::dial::Gauge;
 use crate::raft::types::NodeId;
 use crate::sync::MutexExt;
 
@@ -17,8 +18,20 @@ const SILENCE_MAX: Duration = Duration::from_millis(800);
 /// A peer whose last message is not older than this needs no additional pings.
 const MESSAGE_AGE_MAX: Duration = Duration::from_millis(100);
 
-/// How many times [`Contact::silence`] looks for a frame within its limit.
+/// How many times a peer is looked at within the limit of its silence.
 const SILENCE_STEPS: u32 = 6;
+
+/// Minimum bytes that count as a transfer: the host of a frozen peer acknowledges heartbeats too.
+const TRANSFER_BYTES: u64 = 8 << 10;
+
+/// The connections that this member has dialled to one peer. On a congested link, a transfer on one
+/// of them can starve the others for seconds.
+#[derive(Debug, Default)]
+pub(super) struct Gauges {
+    pub(super) control: Gauge,
+    pub(super) bulk: Gauge,
+    pub(super) snapshot: Gauge,
+}
 
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
 #[derive(Debug, Default)]
@@ -29,6 +42,7 @@ pub struct Contact {
     message_us: AtomicU64,
     has_stopped: AtomicBool,
     name: Mutex<Option<String>>,
+    pub(super) gauges: Gauges,
 }
 
 impl Contact {
@@ -72,21 +86,45 @@ impl Contact {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
     }
 
-    /// Waits until no frame has come for `limit`, and returns that as a reason. It counts steps
-    /// instead of reading the clock, so a pause of this process costs the peer one step.
+    /// Waits until the peer has sent no frame for `limit`, and has taken no transfer either.
     pub(super) async fn silence(&self, limit: Duration) -> String {
-        let (mut seen_us, mut steps) = (self.frame_us.load(Ordering::Relaxed), 0);
-        while steps < SILENCE_STEPS {
-            tokio::time::sleep(limit / SILENCE_STEPS).await;
-            let before_us = std::mem::replace(&mut seen_us, self.frame_us.load(Ordering::Relaxed));
-            steps = if seen_us == before_us { steps + 1 } else { 0 };
-        }
+        self.silence_of(&self.frame_us, limit).await
+    }
+
+    /// The same for the frames of one connection, each of which changes `frames`.
+    pub(super) async fn silence_of(&self, frames: &AtomicU64, limit: Duration) -> String {
+        let Gauges { control, bulk, snapshot } = &self.gauges;
+        let acknowledged = || [control, bulk, snapshot].map(Gauge::acknowledged_bytes).iter().sum();
+        standstill(|| frames.load(Ordering::Relaxed), acknowledged, limit).await;
         format!("the peer has been silent for {limit:?}")
     }
 
     /// Whether messages are frequent enough to make pings redundant.
     pub fn has_recent_message(&self, now_us: u64) -> bool {
         age(&self.message_us, now_us).is_some_and(|age| age <= MESSAGE_AGE_MAX)
+    }
+}
+
+/// Waits until neither `frames` nor `acknowledged_bytes` has moved for `limit`. It counts steps
+/// instead of reading the clock, so a pause of this process costs the peer one step.
+async fn standstill(
+    frames: impl Fn() -> u64,
+    acknowledged_bytes: impl Fn() -> u64,
+    limit: Duration,
+) {
+    let (mut seen, mut steps, mut since_bytes) = (frames(), 0, None);
+    while steps < SILENCE_STEPS {
+        tokio::time::sleep(limit / SILENCE_STEPS).await;
+        let before = std::mem::replace(&mut seen, frames());
+        if seen != before {
+            (steps, since_bytes) = (0, None);
+            continue;
+        }
+        let bytes = acknowledged_bytes();
+        steps += 1;
+        if bytes.abs_diff(*since_bytes.get_or_insert(bytes)) >= TRANSFER_BYTES {
+            (steps, since_bytes) = (0, Some(bytes));
+        }
     }
 }
 
@@ -115,15 +153,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silence_begins_again_with_each_frame() {
-        let (contact, limit) = (Contact::default(), Duration::from_secs(3));
-        let mut silence = std::pin::pin!(contact.silence(limit));
-        for frame in 1..10 {
-            let early = tokio::time::timeout(limit * 9 / 10, &mut silence).await;
-            early.expect_err("the peer is slow");
-            contact.ping_came(frame);
+    async fn peer_is_silent_only_without_frames_and_without_a_transfer() {
+        for (frames_per_min, bytes_per_s, is_silent, case) in [
+            (0, 0, true, "the host is gone"),
+            (0, 2000, true, "the host of a frozen peer takes heartbeats"),
+            (0, 12_500, false, "a transfer starves the frames"),
+            (24, 0, false, "frames are rare"),
+        ] {
+            let start = tokio::time::Instant::now();
+            let ms = || start.elapsed().as_millis() as u64;
+            let (frames, bytes) = (|| ms() * frames_per_min / 60_000, || ms() * bytes_per_s / 1000);
+            let waiting = standstill(frames, bytes, Duration::from_secs(3));
+            let outcome = tokio::time::timeout(Duration::from_mins(1), waiting).await;
+            assert_eq!(outcome.is_ok(), is_silent, "{case}");
         }
-        tokio::time::timeout(limit * 5 / 4, silence).await.expect("the peer is gone");
     }
 
     #[test]

@@ -1,29 +1,27 @@
 //! Connects to a peer, and describes a failure in one line.
 
-use std::time::Duration;
-
 use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::net::address::HostPort;
-use crate::net::dial::describe;
+use crate::net::dial::{Gauge, describe};
 use crate::proto::raft::raft_client::RaftClient;
 use crate::raft::types::NodeId;
 
 use super::Config;
 use super::large_messages::{self, PeerChannel};
 
-/// Connects to the member `id` at `addr`, within the configured time. The connection breaks when
-/// the peer's host acknowledges no byte for `stall_max`.
+/// Connects to the member `id` at `addr`, within the configured time. The caller judges by the
+/// `gauge` whether the connection lives.
 pub async fn connect(
     config: &Config,
     id: NodeId,
     addr: Option<&str>,
-    stall_max: Duration,
+    gauge: &Gauge,
 ) -> Result<RaftClient<PeerChannel>, String> {
     let endpoint = endpoint(config, addr.ok_or("no address is known")?)?;
     let endpoint = endpoint.keep_alive_timeout(super::WINDOW_TIMEOUT);
-    let dialer = config.dialer.to_member(id.get()).with_user_timeout(stall_max);
+    let dialer = config.dialer.to_member(id.get()).with_gauge(gauge.clone());
     let connected = dialer.connect(&endpoint, config.dial_timeout).await;
     let channel = connected.map_err(|error| error.to_string())?;
     Ok(RaftClient::new(large_messages::from_channel(channel))

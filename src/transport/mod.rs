@@ -37,8 +37,8 @@
 //!
 //! | what has failed | who notices it |
 //! |---|---|
-//! | the peer, or every path to it | the dialling side: no frame comes on any connection (`contact`) |
-//! | the path of one connection | the dialling side's kernel: no byte is acknowledged |
+//! | the peer, or its path | the dialling side: no frame comes, and no transfer moves (`contact`) |
+//! | the path of a transfer alone | the dialling side's kernel: no byte is acknowledged |
 //! | the dialling side | the peer port: no byte moves |
 //! | the disk of a snapshot's receiver | the receiver |
 //!
@@ -359,11 +359,6 @@ impl Config {
         self.dial_timeout = self.dial_timeout.max(patience);
         self.vote_timeout = self.vote_timeout.max(patience);
         self.keepalive_timeout = self.keepalive_timeout.max(patience);
-    }
-
-    /// The silence after which a peer or a connection counts as dead.
-    fn silence_max(&self) -> Duration {
-        self.keepalive_interval + self.keepalive_timeout
     }
 }
 

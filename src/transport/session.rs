@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -67,6 +67,7 @@ pub fn lanes<I: Inbox, S: Snapshots>(
         peer: Arc::clone(peer),
         inbox: inbox.clone(),
         decoder: Decoder { cluster: peers.config.cluster, me: peers.config.me, peer: peer.id },
+        frames: AtomicU64::new(0),
     };
     let (control, bulk) = (session(), session());
     let (peers, peer, inbox) = (Arc::clone(peers), Arc::clone(peer), inbox.clone());
@@ -100,6 +101,8 @@ struct Outbound<I> {
     peer: Arc<Peer>,
     inbox: I,
     decoder: Decoder,
+    /// Counts the frames on this lane's connection.
+    frames: AtomicU64,
 }
 
 /// An open control connection.
@@ -168,16 +171,17 @@ impl<I: Inbox> Outbound<I> {
                     biased;
                     why = self.read(control.beat_replies) => why,
                     why = self.read(control.forward_replies) => why,
-                    why = self.silence() => {
-                        // The connections that the peer has dialled stay open for longer.
-                        self.peer.report_loss();
-                        why
-                    }
+                    why = self.peer.contact.silence_of(&self.frames, self.silence_max()) => why,
                     never = self.measure() => match never {},
                     never = self.make_calls(&control.client, calls, waiting) => match never {},
                 };
                 self.peer.contact.set_stopped(why == CLOSED);
                 self.peer.set_connected(false);
+                // The connection that a silent peer has dialled stays open for longer.
+                let age = self.peer.contact.age(self.peers.now_us());
+                if age.is_some_and(|age| age >= self.peers.config.keepalive_timeout) {
+                    self.peer.report_loss();
+                }
                 let name = self.peer.contact.name(id);
                 match log.admits(id, Line::Broke) {
                     true if why == CLOSED => {
@@ -201,7 +205,8 @@ impl<I: Inbox> Outbound<I> {
     async fn open_control(&self) -> Result<Control, End> {
         let (config, peer) = (&self.peers.config, &self.peer);
         self.peers.counters.dials.add();
-        let mut client = dial::connect(config, peer.id, peer.addr(), config.silence_max()).await?;
+        let mut client =
+            dial::connect(config, peer.id, peer.addr(), &peer.contact.gauges.control).await?;
         let mut second = client.clone();
         let route = self.peers.route(peer.id);
         let hello = encode::append_hello(route, Lane::Control);
@@ -275,6 +280,7 @@ impl<I: Inbox> Outbound<I> {
                 Ok(None) => return CLOSED.to_owned(),
                 Err(status) => return root_cause(&status),
             };
+            self.frames.fetch_add(1, Ordering::Relaxed);
             let now_us = self.peers.now_us();
             if let Some(number) = frame.pong() {
                 self.peer.contact.ping_came(now_us);
@@ -297,8 +303,8 @@ impl<I: Inbox> Outbound<I> {
         }
     }
 
-    async fn silence(&self) -> String {
-        self.peer.contact.silence(self.peers.config.silence_max()).await
+    fn silence_max(&self) -> Duration {
+        self.peers.config.keepalive_interval + self.peers.config.keepalive_timeout
     }
 
     /// Measures the round-trip time regularly. In between, it pings a peer that sends no messages,
@@ -370,7 +376,7 @@ impl<I: Inbox> Outbound<I> {
                     let why = tokio::select! {
                         biased;
                         why = self.read(replies) => why,
-                        why = self.silence() => why,
+                        why = self.peer.contact.silence(self.silence_max()) => why,
                     };
                     self.peer.set_bulk_connected(false);
                     let given = self.peer.appends.close_any();
@@ -389,7 +395,8 @@ impl<I: Inbox> Outbound<I> {
     async fn open_bulk(&self) -> Result<Streaming<wire::AppendReply>, End> {
         let (config, peer) = (&self.peers.config, &self.peer);
         self.peers.counters.dials.add();
-        let mut client = dial::connect(config, peer.id, peer.addr(), config.silence_max()).await?;
+        let mut client =
+            dial::connect(config, peer.id, peer.addr(), &peer.contact.gauges.bulk).await?;
         let hello = encode::append_hello(self.peers.route(peer.id), Lane::Bulk);
         let appends = peer.appends.open_with(config.bulk, hello);
         let known = self.inbox.known_directory(peer.id);

@@ -5,8 +5,8 @@
 //! Each piece has its offset and a checksum, and the last frame marks the end. The core of the
 //! receiver gets the message after the snapshot is stored.
 //!
-//! Only the receiver can tell whether a transfer moves: on a slow link, the sender waits for
-//! minutes while its window drains.
+//! On a slow link, the sender waits for minutes while its window drains. So the sender gives up
+//! only on a silent peer, and the receiver times the pieces.
 
 use std::io;
 use std::sync::Arc;
@@ -110,8 +110,8 @@ impl Outgoing<'_> {
         source: R,
     ) -> Result<u64, String> {
         let config = &self.peers.config;
-        let stall_max = config.snapshot_stall_timeout;
-        let mut client = dial::connect(config, self.peer.id, self.peer.addr(), stall_max).await?;
+        let gauge = &self.peer.contact.gauges.snapshot;
+        let mut client = dial::connect(config, self.peer.id, self.peer.addr(), gauge).await?;
         let (frames, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let feed = Feed { config, route: self.peers.route(self.peer.id), frames };
         let feeding = feed.run(header, source);

@@ -18,6 +18,7 @@ const TRANSFER_MAX: Duration = Duration::from_mins(5);
 async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinHandle<()>) {
     let way =
         Way { delay: Duration::from_millis(100), bytes_per_s: Some(125_000), ..Way::default() };
+    namespaces.use_small_packets(NEW);
     namespaces.wire.change_to(NEW, |old| *old = way);
     namespaces.wire.change_from(NEW, |old| *old = way);
     let cluster = namespaces.cluster().await;
@@ -34,7 +35,7 @@ async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinH
     (cluster, writer)
 }
 
-/// Waits until the new member is ready. Returns how many snapshots were sent.
+/// Waits until the new member is ready. Returns how many snapshots were begun.
 async fn arrives(cluster: &mut Cluster) -> usize {
     within(TRANSFER_MAX, "the new member to be ready", async || {
         cluster.member(NEW).assert_runs();
@@ -43,7 +44,7 @@ async fn arrives(cluster: &mut Cluster) -> usize {
     .await;
     let logs = [1, 2, 3].map(|id| cluster.member(id).log()).concat();
     assert!(!logs.contains("snapshot not sent"), "{logs}");
-    logs.matches("snapshot sent").count()
+    logs.matches("sending a snapshot").count()
 }
 
 pub async fn snapshot(role: &str) {

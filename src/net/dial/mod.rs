@@ -5,6 +5,7 @@
 //! keepalives, time limits) on the [`Endpoint`].
 
 mod error;
+mod gauge;
 mod names;
 
 use std::convert::Infallible;
@@ -32,6 +33,7 @@ use names::{Addresses, Names};
 
 pub use crate::telemetry::causes::describe;
 pub use error::DialError;
+pub(crate) use gauge::Gauge;
 
 /// Opens outgoing connections. Clones share the DNS cache, so a process creates one dialer and
 /// clones it.
@@ -39,7 +41,7 @@ pub use error::DialError;
 pub struct Dialer {
     tls: Option<Dialling>,
     member: Option<u64>,
-    user_timeout: Option<Duration>,
+    gauge: Option<Gauge>,
     names: Names,
 }
 
@@ -69,10 +71,9 @@ impl Dialer {
         Self { member: Some(id), ..self.clone() }
     }
 
-    /// Sets `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so
-    /// long.
-    pub(crate) fn with_user_timeout(self, timeout: Duration) -> Self {
-        Self { user_timeout: Some(timeout), ..self }
+    /// For a connection that is judged by its progress, and not by pings.
+    pub(crate) fn with_gauge(self, gauge: Gauge) -> Self {
+        Self { gauge: Some(gauge), ..self }
     }
 
     /// The endpoint for `addr`, with `patience` as its connect timeout.
@@ -146,18 +147,18 @@ impl Dialer {
     }
 
     fn in_plain(&self, patience: Duration) -> Connector<TcpStream> {
-        let user_timeout = self.user_timeout;
+        let gauge = self.gauge.clone();
         connector(self.names.clone(), patience, move |uri, found| {
-            tcp(uri, found, patience, user_timeout)
+            tcp(uri, found, patience, gauge.clone())
         })
     }
 
     fn over_tls(&self, tls: &Dialling, patience: Duration) -> Connector<TlsStream<TcpStream>> {
-        let (tls, member, user_timeout) = (tls.clone(), self.member, self.user_timeout);
+        let (tls, member, gauge) = (tls.clone(), self.member, self.gauge.clone());
         connector(self.names.clone(), patience, move |uri, found| {
-            let tls = tls.clone();
+            let (tls, gauge) = (tls.clone(), gauge.clone());
             async move {
-                let stream = tcp(uri.clone(), found, patience, user_timeout).await?;
+                let stream = tcp(uri.clone(), found, patience, gauge).await?;
                 tls.secure(uri.host().unwrap_or_default(), member, stream).await
             }
         })
@@ -207,7 +208,7 @@ async fn tcp(
     uri: Uri,
     found: Addresses,
     patience: Duration,
-    user_timeout: Option<Duration>,
+    gauge: Option<Gauge>,
 ) -> io::Result<TcpStream> {
     let resolver =
         tower::service_fn(move |_: Name| ready(Ok::<_, Infallible>(found.clone().into_iter())));
@@ -215,10 +216,14 @@ async fn tcp(
     connector.enforce_http(false);
     connector.set_nodelay(true);
     #[cfg(target_os = "linux")]
-    connector.set_tcp_user_timeout(user_timeout);
+    connector.set_tcp_user_timeout(gauge.is_some().then_some(gauge::UNACKNOWLEDGED_MAX));
     // Divided among the addresses, so that a dead one leaves time for the others.
     connector.set_connect_timeout(Some(patience));
-    Ok(connector.call(uri).await.map_err(io::Error::other)?.into_inner())
+    let stream = connector.call(uri).await.map_err(io::Error::other)?.into_inner();
+    if let Some(gauge) = gauge {
+        gauge.follow(&stream);
+    }
+    Ok(stream)
 }
 
 #[cfg(test)]

@@ -1,0 +1,30 @@
+//! Shows whether a dialled connection moves. hyper owns the socket, so the count is the kernel's.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+
+use crate::platform::tcp::tcp_bytes;
+use crate::sync::MutexExt;
+
+/// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
+pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
+
+/// Follows the latest connection that was dialled with it. Clones share that.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Gauge(Arc<Mutex<Option<(SocketAddr, SocketAddr)>>>);
+
+impl Gauge {
+    pub(super) fn follow(&self, stream: &TcpStream) {
+        *self.0.locked() = stream.local_addr().ok().zip(stream.peer_addr().ok());
+    }
+
+    /// The bytes that the other host has acknowledged. Zero if the connection has ended, or the
+    /// system has no such count. Takes a few system calls.
+    pub(crate) fn acknowledged_bytes(&self) -> u64 {
+        let ends = *self.0.locked();
+        ends.and_then(|(local, remote)| tcp_bytes(local, remote)).map_or(0, |tcp| tcp.acknowledged)
+    }
+}
