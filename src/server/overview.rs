@@ -273,7 +273,7 @@ impl Overview {
             if self.0.views.receiver_count() == 0 {
                 let late_reports = async {
                     while calls.next().await.is_some() {}
-                    std::future::pending().await
+                    std::future::pending::<()>().await;
                 };
                 // The others record their parts of an election a moment later.
                 let election = async {

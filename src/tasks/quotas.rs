@@ -30,7 +30,7 @@ pub(crate) async fn learn(handle: Handle, peers: Arc<dyn PeerReports>) {
         let asking = async {
             sleep(DEBOUNCE).await;
             join_all(others.map(|id| ask(&handle, &*peers, id))).await;
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             Ok(()) = changes.changed() => {}

@@ -18,6 +18,7 @@ pub(crate) fn to_status(error: impl Into<Error>) -> Status {
     Status::new(code, text)
 }
 
+#[expect(clippy::too_many_lines, reason = "a table")]
 const fn row(error: Error) -> (Code, &'static str) {
     match error {
         Error::Request(error) => request_row(error),

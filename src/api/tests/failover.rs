@@ -112,7 +112,8 @@ async fn backup_needs_recent_data() {
 
 #[tokio::test]
 async fn member_without_a_leader_says_so_unless_it_starts_or_stops() {
-    let changes: [(fn(&mut node::Status), bool); 3] = [
+    type Change = fn(&mut node::Status);
+    let changes: [(Change, bool); 3] = [
         (|_| (), false),
         (|status| status.applied_at_start = false, true),
         (|status| status.shutting_down = true, true),

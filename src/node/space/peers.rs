@@ -122,7 +122,9 @@ mod tests {
             (3, &[], (100, None), "and its own while it knows none"),
         ] {
             let mut peers = Peers::default();
-            known.iter().for_each(|(peer, bytes)| peers.learn(id(*peer), Quota::fixed(*bytes)));
+            for (peer, bytes) in known {
+                peers.learn(id(*peer), Quota::fixed(*bytes));
+            }
             peers.follow(id(own), &config);
             let limit = peers.limit(Quota::fixed(100), &Sizes::default());
             assert_eq!((limit.bytes, limit.peer.map(NodeId::get)), expected, "{case}");
