@@ -86,7 +86,7 @@ impl Contact {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
     }
 
-    /// Waits until the peer has sent no frame for `limit`, and has taken no transfer either.
+    /// Waits until the peer has sent no frame for `limit`, and no transfer has moved either.
     pub(super) async fn silence(&self, limit: Duration) -> String {
         self.silence_of(&self.frame_us, limit).await
     }
@@ -94,8 +94,8 @@ impl Contact {
     /// The same for the frames of one connection, each of which changes `frames`.
     pub(super) async fn silence_of(&self, frames: &AtomicU64, limit: Duration) -> String {
         let Gauges { control, bulk, snapshot } = &self.gauges;
-        let acknowledged = || [control, bulk, snapshot].map(Gauge::acknowledged_bytes).iter().sum();
-        standstill(|| frames.load(Ordering::Relaxed), acknowledged, limit).await;
+        let moved = || [control, bulk, snapshot].map(Gauge::moved_bytes).iter().sum();
+        standstill(|| frames.load(Ordering::Relaxed), moved, limit).await;
         format!("the peer has been silent for {limit:?}")
     }
 
@@ -105,13 +105,9 @@ impl Contact {
     }
 }
 
-/// Waits until neither `frames` nor `acknowledged_bytes` has moved for `limit`. It counts steps
+/// Waits until neither `frames` nor `moved_bytes` has moved for `limit`. It counts steps
 /// instead of reading the clock, so a pause of this process costs the peer one step.
-async fn standstill(
-    frames: impl Fn() -> u64,
-    acknowledged_bytes: impl Fn() -> u64,
-    limit: Duration,
-) {
+async fn standstill(frames: impl Fn() -> u64, moved_bytes: impl Fn() -> u64, limit: Duration) {
     let (mut seen, mut steps, mut since_bytes) = (frames(), 0, None);
     while steps < SILENCE_STEPS {
         tokio::time::sleep(limit / SILENCE_STEPS).await;
@@ -120,7 +116,7 @@ async fn standstill(
             (steps, since_bytes) = (0, None);
             continue;
         }
-        let bytes = acknowledged_bytes();
+        let bytes = moved_bytes();
         steps += 1;
         if bytes.abs_diff(*since_bytes.get_or_insert(bytes)) >= TRANSFER_BYTES {
             (steps, since_bytes) = (0, Some(bytes));

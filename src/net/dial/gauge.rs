@@ -21,10 +21,11 @@ impl Gauge {
         *self.0.locked() = stream.local_addr().ok().zip(stream.peer_addr().ok());
     }
 
-    /// The bytes that the other host has acknowledged. Zero if the connection has ended, or the
-    /// system has no such count. Takes a few system calls.
-    pub(crate) fn acknowledged_bytes(&self) -> u64 {
+    /// The bytes that the other host has acknowledged or sent. Zero if the connection has ended, or
+    /// the system has no such count. Takes a few system calls.
+    pub(crate) fn moved_bytes(&self) -> u64 {
         let ends = *self.0.locked();
-        ends.and_then(|(local, remote)| tcp_bytes(local, remote)).map_or(0, |tcp| tcp.acknowledged)
+        let tcp = ends.and_then(|(local, remote)| tcp_bytes(local, remote));
+        tcp.map_or(0, |tcp| tcp.acknowledged + tcp.received)
     }
 }
