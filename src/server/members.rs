@@ -168,7 +168,7 @@ impl<S> Membership<S> {
 
     /// Promotes a learner that has caught up to a voter, unless its quota would stop all writes.
     pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
-        if self.handle.space().is_too_small(id) {
+        if self.handle.space().is_too_small(id, self.handle.status().node_id) {
             return Err(Error::QuotaTooSmall);
         }
         self.change(Change::Promote(id)).await

@@ -105,12 +105,13 @@ async fn small_replica_takes_writes_and_is_not_promoted() {
     cluster.client(2).surely_put("beyond", "its own quota").await;
     // The voter has asked for the replica's quota before it answers this.
     http::get(&cluster.member(1).client_addr, "/advice").await;
-    let client = cluster.client(1);
-    let request = pb::MemberPromoteRequest { id: 2 };
-    let promoted = client.timely(client.members().member_promote(request)).await;
     let text = "etcdserver: the data exceed the quota of that member: give it the voters' \
                 RAFT_QUOTA_BYTES and memory limit";
-    refused(promoted, Code::FailedPrecondition, text);
+    for client in [1, 2].map(|id| cluster.client(id)) {
+        let request = pb::MemberPromoteRequest { id: 2 };
+        let promoted = client.timely(client.members().member_promote(request)).await;
+        refused(promoted, Code::FailedPrecondition, text);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -140,9 +140,9 @@ impl Space {
         capacity.check(votes, &sizes, limit)
     }
 
-    /// Whether the learner `id` is known to stop all writes once it votes.
-    pub(crate) fn is_too_small(&self, id: NodeId) -> bool {
-        let quota = self.shared.peers.locked().quota(id);
+    /// Whether the learner `id` is known to stop all writes once it votes. `own` is this member.
+    pub(crate) fn is_too_small(&self, id: NodeId, own: NodeId) -> bool {
+        let quota = if id == own { Some(self.quota) } else { self.shared.peers.locked().quota(id) };
         let capacity = quota.map(|quota| Capacity { quota, memory_bytes: None });
         capacity.is_some_and(|capacity| self.check_node(capacity, true).is_err())
     }
