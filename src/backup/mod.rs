@@ -38,7 +38,6 @@ pub(crate) use prefixes::largest_prefixes;
 pub use reader::{Error, Source};
 pub(crate) use reader::{OnDisk, has_hash};
 pub use restore::Backup;
-pub(crate) use restore::CHUNK_BYTES;
 pub use schema::STORAGE_VERSION;
 
 // The names of release 0.1.0.

@@ -16,7 +16,7 @@ use super::reader::{self, Bucket, Error, Reader, Source};
 use super::{check, schema};
 
 /// The approximate size of a chunk of the snapshot.
-pub(crate) const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The maximum initial revision of a cluster. It leaves headroom for any number of writes.
 const REVISION_MAX: i64 = 1 << 62;

@@ -54,8 +54,10 @@ pub(crate) fn explain(config: &NodeConfig, id: NodeId, fence: &Fence) -> String 
             "{witness} has declared the majority of this cluster lost, and continues alone as a \
              new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds are \
              not part of the new cluster. To join it, move the contents of {directory} away and \
-             start node {id} as it was. To keep the old cluster, stop the new one for good, and \
-             delete {file}. See \"Loss of a majority\" in docs/recovery.md"
+             start node {id} as it was; if the new cluster has removed node {id}, start it with a \
+             new RAFT_NODE_ID and with RAFT_JOIN instead of RAFT_PEERS. To keep the old cluster, \
+             stop the new one for good, and delete {file}. See \"Loss of a majority\" in \
+             docs/recovery.md"
         ),
         FenceReason::Replaced => format!(
             "{witness} is in a cluster that was restored from a backup, and has replaced the one \

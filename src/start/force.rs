@@ -247,9 +247,9 @@ fn continue_alone(
         left_members = list(&left),
         last_entry = %last,
         not_known_committed = last.index.0.saturating_sub(commit.0),
-        "this member continues alone, as a new cluster. Writes that only the others had are lost; \
-         the others must not come back with their data: empty their directories, and start them as \
-         they were"
+        "this member continues alone, as a new cluster. Writes that only the others had are lost, \
+         so the revision jumps ahead, and clients read anew. The others must not come back with \
+         their data: empty their directories, and start them as they were"
     );
     Ok(())
 }

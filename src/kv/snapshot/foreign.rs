@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, btree_set};
 use std::iter::Peekable;
+use std::ops::Bound;
 
 use crate::kv::store::Store;
 use crate::kv::store::key_index::{Fields, Version};
@@ -50,6 +51,12 @@ pub(crate) struct ForeignVersions {
 }
 
 impl ForeignVersions {
+    /// The keys that exist in `store`, without their history.
+    pub(super) fn present_in(store: &Store) -> Self {
+        let present = store.current_range((Bound::Unbounded, Bound::Unbounded));
+        Self { versions: present.cloned().map(ByKeyAndAge).collect(), scratch: Vec::new() }
+    }
+
     /// Adds `kv`, which is change `sub` of its revision.
     pub(crate) fn insert(&mut self, sub: u32, kv: &KeyValue) {
         let fields = Fields {

@@ -63,13 +63,21 @@ impl LiveSnapshot {
         let keys = versions.retained(compacted, leases.keys().copied().collect());
         let is_compacted = compacted > Revision::EMPTY_MAIN;
         let compacted = if is_compacted { compacted } else { Revision::NEVER_COMPACTED };
+        let leases = sections::leases(leases.values().copied());
+        let sections = [leases].into_iter().chain(sections::auth(auth)).collect();
+        Self::of(revision, compacted, keys, sections)
+    }
+
+    pub(super) fn of(
+        revision: i64,
+        compacted: i64,
+        keys: Retained,
+        sections: VecDeque<Section>,
+    ) -> Self {
         Self {
             head: Some(snapshot::head(revision, compacted)),
             keys,
-            sections: [sections::leases(leases.values().copied())]
-                .into_iter()
-                .chain(sections::auth(auth))
-                .collect(),
+            sections,
             hasher: Hasher::default(),
             versions: 0,
             done: false,

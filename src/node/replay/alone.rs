@@ -3,8 +3,12 @@
 //! Every entry of its log counts as committed from then on. etcd discards the entries that were not
 //! known to be committed, but any of them may have been acknowledged: the leader that knew is lost.
 //! One that was not acknowledged is a request whose client never learned the outcome.
+//!
+//! The lost members may have acknowledged further revisions, so the revision is bumped. No command
+//! does that: the new cluster begins with a snapshot, which members of every release can load.
 
-use crate::raft::{DirectoryId, Entry, EntryId, HardState, NodeId, Payload};
+use crate::node::workers::committed::{command_of, position_of};
+use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{self, Disk};
 
 use super::Replayed;
@@ -21,18 +25,21 @@ impl<D: Disk> Replayed<D> {
     ///
     /// # Errors
     ///
-    /// Those of the disk. The next start has to repeat the call.
+    /// Those of the disk, and a command of a later release. The next start has to repeat the call.
     pub fn continue_alone(
         &mut self,
         id: NodeId,
         directory: DirectoryId,
     ) -> Result<(), storage::Error> {
-        let first = self.next_alone();
-        let mut config = self.restored.membership().alone(id);
-        config.directories.insert(id, directory);
-        let payload = Payload::Config(Box::new(config));
-        let hard_state = HardState { term: first.term, vote: None, commit: first.index };
-        self.wal.append(hard_state, None, &[Entry { id: first, payload }])?;
-        self.wal.sync()
+        let mut machine = std::mem::take(&mut self.machine);
+        for entry in self.restored.entries.iter().filter(|one| one.id.index > self.applied.index) {
+            if let Some(command) = command_of(entry).map_err(|_| self.wal.of_later_release())? {
+                // A refusal is an outcome like any other.
+                let _ = machine.apply(position_of(entry.id), command);
+            }
+        }
+        self.config = self.restored.membership().alone(id);
+        self.config.directories.insert(id, directory);
+        self.restart_with(self.next_alone(), &machine.bumped())
     }
 }

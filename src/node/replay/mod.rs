@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::kv::{Machine, SnapshotError};
+use crate::kv::{Machine, SnapshotCursor, SnapshotError};
 use crate::raft::{
     Configuration, Entry, EntryId, HardState, Index, Payload, Restored, SnapshotMeta, Term,
 };
@@ -30,6 +30,8 @@ mod tests;
 // The names of release 0.1.0.
 #[doc(hidden)]
 pub use self::{Replayed as Recovered, replay as recover};
+
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A member as read from its data directory.
 pub struct Replayed<D: Disk> {
@@ -89,16 +91,31 @@ impl<D: Disk> Replayed<D> {
         &mut self,
         produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.begin_at(EntryId { term: Term(1), index: Index(1) }, produce)
+        assert!(self.is_blank(), "existing data is never replaced");
+        self.restart_at(EntryId { term: Term(1), index: Index(1) }, produce)
     }
 
-    /// Like [`begin_with`](Self::begin_with), for a snapshot that ends at `last`.
-    pub(crate) fn begin_at<E: From<storage::Error>>(
+    /// Replaces the log by a snapshot of `machine` that ends at `last`, which is after the log.
+    pub(crate) fn restart_with(
+        &mut self,
+        last: EntryId,
+        machine: &Machine,
+    ) -> Result<(), storage::Error> {
+        let store = machine.store();
+        let mut cursor = SnapshotCursor::new(store);
+        self.restart_at(last, |write| {
+            while let Some(chunk) = cursor.next_chunk(store, CHUNK_BYTES).expect("it is borrowed") {
+                write(&chunk)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn restart_at<E: From<storage::Error>>(
         &mut self,
         last: EntryId,
         produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
     ) -> Result<(), E> {
-        assert!(self.is_blank(), "existing data is never replaced");
         let meta = SnapshotMeta { last, config: self.config.clone() };
         let mut writer = self.snapshots.create(&meta)?;
         writer.set_sync_interval(SYNC_BYTES_MAX);

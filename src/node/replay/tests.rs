@@ -172,7 +172,7 @@ fn forced_single_member_keeps_its_whole_log() {
     found.continue_alone(ids[0], DirectoryId(7)).expect("a sound disk");
     drop(found);
     let found = open();
-    assert_eq!(found.machine.store().revision(), 4);
+    assert_eq!(found.machine.store().revision(), 1_000_000_004);
     assert_eq!((found.applied, found.restored.hard_state.term), (id(4, 6), Term(6)));
     assert_eq!(found.config.voters, [ids[0]].into());
     assert_eq!(found.config.learners, [ids[1], ids[2]].into(), "they may come back");

@@ -33,7 +33,10 @@ impl Survey {
         // An empty member has nothing to lose. Before it forms a cluster, any place that it asks
         // can show that one exists.
         let may_form = !self.settings.initial.is_empty();
-        let is_heeded = asked.is_some() && !own.has_history() && (is_listed || may_form);
+        let is_asked = asked.is_some() && !own.has_history() && (is_listed || may_form);
+        // The successor of its cluster has removed it, and so lists it no longer.
+        let is_succeeded = may_form && own.is_unused && theirs.has_left(&own);
+        let is_heeded = is_asked || is_succeeded;
         if is_listed && stranger.is_some() {
             self.displaced_ms = Some(local.now_ms);
         }

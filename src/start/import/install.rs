@@ -8,10 +8,9 @@ use std::time::{Instant, SystemTime};
 use tracing::info;
 
 use crate::api::etcd::convert;
-use crate::backup::CHUNK_BYTES;
 use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
 use crate::config::{self, NodeConfig};
-use crate::kv::{Machine, SnapshotCursor};
+use crate::kv::Machine;
 use crate::net::address::HostPort;
 use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
@@ -137,13 +136,8 @@ pub(super) fn install(
     replayed.config = first_members(&record.outcome);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
-    let mut cursor = SnapshotCursor::new(store);
-    replayed.begin_at(last, |write| {
-        while let Some(chunk) = cursor.next_chunk(store, CHUNK_BYTES).expect("it is not replaced") {
-            write(&chunk)?;
-        }
-        Ok::<_, storage::Error>(())
-    })?;
+    assert!(replayed.is_blank(), "existing data is never replaced");
+    replayed.restart_with(last, machine)?;
     info!(
         revision = store.revision(),
         keys = store.live_keys(),

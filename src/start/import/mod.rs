@@ -268,7 +268,12 @@ fn import_own_copy(
     if etcd.v2_keys() > 0 {
         warn!(keys = etcd.v2_keys(), "the keys of etcd's v2 store are not imported");
     }
-    let machine = install::load(etcd, history)?;
+    let mut machine = install::load(etcd, history)?;
+    let is_sole_voter = etcd.voters().iter().all(|voter| voter.id == etcd.offer().member_id);
+    if record.outcome.members.len() < etcd.members().len() && !is_sole_voter {
+        // The members that are left behind may have acknowledged further revisions.
+        machine = machine.bumped();
+    }
     record.outcome.store_checksum = Some(store_checksum(machine.store()));
     write_own(config, &record)?;
     install::install(&install::Target::of(config), &machine, etcd.term(), &record, began)?;

@@ -143,6 +143,11 @@ impl<D: Disk> Wal<D> {
         &self.state.base
     }
 
+    /// The error for a command in this log that only a later release understands.
+    pub(crate) fn of_later_release(&self) -> Error {
+        Error::unknown_layout(self.disk.path(""), frame::VERSION)
+    }
+
     /// The last entry.
     pub fn last(&self) -> EntryId {
         self.state.last

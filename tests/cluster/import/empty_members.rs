@@ -49,6 +49,7 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
         survivor.variables = confirmation.into_iter().collect();
         survivor.start_swapped();
         assert_eq!(survivor.client().sure_value("key").await, Some(b"of etcd".to_vec()));
+        assert!(survivor.client().put("after", "").await.expect("written") > 1_000_000_000);
         survivor.stop(Signal::TERM).await;
     }
 }
