@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use crate::backup::data_dir::Outcome;
 use crate::config::NodeConfig;
+use crate::kv::Store;
 use crate::node::Handle;
 use crate::platform::threads::off_loop;
 use crate::start::Identity;
@@ -17,21 +18,26 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
     record_wal_flag(config);
-    let is_plain = handle.status().cluster_id == identity.plain_cluster_id;
-    if let Some(files) = EtcdFiles::find(config, identity.is_launched && !is_plain) {
+    if let Some(files) = EtcdFiles::find(config, identity.is_launched) {
+        let began_empty =
+            identity.imported.is_none() && handle.status().cluster_id == identity.plain_cluster_id;
         let imported = identity.imported.clone().filter(|_| !files.are_stale());
-        runtime.spawn(run(files, imported, handle.clone()));
+        runtime.spawn(run(files, imported, began_empty, handle.clone()));
     }
 }
 
-/// Without the checksum of the `imported` store, any store counts as changed.
-async fn run(files: EtcdFiles, imported: Option<Outcome>, handle: Handle) {
+/// Without the checksum of the `imported` store, any store counts as changed. If the cluster
+/// `began_empty`, etcd would form the same one, and may do so until the first write.
+async fn run(files: EtcdFiles, imported: Option<Outcome>, began_empty: bool, handle: Handle) {
     let mut revisions = handle.revisions();
     let is_unchanged = |imported: &Outcome| {
         imported.store_checksum == Some(handle.with_store(store_checksum))
             && !has_other_members(imported, &handle.membership())
     };
-    while handle.status().lacks_data || imported.as_ref().is_some_and(is_unchanged) {
+    while handle.status().lacks_data
+        || imported.as_ref().is_some_and(is_unchanged)
+        || (began_empty && handle.with_store(Store::is_unused))
+    {
         if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
             return;
         }

@@ -14,13 +14,14 @@ use crate::api::peer::survey::{Call, SurveyService, exchange};
 use crate::backup::data_dir::{DataDir, Member, Outcome, Turn, is_outvoted};
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
+use crate::node::survey::Report;
 use crate::start::early_port::EarlyPort;
 use crate::start::error::StartError;
 use crate::start::security::Security;
 use crate::transport::{self, CallTimeouts, Callee};
 
 use super::refusal;
-use super::witness::Witness;
+use super::witness::{Witness, has_met, id_of};
 
 /// Maximum number of surveys that wait for the witness.
 const SURVEYS_MAX: usize = 16;
@@ -74,7 +75,7 @@ pub(super) async fn agree(
     loop {
         // Offers count only within one round: a member may return to etcd at any time.
         let answers = join_all(addresses.iter().map(|addr| ask(security, addr))).await;
-        let (mut offers, mut failures) = (Vec::new(), Vec::new());
+        let (mut offers, mut failures, mut serving) = (Vec::new(), Vec::new(), None);
         for (addr, answer) in addresses.iter().zip(answers) {
             match answer {
                 Ok(ImportState::Offered(offer)) if offer.cluster_id == own.cluster_id => {
@@ -85,8 +86,10 @@ pub(super) async fn agree(
                 }
                 Ok(_) => failures.push(format!("{addr}: it has the data of another cluster")),
                 Err(status) => {
-                    if status.code() == Code::NotFound {
-                        survey_emptied(security, etcd, &witness, addr).await;
+                    if status.code() == Code::NotFound
+                        && survey(security, etcd, &witness, addr).await == Some(Found::OwnCluster)
+                    {
+                        serving = Some(addr);
                     }
                     failures.push(format!("{addr}: {}", status.message()));
                 }
@@ -105,7 +108,10 @@ pub(super) async fn agree(
                 let errors = (!failures.is_empty()).then(|| failures.join("; "));
                 info!(errors, "waiting for another member's import");
             }
-            Turn::Missing(missing) if notice.is_due() => warn_of(&missing, &failures),
+            Turn::Missing(missing) if notice.is_due() => match serving {
+                Some(addr) => warn_of_own_cluster(config, addr),
+                None => warn_of(&missing, &failures),
+            },
             Turn::Other | Turn::Missing(_) => {}
         }
         tokio::time::sleep(notice.pause()).await;
@@ -116,15 +122,45 @@ async fn ask(security: &Security, addr: &HostPort) -> Result<ImportState, Status
     security.client.call_peer(Callee::Address(addr), TIMEOUTS, service::ask).await
 }
 
-/// Shows the member at `addr`, which has imported nothing, that its cluster has data.
-async fn survey_emptied(security: &Security, etcd: &DataDir, witness: &Witness, addr: &HostPort) {
-    let own = etcd.members().iter().find(|one| one.id == etcd.offer().member_id);
-    let other = etcd.members().iter().find(|one| one.address() == addr.as_str());
-    if let Some(report) = own.zip(other).and_then(|(own, other)| witness.call(own, other)) {
-        let send = async |channel, metadata| exchange(channel, metadata, report.clone()).await;
-        // The next round repeats a call that fails.
-        drop(security.client.call_peer(Callee::Address(addr), TIMEOUTS, send).await);
+/// A member that runs this program, and has imported nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    /// It has lost its volume in the swap.
+    Emptied,
+    /// It goes on with the cluster that this member has left for etcd.
+    OwnCluster,
+}
+
+/// Asks for the report of the member at `addr`. Shows an emptied one that its cluster has data.
+async fn survey(
+    security: &Security,
+    etcd: &DataDir,
+    witness: &Witness,
+    addr: &HostPort,
+) -> Option<Found> {
+    let own = etcd.members().iter().find(|one| one.id == etcd.offer().member_id)?;
+    let other = etcd.members().iter().find(|one| one.address() == addr.as_str())?;
+    // The next round repeats a call that fails.
+    let send = async |report: Report| {
+        let send = async |channel, metadata| exchange(channel, metadata, report).await;
+        security.client.call_peer(Callee::Address(addr), TIMEOUTS, send).await.ok()
+    };
+    let theirs = send(Report::inquiry(id_of(own), own.address().to_owned())).await?;
+    if theirs.cluster_id == etcd.offer().cluster_id && has_met(&theirs, id_of(own)) {
+        return Some(Found::OwnCluster);
     }
+    send(witness.call(own, other, &theirs)?).await.map(|_| Found::Emptied)
+}
+
+fn warn_of_own_cluster(config: &NodeConfig, addr: &HostPort) {
+    let directory = config.etcd_data_dir.clone().unwrap_or_default();
+    warn!(
+        "not ready: this member was reverted to etcd, but its cluster still runs raft-node at \
+         {addr}, and has newer data. To return to that cluster, move the contents of {} and of any \
+         --wal-dir away, and start this member again. To go back to etcd, stop and revert all \
+         members (docs/from-etcd.md)",
+        directory.display()
+    );
 }
 
 fn warn_of(missing: &[&Member], failures: &[String]) {

@@ -58,6 +58,11 @@ pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
     Some(directory.join(MEMBER).join(NOTE)).filter(|note| note.is_file())
 }
 
+/// Whether etcd has ever had files in `directory`, as far as its contents show.
+pub(crate) fn had_files(directory: &Path) -> bool {
+    directory.join(RETIRED).exists() || marker_path(directory).exists()
+}
+
 /// The files of an import that are not retired yet.
 #[derive(Debug)]
 pub(crate) struct EtcdFiles {
@@ -69,9 +74,9 @@ pub(crate) struct EtcdFiles {
 }
 
 impl EtcdFiles {
-    /// `has_joined`: the member is in another cluster than its flags would form. If it has imported
-    /// nothing, it needs the note all the same, or etcd would form that other cluster here.
-    pub(crate) fn find(config: &NodeConfig, has_joined: bool) -> Option<Self> {
+    /// `is_launched`: the member runs in etcd's place. If it has imported nothing, it needs the
+    /// note all the same, or etcd would form an empty cluster here.
+    pub(crate) fn find(config: &NodeConfig, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| directory.is_dir())?;
         let files = Self::of(config, directory);
         let is_done = match files.records.first() {
@@ -79,7 +84,7 @@ impl EtcdFiles {
                 let has_log = !files.segments().is_ok_and(|segments| segments.is_empty());
                 record.is_retired && note_in(directory).is_some() && !has_log
             }
-            None => !has_joined || directory.join(MEMBER).exists(),
+            None => !is_launched || directory.join(MEMBER).exists(),
         };
         (!is_done).then_some(files)
     }

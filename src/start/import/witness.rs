@@ -33,22 +33,21 @@ impl Witness {
         let id = *caller.targets.first()?;
         let is_listed = self.others.iter().any(|other| other.eq_ignore_ascii_case(&caller.address));
         let began_empty = caller.family == Some(caller.cluster_id);
-        // Then etcd's data were put here later, and one member's restore displaces no cluster.
-        let has_met = caller.directories.contains_key(&id) || caller.started.contains(&id);
-        if !is_listed || !began_empty || has_met {
+        if !is_listed || !began_empty || has_met(caller, id) {
             return None;
         }
         let address = caller.members.get(&id)?.clone();
         Some(Report { family: caller.family, ..self.report(id, address) })
     }
 
-    /// The survey that `own` sends to `other`, which runs this program without etcd's data. None if
-    /// `other` has never had any.
-    pub(super) fn call(&self, own: &Member, other: &Member) -> Option<Report> {
-        let [from, to] = [own, other].map(|member| NodeId::from(member_id(&member.name)));
+    /// The survey that `own` sends to `other`, which runs this program without etcd's data and has
+    /// sent `theirs`. None if `other` has never had any, or serves a cluster that `own` was in.
+    pub(super) fn call(&self, own: &Member, other: &Member, theirs: &Report) -> Option<Report> {
+        let [from, to] = [own, other].map(id_of);
         let report = self.report(from, own.address().to_owned());
         let directories = BTreeMap::from([(to, DirectoryId::new(0, !self.process).digest())]);
-        (!other.name.is_empty()).then(|| Report { targets: [to].into(), directories, ..report })
+        let is_emptied = !other.name.is_empty() && !has_met(theirs, from);
+        is_emptied.then(|| Report { targets: [to].into(), directories, ..report })
     }
 
     fn report(&self, id: NodeId, address: String) -> Report {
@@ -66,6 +65,18 @@ impl Witness {
             ..Report::inquiry(id, address)
         }
     }
+}
+
+pub(super) fn id_of(member: &Member) -> NodeId {
+    NodeId::from(member_id(&member.name))
+}
+
+/// Whether `id` has run in the cluster of `theirs`. Then etcd's data came into its directory later,
+/// by a restore or the way back, and one member's copy displaces no cluster.
+pub(super) fn has_met(theirs: &Report, id: NodeId) -> bool {
+    theirs.directories.contains_key(&id)
+        || theirs.started.contains(&id)
+        || theirs.removed.contains(&id)
 }
 
 #[cfg(test)]
@@ -92,6 +103,7 @@ mod tests {
             Report { targets: [].into(), ..emptied.clone() },
             Report { cluster_id: 7, ..emptied.clone() },
             Report { started: [own].into(), ..emptied.clone() },
+            Report { removed: [own].into(), ..emptied.clone() },
             Report { directories: [(own, DirectoryId(3))].into(), ..emptied.clone() },
         ] {
             assert_eq!(witness.answer(&caller), None, "{caller:?}");

@@ -31,16 +31,21 @@ struct Deployment {
 }
 
 impl Deployment {
-    async fn of_etcd(members: usize, flags: &[&str]) -> Self {
+    /// Nothing runs yet.
+    fn of_hosts(members: usize, flags: &[&str]) -> Self {
         let root = tempfile::tempdir().expect("a directory");
         let mut hosts: Vec<_> =
             (0..members).map(|number| Host::new(root.path(), &format!("etcd{number}"))).collect();
         let initial = format!("--initial-cluster={}", entries(&hosts));
         for host in &mut hosts {
             host.flags = flags.iter().map(ToString::to_string).chain([initial.clone()]).collect();
-            host.start_etcd();
         }
-        let deployment = Self { hosts, root };
+        Self { hosts, root }
+    }
+
+    async fn of_etcd(members: usize, flags: &[&str]) -> Self {
+        let mut deployment = Self::of_hosts(members, flags);
+        deployment.hosts.iter_mut().for_each(Host::start_etcd);
         deployment.healthy().await;
         deployment
     }

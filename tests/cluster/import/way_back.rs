@@ -199,3 +199,40 @@ async fn last_change_of_users_or_members_reaches_etcd() {
     let listed = ClusterClient::new(root.client.channel()).member_list(list).await.expect("list");
     assert!(listed.get_ref().members.iter().any(|one| one.is_learner && one.peer_ur_ls == urls));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reverted_member_stops_nobody_and_returns() {
+    let mut deployment = Deployment::of_hosts(3, &[]);
+    deployment.start_swapped().await;
+    deployment.hosts[0].client().surely_put("before", "the revert").await;
+    let (reverted, others) = deployment.hosts.split_first_mut().expect("three");
+    reverted.stop(Signal::TERM).await;
+    assert_reverted(reverted, "--revert");
+    others[0].client().surely_put("after", "the revert").await;
+
+    reverted.start_swapped();
+    reverted.logged("To return to that cluster, move the contents of").await;
+    reverted.stop(Signal::TERM).await;
+    fs::remove_dir_all(&reverted.data_dir).expect("removed");
+    reverted.start_swapped();
+    assert_eq!(reverted.client().sure_value("after").await, Some(b"the revert".to_vec()));
+    deployment.healthy().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn etcd_does_not_start_empty_after_the_first_write() {
+    let mut deployment = Deployment::of_hosts(1, &[]);
+    deployment.start_swapped().await;
+    let host = &mut deployment.hosts[0];
+    assert!(!host.data_dir.join("member").exists(), "an unused cluster has nothing to lose");
+    host.client().surely_put("key", "value").await;
+    host.logged("etcd can no longer start here").await;
+    host.stop(Signal::TERM).await;
+    host.start_etcd();
+    assert!(!host.exit().await.success());
+
+    // The note does not stand in the way of an emptied member.
+    fs::remove_dir_all(host.own_dir()).expect("removed");
+    deployment.start_swapped().await;
+}
