@@ -13,7 +13,7 @@ use super::bootstrap::Bootstrap;
 use super::error::StartError;
 use super::identity::Identity;
 use super::security::Security;
-use super::{force, known_members, restore};
+use super::{force, known_members, pod, restore};
 
 /// What the cluster id of an initial member depends on.
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +97,7 @@ pub(crate) fn open(
         drop(replayed);
         replayed = read()?;
     }
+    pod::check_set(config, identity, &bootstrap, replayed.restored.membership())?;
     detail!(
         data_dir = %config.data_dir.display(),
         term = replayed.restored.hard_state.term.0,

@@ -5,6 +5,7 @@
 //! follows: it forms the cluster, joins it, or has the member rebuilt.
 
 mod decision;
+mod moved;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use super::{ask, import};
 use volume::ChosenMember;
 
 pub use decision::{Answer, Decision, Facts, Roster, Seat, Volume, Wait, decide};
+pub(super) use moved::check_set;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A wait is logged once it has lasted this long, and whenever its reason changes after that.
