@@ -21,14 +21,18 @@ const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 pub(crate) struct Remedies {
     id: NodeId,
     directory: PathBuf,
+    /// etcd's directory if the member's own is inside, because it writes to both; else its own.
+    root: PathBuf,
     /// The peer addresses of other members that the configuration contains.
     others: Vec<HostPort>,
 }
 
 impl Remedies {
     pub(super) fn new(config: &NodeConfig, identity: &Identity) -> Self {
-        let others = identity.others.clone();
-        Self { id: identity.node_id(), directory: config.data_dir.clone(), others }
+        let (directory, others) = (config.data_dir.clone(), identity.others.clone());
+        let outer = config.etcd_data_dir.as_ref().filter(|outer| directory.starts_with(outer));
+        let root = outer.unwrap_or(&directory).clone();
+        Self { id: identity.node_id(), directory, root, others }
     }
 
     /// The cause and the remedy for a failed start.
@@ -68,7 +72,8 @@ impl Remedies {
             storage::Error::ForeignDirectory { .. } => {
                 "Give this member a RAFT_DATA_DIR of its own, or put RAFT_NODE_ID, \
                  RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what they were when the \
-                 directory was formed"
+                 directory was formed. To add a member, leave RAFT_PEERS as it was, and start the \
+                 new one with RAFT_JOIN (docs/membership.md)"
                     .to_owned()
             }
             storage::Error::Locked { .. } => {
@@ -77,11 +82,15 @@ impl Remedies {
             storage::Error::Io { source, .. }
                 if source.kind() == std::io::ErrorKind::PermissionDenied =>
             {
-                format!(
-                    "The files may belong to another user, as after one start as root. Give them \
-                     to this one: `chown -R {} {directory}`",
-                    rustix::process::geteuid().as_raw()
-                )
+                let (user, root) = (rustix::process::geteuid().as_raw(), self.root.display());
+                if self.root.exists() {
+                    format!(
+                        "The files may belong to another user, as after one start as root. Give \
+                         them to this one: `chown -R {user} {root}`"
+                    )
+                } else {
+                    format!("Create the directory for this user: `install -d -o {user} {root}`")
+                }
             }
             storage::Error::Io { .. }
             | storage::Error::NoRoom { .. }

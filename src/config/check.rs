@@ -68,7 +68,9 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
     let is_preferred = timing.as_ref().is_some_and(|timing| timing.preferred_leader);
-    let joins = members.as_ref().map(|members| members.peers.is_empty());
+    // etcd's flags list a member that joins among the initial ones.
+    let is_added = identity.as_ref().is_some_and(|own| own.is_auto) && reader.is_set("RAFT_JOIN");
+    let joins = members.as_ref().map(|members| members.peers.is_empty() || is_added);
     let role = super::role::read(reader, is_preferred, joins);
 
     let (identity, listen, timing, limits) = (identity?, listen?, timing?, limits?);

@@ -72,6 +72,10 @@ pub enum NotRegistered {
         /// The address of that member.
         address: String,
     },
+    /// Its address belongs to this member.
+    AddressInUse(NodeId),
+    /// Its id was removed, or is below many that were. This one is free.
+    IdSpent(NodeId),
     /// The node has data of another cluster, and this may be the only copy.
     OtherCluster,
     /// These members have lost their data since the node met them, and the cluster did not notice
@@ -225,7 +229,14 @@ impl<S> Membership<S> {
                 }
                 return Err(NotRegistered::IdInUse { id, address: member.peer_addr });
             }
-            match self.change_when_ready(changes(&self.handle.membership())?).await {
+            let config = self.handle.membership();
+            if config.was_removed(id) {
+                return Err(spent(&config));
+            }
+            if let Some(member) = self.list().iter().find(|member| member.peer_addr == *address) {
+                return Err(NotRegistered::AddressInUse(member.id));
+            }
+            match self.change_when_ready(changes(&config)?).await {
                 Err(RequestError::Change(ChangeError::Exists | ChangeError::TooMany))
                     if tries < REGISTER_TRIES => {}
                 Err(error) => return Err(error.into()),
@@ -249,7 +260,7 @@ impl<S> Membership<S> {
             Some(member) if member.peer_addr == *address => Ok(()),
             Some(member) => Err(NotRegistered::IdInUse { id, address: member.peer_addr }),
             None if self.handle.membership().was_removed(id) => {
-                Err(RequestError::Change(ChangeError::WasRemoved).into())
+                Err(spent(&self.handle.membership()))
             }
             None => Err(RequestError::Change(ChangeError::Unknown).into()),
         }
@@ -368,6 +379,11 @@ fn emptied_since(
         present.is_some() && !is_current(met, None, id, present)
     };
     met.keys().copied().filter(|id| config.is_member(*id) && is_emptied(*id)).collect()
+}
+
+fn spent(config: &Configuration) -> NotRegistered {
+    let without_advice = || RequestError::Change(ChangeError::WasRemoved).into();
+    next_id(config).map_or_else(without_advice, NotRegistered::IdSpent)
 }
 
 /// The next id, above all that were ever used. If an operator has chosen the highest possible id,

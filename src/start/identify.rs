@@ -74,7 +74,9 @@ pub(crate) async fn identify(
 }
 
 async fn without_import(config: &NodeConfig, security: &Security) -> Identity {
-    let initial: Vec<_> = config.peers.iter().map(|peer| peer.id).collect();
+    // etcd's flags list a replica among the initial members.
+    let initial = config.peers.iter().filter(|_| !config.role.joins_as_replica);
+    let initial: Vec<_> = initial.map(|peer| peer.id).collect();
     let facts = Facts {
         is_auto: config.node_id_is_auto,
         recorded: recorded(config),
@@ -85,8 +87,6 @@ async fn without_import(config: &NodeConfig, security: &Security) -> Identity {
         Decision::Configured => Identity::configured(config),
         Decision::Initial(id) => Identity::initial(config, id),
         Decision::Added(id) => Identity::added(config, id),
-        // No `member add` has chosen an id for a replica, so it takes the one of its name.
-        Decision::LookUp if config.role.joins_as_replica => Identity::added(config, config.node_id),
         Decision::LookUp => Identity::added(config, look_up(config, &security.client).await),
     }
 }
@@ -99,18 +99,29 @@ fn recorded(config: &NodeConfig) -> Option<NonZeroU64> {
 }
 
 async fn look_up(config: &NodeConfig, client: &PeerClient) -> NonZeroU64 {
+    let own = &config.peer_advertise;
+    // A replica needs no `member add`: it can take the id of its name.
+    let unlisted = config.role.joins_as_replica.then_some(config.node_id);
+    let missing =
+        || format!("its cluster has no member at {own}: add one with `etcdctl member add`");
     let (addr, id) = ask::in_turn(
         &config.join,
-        async |addr| id_of(client, addr, &config.peer_advertise).await,
+        async |addr| id_of(client, addr, own).await?.or(unlisted).ok_or_else(missing),
         |addr, why| warn!(%addr, why, "the id of this member is not known yet; retrying"),
     )
     .await;
-    info!(by = %addr, node_id = id.get(), "found the member at this address");
+    if Some(id) != unlisted {
+        info!(by = %addr, node_id = id.get(), "found the member at this address");
+    }
     id
 }
 
 /// The id that the member at `addr` has for the peer address `own`.
-async fn id_of(client: &PeerClient, addr: &HostPort, own: &HostPort) -> Result<NonZeroU64, String> {
+async fn id_of(
+    client: &PeerClient,
+    addr: &HostPort,
+    own: &HostPort,
+) -> Result<Option<NonZeroU64>, String> {
     let listed =
         client.call_peer(Callee::Address(addr), ask::TIMEOUTS, async |channel, metadata| {
             let request = Request::from_parts(metadata, Extensions::new(), Empty {});
@@ -118,9 +129,7 @@ async fn id_of(client: &PeerClient, addr: &HostPort, own: &HostPort) -> Result<N
         });
     let members = listed.await.map_err(|status| status.message().to_owned())?.into_inner().nodes;
     let found = members.iter().find(|member| member.addr.eq_ignore_ascii_case(own.as_str()));
-    found.and_then(|member| member.id.parse().ok()).ok_or_else(|| {
-        format!("its cluster has no member at {own}: add one with `etcdctl member add`")
-    })
+    Ok(found.and_then(|member| member.id.parse().ok()))
 }
 
 #[cfg(test)]

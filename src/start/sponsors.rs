@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sha2::{Digest, Sha256};
-use tonic::{Extensions, Request};
+use tonic::{Code, Extensions, Request, Status};
 
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
@@ -32,6 +32,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct the \
                        address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
+
+const NO_PEER_PORT: &str = "it is no peer port of raft-node. Put the members' peer addresses into \
+                            RAFT_JOIN, and not their client addresses";
 
 /// The hash of a `RAFT_CLUSTER_TOKEN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -166,8 +169,11 @@ async fn list(client: &PeerClient, addr: &HostPort) -> Result<Listing, String> {
         let request = Request::from_parts(metadata, Extensions::new(), Empty {});
         NodeRegistrationClient::new(channel).get_nodes(request).await
     });
-    let (metadata, list, _) =
-        listed.await.map_err(|status| status.message().to_owned())?.into_parts();
+    let why = |status: Status| match status.code() {
+        Code::Unimplemented => NO_PEER_PORT.to_owned(),
+        _ => status.message().to_owned(),
+    };
+    let (metadata, list, _) = listed.await.map_err(why)?.into_parts();
     let token = metadata.get(TOKEN_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
     let members = list.nodes.into_iter().map(|node| (node.id, node.addr.to_ascii_lowercase()));
     Ok(Listing { members: members.collect(), token: token.map(Token) })

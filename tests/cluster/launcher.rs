@@ -56,6 +56,27 @@ async fn learner_is_added_started_and_promoted_as_by_kubeadm() {
 }
 
 #[tokio::test]
+async fn replica_joins_with_or_without_member_add() {
+    let root = directory();
+    let [mut first, added, unknown] = [1, 2, 3].map(|number| Launched::plain(number, &root));
+    first.start("");
+    let client = first.client();
+    client.surely_put("key", "value").await;
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![added.peer_url.clone()], is_learner: true };
+    client.members().member_add(add).await.expect("added");
+    for mut replica in [added, unknown] {
+        replica.member.set("RAFT_ROLE", "replica");
+        let initial = initial_cluster(&[&first, &replica]);
+        for _ in 0..2 {
+            replica.start(&format!("{initial} --initial-cluster-state=existing"));
+            // A learner would refuse this.
+            replica.client().surely_put("at", "the replica").await;
+            replica.member.kill();
+        }
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs etcdctl"]
 async fn member_joins_with_the_variables_that_etcdctl_prints() {
     let root = directory();

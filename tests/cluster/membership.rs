@@ -227,7 +227,36 @@ async fn join_with_removed_id_is_refused() {
     let log = cluster.member(3).log();
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("a member of this id was removed"), "{log}");
+    assert!(log.contains("RAFT_NODE_ID=4"), "{log}");
     assert!(!cluster.member(3).data_dir.join("identity").exists(), "nothing was formed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn successor_at_the_old_address_is_told_the_id_that_works() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("key", "value").await;
+    cluster.kill(3);
+    let (peer, client) =
+        (cluster.member(1).peer_addr.clone(), cluster.member(1).client_addr.clone());
+    let member = cluster.member(3);
+    std::fs::remove_dir_all(&member.data_dir).expect("remove the data");
+    member.unset("RAFT_PEERS");
+    member.set("RAFT_PEER_ADVERTISE", &member.peer_addr.clone());
+    member.set("RAFT_NODE_ID", "4");
+    member.set("RAFT_REPLACES", "3");
+    member.set("RAFT_JOIN", &client);
+    member.start();
+    member.logged("it is no peer port").await;
+    member.kill();
+
+    member.set("RAFT_JOIN", &peer);
+    member.start();
+    assert_eq!(member.exit(Duration::from_secs(20)).await.code(), Some(CONFIGURATION));
+    member.logged("RAFT_NODE_ID=3 and without RAFT_REPLACES").await;
+    member.set("RAFT_NODE_ID", "3");
+    member.unset("RAFT_REPLACES");
+    member.start();
+    assert_eq!(cluster.client(3).sure_value("key").await, Some(b"value".to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -150,7 +150,15 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
     cluster.member(2).set("RAFT_FORCE_NEW_CLUSTER", &value);
     cluster.restart(2);
     assert_eq!(cluster.client(2).sure_value("key").await, Some(b"value".to_vec()));
-    cluster.client(2).surely_put("after", "the loss").await;
+    let after = cluster.client(2).put("after", "the loss").await.expect("written");
+    assert_eq!(after, revision + 1_000_000_001, "the voter may have handed out later revisions");
+
+    // The voter returns emptied, after its removal.
+    cluster.remove(1, 2).await;
+    std::fs::remove_dir_all(&cluster.member(1).data_dir).expect("removed");
+    cluster.restart(1);
+    assert_eq!(cluster.member(1).exit(harness::PATIENCE).await.code(), Some(78));
+    cluster.member(1).logged("RAFT_NODE_ID=4").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

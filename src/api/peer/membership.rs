@@ -16,7 +16,9 @@ use crate::proto::CAPACITY_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::proto::raft::replicas_server::{Replicas, ReplicasServer};
-use crate::raft::{ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REPLICAS_MAX, Term};
+use crate::raft::{
+    ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
+};
 use crate::server::{self, LostDirectory, NotRegistered};
 
 /// Limits the callers that wait for DNS lookups.
@@ -34,6 +36,20 @@ pub(crate) fn refusal(error: NotRegistered) -> Status {
             return Status::already_exists(format!(
                 "node {id} is a member already, at {address}: a new machine needs an id that was \
                  never used; `etcdctl member update` moves a member to another address"
+            ));
+        }
+        NotRegistered::AddressInUse(id) => {
+            return Status::already_exists(format!(
+                "node {id} has this address. If this machine succeeds node {id}, start it with \
+                 RAFT_NODE_ID={id} and without RAFT_REPLACES: the cluster rebuilds the member. \
+                 Otherwise choose another address"
+            ));
+        }
+        NotRegistered::IdSpent(free) => {
+            return Status::failed_precondition(format!(
+                "{}, or {REMOVED_MAX} members with higher ids were. Start the node with an empty \
+                 directory, with RAFT_JOIN instead of RAFT_PEERS, and with RAFT_NODE_ID={free}",
+                ChangeError::WasRemoved
             ));
         }
         NotRegistered::OtherCluster => {

@@ -105,7 +105,7 @@ async fn node_registration_adds_nodes_but_changes_no_address() {
     let back = client.timely(client.registration().register_node(info)).await;
     let back = back.expect_err("ids never come back");
     assert_eq!(back.code(), Code::FailedPrecondition);
-    assert_eq!(back.message(), "a member of this id was removed");
+    assert!(back.message().starts_with("a member of this id was removed"), "{back}");
 }
 
 async fn listed(client: &Client) -> Vec<pb::Member> {
