@@ -190,7 +190,11 @@ mod tests {
             (io(io::ErrorKind::PermissionDenied), "chown -R"),
             (io(io::ErrorKind::Other), "RAFT_JOIN=node1:5001,node3:5001, and RAFT_REPLACES=2"),
         ];
-        let remedies = remedies("1=node1:5001,2=node2:5001,3=node3:5001");
+        let mut remedies = remedies("1=node1:5001,2=node2:5001,3=node3:5001");
+        let existing = tempfile::tempdir().expect("a directory");
+        remedies.root = existing.path().join("missing");
+        assert!(remedies.on_storage(&io(io::ErrorKind::PermissionDenied)).contains("install -d"));
+        remedies.root = existing.path().to_owned();
         for (error, way_out) in table {
             let text = remedies.on_storage(&error);
             assert!(text.starts_with(&error.to_string()) && text.contains(way_out), "{text}");

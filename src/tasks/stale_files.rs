@@ -18,17 +18,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
     record_wal_flag(config);
-    if let Some(files) = EtcdFiles::find(config, identity.is_launched) {
-        let began_empty =
+    if let Some(mut files) = EtcdFiles::find(config, identity.is_launched) {
+        files.began_empty =
             identity.imported.is_none() && handle.status().cluster_id == identity.plain_cluster_id;
         let imported = identity.imported.clone().filter(|_| !files.are_stale());
-        runtime.spawn(run(files, imported, began_empty, handle.clone()));
+        runtime.spawn(run(files, imported, handle.clone()));
     }
 }
 
 /// Without the checksum of the `imported` store, any store counts as changed. If the cluster
-/// `began_empty`, etcd would form the same one, and may do so until the first write.
-async fn run(files: EtcdFiles, imported: Option<Outcome>, began_empty: bool, handle: Handle) {
+/// began empty, etcd would form the same one, and may do so until the first write.
+async fn run(files: EtcdFiles, imported: Option<Outcome>, handle: Handle) {
     let mut revisions = handle.revisions();
     let is_unchanged = |imported: &Outcome| {
         imported.store_checksum == Some(handle.with_store(store_checksum))
@@ -36,7 +36,7 @@ async fn run(files: EtcdFiles, imported: Option<Outcome>, began_empty: bool, han
     };
     while handle.status().lacks_data
         || imported.as_ref().is_some_and(is_unchanged)
-        || (began_empty && handle.with_store(Store::is_unused))
+        || (files.began_empty && handle.with_store(Store::is_unused))
     {
         if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
             return;

@@ -51,7 +51,7 @@ use record::{ImportRecord, marker_path, own_path};
 
 pub(crate) use preview::{Content, Preview, preview};
 pub(crate) use stale::{EtcdFiles, has_other_members, record_wal_flag, store_checksum};
-pub(super) use stale::{had_files, note_in};
+pub(super) use stale::{began_empty, note_in};
 
 /// Imports etcd's data if that is due. Returns the identity of a member that succeeds an etcd
 /// member, and `None` for any other.

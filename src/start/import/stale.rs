@@ -24,6 +24,8 @@ const RETIRED: &str = "member.imported";
 const RETIRED_LOG: &str = "imported";
 /// etcd needs a directory of this name, and has its database there.
 pub(super) const NOTE: &str = "snap";
+/// An empty file beside the note. See [`began_empty`].
+const BEGAN_EMPTY: &str = "began-empty";
 const NOTE_TEXT: &str = "\
 raft-node has served this directory, and the cluster has changed. This file is here so that etcd,
 and jobs that copy its database, fail instead of using old data or none. If etcd had files here,
@@ -58,9 +60,9 @@ pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
     Some(directory.join(MEMBER).join(NOTE)).filter(|note| note.is_file())
 }
 
-/// Whether etcd has ever had files in `directory`, as far as its contents show.
-pub(crate) fn had_files(directory: &Path) -> bool {
-    directory.join(RETIRED).exists() || marker_path(directory).exists()
+/// Whether the note in `directory` is of a cluster that the member's flags formed without data.
+pub(crate) fn began_empty(directory: &Path) -> bool {
+    directory.join(MEMBER).join(BEGAN_EMPTY).exists()
 }
 
 /// The files of an import that are not retired yet.
@@ -71,6 +73,8 @@ pub(crate) struct EtcdFiles {
     records: Vec<(PathBuf, ImportRecord)>,
     /// The database at the start, which has compared it with the records.
     database: Option<(u64, SystemTime)>,
+    /// See [`began_empty`].
+    pub(crate) began_empty: bool,
 }
 
 impl EtcdFiles {
@@ -97,6 +101,7 @@ impl EtcdFiles {
             wal_dir: config.etcd_wal_dir.clone(),
             records: records.collect(),
             database: database_in(directory),
+            began_empty: false,
         }
     }
 
@@ -135,6 +140,9 @@ impl EtcdFiles {
             let mut note = File::create(prepared.join(NOTE))?;
             note.write_all(NOTE_TEXT.as_bytes())?;
             note.sync_data()?;
+            if self.began_empty {
+                File::create(prepared.join(BEGAN_EMPTY))?;
+            }
             File::open(&prepared)?.sync_all()?;
             if member.exists() {
                 fs::rename(&member, unused_name(directory, RETIRED))?;
@@ -239,7 +247,13 @@ mod tests {
 
     fn files(directory: &Path) -> EtcdFiles {
         let (wal_dir, database) = (Some(directory.join("wal")), database_in(directory));
-        EtcdFiles { directory: directory.into(), wal_dir, records: vec![], database }
+        EtcdFiles {
+            directory: directory.into(),
+            wal_dir,
+            records: vec![],
+            database,
+            began_empty: false,
+        }
     }
 
     #[test]

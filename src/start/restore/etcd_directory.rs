@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::config::NodeConfig;
 use crate::start::error::StartError;
 use crate::start::identity::Identity;
-use crate::start::import::{had_files, note_in};
+use crate::start::import::{began_empty, note_in};
 
 const DATABASE: &str = "member/snap/db";
 /// One of these is in every directory that a member has used.
@@ -81,7 +81,7 @@ fn in_own(directory: &Path) -> Option<(PathBuf, StartError)> {
 /// for it.
 fn near_named(named: &Path) -> Option<(PathBuf, StartError)> {
     let refusal = |why| StartError::File { variable: "RAFT_ETCD_DATA_DIR", why };
-    if let Some(note) = note_in(named).filter(|_| had_files(named)) {
+    if let Some(note) = note_in(named).filter(|_| !began_empty(named)) {
         let why = format!(
             "etcd's data in {} were imported, and the result is gone. Restore a backup \
              (docs/backup.md), or empty the directory: then the other members rebuild this one, \
@@ -177,5 +177,7 @@ mod tests {
             assert!(!starts(named, &own, "majority") && starts(named, &own, "never"), "{named:?}");
         }
         assert!(starts(&sibling, &own, "majority") && !starts(&sibling, &swapped, "majority"));
+        fs::write(swapped.join("member/began-empty"), "").unwrap();
+        assert!(starts(&swapped, &own, "majority"), "nothing was imported");
     }
 }
