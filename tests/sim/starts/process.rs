@@ -6,7 +6,9 @@ use bytes::Bytes;
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Local, Participation, Settings, Survey};
 use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
-use raft_node::raft::{Body, Entry, EntryId, Index, Message, NodeId, Payload, PersistSeq};
+use raft_node::raft::{
+    Body, DirectoryId, Entry, EntryId, HardState, Index, Message, NodeId, Payload, PersistSeq,
+};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, Identity, Options, PeerDirectories, Wal};
 
@@ -59,6 +61,18 @@ pub fn replay(
     let rejoined = storage::rejoined(disk).expect("a sound disk");
     replayed.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
     replayed
+}
+
+/// Production begins the forced cluster with a snapshot of this configuration. Processes here keep
+/// their whole log, so an entry stands for the snapshot.
+pub fn continue_alone(replayed: &mut Replayed<SimDisk>, id: NodeId, directory: DirectoryId) {
+    let first = replayed.next_alone();
+    let mut config = replayed.restored.membership().alone(id);
+    config.directories.insert(id, directory);
+    let entry = Entry { id: first, payload: Payload::Config(Box::new(config)) };
+    let hard_state = HardState { term: first.term, vote: None, commit: first.index };
+    replayed.wal.append(hard_state, None, &[entry]).expect("a sound disk");
+    replayed.wal.sync().expect("a sound disk");
 }
 
 fn summary(entry: &Entry) -> (EntryId, Option<Bytes>) {

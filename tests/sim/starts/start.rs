@@ -170,7 +170,7 @@ impl World {
             let new =
                 NewCluster::after(forced.as_ref(), left, self.rng.next(), replayed.next_alone());
             storage::record_new_cluster(&disk, &new).expect(SOUND);
-            replayed.continue_alone(id, directories.own()).expect(SOUND);
+            process::continue_alone(&mut replayed, id, directories.own());
             drop(replayed);
             (replayed, forced) = (process::replay(&disk, identity, options, first), Some(new));
         }
