@@ -51,6 +51,8 @@ impl Server {
     }
 
     async fn catch_up(&self) -> Result<(), Error> {
+        // A halted member never catches up, so the client gets that reason.
+        self.refuse_when_halted()?;
         let mut read = pin!(self.handle.read_index());
         loop {
             // Without a leader, the read waits for the election.
