@@ -298,6 +298,8 @@ instruments! {
         UnawaitedPodJoins = "a pod joins although empty pods would form a cluster without it",
         UnlistedPodLeaves = "a pod sets its data aside because a cluster does not list it",
         RemovedPodReturns = "a pod joins again between its member's removal and its own deletion",
+        RunningPodRemoved = "a declared size removes a member whose pod is not deleted",
+        StaleSizeCounts = "a declared size removes a member that may be newer than it",
         FollowingCampaigns = "empty members elect an empty leader although a member has data",
         ContestIgnored = "a member keeps running although a peer knows it by another directory",
         StartedForgotten = "an emptied member counts as new where no peer has met it",
@@ -371,6 +373,13 @@ instruments! {
         HeldHistoryUnbounded = "a reader keeps any amount of compacted history",
         SmallMemberSilent = "a member beyond its quota raises no alarm before it refuses a write",
         AlarmClearedByLargerMember = "a leader clears another member's alarm by its own quota",
+
+        // An operator who follows the advice.
+        RevertedCopyDisplaces = "a reverted member stops the cluster that it has left",
+        SuccessorUnheard = "empty members form their old cluster although its successor calls them",
+        RevisionsReused = "a forced cluster continues with the survivor's revision",
+        EmptyEtcdAllowed = "etcd may start empty beside the data of a cluster that began empty",
+        ForeignVolumeServed = "a pod starts on a volume from another namespace",
     }
 }
 

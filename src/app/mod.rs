@@ -45,6 +45,7 @@
 //! | `publish`, `tasks::memory::give_back` | publishes this member's name and address; returns freed memory to the system |
 //! | `create_root` | turns authentication on in a new cluster, if there is a root password |
 //! | `tasks::metrics_port` | serves probes and metrics on a port of their own, if that is configured |
+//! | `tasks::size::follow` | in a pod, removes the members that a scale-down leaves over |
 //! | `tasks::stale_files` | retires etcd's files once the imported store has changed |
 //! | `tasks::readiness::announce` | logs that the member is ready; tells systemd that, and that it stops |
 //! | `tasks::preferred_leader::run` | asks for leadership, if that is configured |

@@ -33,8 +33,7 @@ use super::settings::{
 use super::stand_in::StandIn;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
-use crate::start::open::{Opened, open};
-use crate::start::{Bootstrap, Identity};
+use crate::start::{Bootstrap, Identity, Opened, Start};
 use crate::tasks::freshness::Reach;
 use crate::tasks::survey::SurveyParts;
 use crate::tasks::{archive, memory_guard};
@@ -94,14 +93,14 @@ struct Ports {
 
 impl Assembly<'_> {
     /// The disk: locks and reads the data directory, after a restore or a forced start.
-    fn load(&self, bootstrap: Bootstrap) -> Result<Loaded, StartError> {
-        let Self { config, identity, security, host } = *self;
+    fn load(&self, start: &mut Start) -> Result<Loaded, StartError> {
+        let Self { config, identity, host, .. } = *self;
         let disk = open_disk(&config.data_dir)?;
         // Embedded members share the memory of their process.
         let is_process = matches!(host, Host::Process);
         let memory_watch = is_process.then(|| memory_guard::watch_loading(config)).transpose()?;
         let log_sizes = host.log_sizes(disk.total_bytes()?);
-        let opened = open(config, identity, security, bootstrap, &disk, log_sizes)?;
+        let opened = start.open(&disk, log_sizes)?;
         unused::warn_of(config, identity, opened.replayed.restored.membership());
         Ok(Loaded { disk, opened, memory_watch })
     }
@@ -151,7 +150,7 @@ impl Assembly<'_> {
         };
         let metrics = Arc::new(new_metrics(config, id));
         let (survey, verdict) =
-            SurveyParts::new(identity, bootstrap, &disk, own, host.is_private())?;
+            SurveyParts::new(config, identity, bootstrap, &disk, own, host.is_private())?;
 
         // These read the state before the handle takes it.
         let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
@@ -258,7 +257,7 @@ impl Node {
         config: &NodeConfig,
         identity: &Identity,
         security: &Security,
-        bootstrap: Bootstrap,
+        start: &mut Start,
         host: &Host,
         clients: ClientListeners,
         stand_in: StandIn,
@@ -266,7 +265,7 @@ impl Node {
         let archive = archive::Prepared::new(config)?;
         let peers = listen_for_peers(config, &config.more_peer_listen)?;
         let assembly = Assembly { config, identity, security, host };
-        let loaded = assembly.load(bootstrap)?;
+        let loaded = assembly.load(start)?;
         assembly.start(loaded, Ports { peers, clients, stand_in }, archive)
     }
 

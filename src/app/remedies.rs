@@ -5,11 +5,15 @@
 //! others.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::replay;
 use crate::raft::NodeId;
+use crate::start::cause::Cause;
+use crate::start::directory::Damage;
+use crate::start::remedy::{Action, Remedy};
 use crate::start::{Identity, StartError};
 use crate::storage;
 
@@ -19,8 +23,8 @@ const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 /// The configuration on which the instructions depend.
 #[derive(Clone, Debug)]
 pub(crate) struct Remedies {
+    config: Arc<NodeConfig>,
     id: NodeId,
-    directory: PathBuf,
     /// etcd's directory if the member's own is inside, because it writes to both; else its own.
     root: PathBuf,
     /// The peer addresses of other members that the configuration contains.
@@ -32,23 +36,16 @@ impl Remedies {
         let (directory, others) = (config.data_dir.clone(), identity.others.clone());
         let outer = config.etcd_data_dir.as_ref().filter(|outer| directory.starts_with(outer));
         let root = outer.unwrap_or(&directory).clone();
-        Self { id: identity.node_id(), directory, root, others }
+        Self { config: Arc::new(config.clone()), id: identity.node_id(), root, others }
     }
 
     /// The cause and the remedy for a failed start.
     pub(super) fn on_start(&self, error: &StartError) -> String {
-        match error {
-            StartError::Storage(error) => self.on_storage(error),
-            StartError::Recovery(error) => self.on_replay(error),
-            StartError::Listen { .. }
-            | StartError::Fenced(_)
-            | StartError::JoinRefused { .. }
-            | StartError::Security(_)
-            | StartError::Restore(_)
-            | StartError::NewCluster(_)
-            | StartError::File { .. }
-            | StartError::RemovedFromEtcd
-            | StartError::System(_) => error.to_string(),
+        match (Cause::of(error, self.id), error) {
+            (Some(cause), _) => cause.explain(&self.config),
+            (None, StartError::Storage(error)) => self.on_storage(error),
+            (None, StartError::Recovery(error)) => self.on_replay(error),
+            (None, _) => error.to_string(),
         }
     }
 
@@ -65,16 +62,12 @@ impl Remedies {
 
     /// The cause and the remedy for a storage error.
     pub(super) fn on_storage(&self, error: &storage::Error) -> String {
-        let directory = self.directory.display();
+        let directory = self.config.data_dir.display();
         let what_to_do = match error {
             storage::Error::Corrupt { .. } => self.damaged(),
             storage::Error::Version { .. } => LATER_RELEASE.to_owned(),
-            storage::Error::ForeignDirectory { .. } => {
-                "Give this member a RAFT_DATA_DIR of its own, or put RAFT_NODE_ID, \
-                 RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what they were when the \
-                 directory was formed. To add a member, leave RAFT_PEERS as it was, and start the \
-                 new one with RAFT_JOIN (docs/membership.md)"
-                    .to_owned()
+            &storage::Error::ForeignDirectory { found, expected, .. } => {
+                Cause::Foreign { found, expected }.remedy(&self.config).render(&self.config)
             }
             storage::Error::Locked { .. } => {
                 "Stop that process, or give this one a RAFT_DATA_DIR of its own".to_owned()
@@ -104,11 +97,15 @@ impl Remedies {
             }
             storage::Error::Io { .. }
             | storage::Error::NoRoom { .. }
-            | storage::Error::Poisoned { .. } => format!(
-                "Once the cause is gone, start the member again with the same directory; if the \
-                 disk is lost, {}",
-                self.replace()
-            ),
+            | storage::Error::Poisoned { .. } => {
+                let others = self.others.iter().map(HostPort::to_string).collect();
+                let rebuild =
+                    Remedy::of("If the disk is lost", Action::rejoin(&self.config, others));
+                format!(
+                    "Once the cause is gone, start the member again with the same directory. {}",
+                    rebuild.render(&self.config)
+                )
+            }
         };
         format!("{error}. {what_to_do}")
     }
@@ -117,28 +114,9 @@ impl Remedies {
     /// contain acknowledged entries and the member's votes.
     fn damaged(&self) -> String {
         if self.others.is_empty() {
-            return format!(
-                "There is no other member to rebuild it: bring back a whole copy of {}, or begin a \
-                 new cluster with a backup (RAFT_RESTORE)",
-                self.directory.display()
-            );
+            return Cause::Damaged(Damage::default()).remedy(&self.config).render(&self.config);
         }
         "Start the member again: the others rebuild it, if they make a quorum".to_owned()
-    }
-
-    /// How to replace this member by a new one.
-    pub(super) fn replace(&self) -> String {
-        let join = if self.others.is_empty() {
-            "RAFT_JOIN with the peer addresses of the others".to_owned()
-        } else {
-            let others: Vec<&str> = self.others.iter().map(HostPort::as_str).collect();
-            format!("RAFT_JOIN={}", others.join(","))
-        };
-        format!(
-            "let a new member take its place: an empty directory, a RAFT_NODE_ID that was never \
-             used, {join}, and RAFT_REPLACES={}",
-            self.id
-        )
     }
 }
 
@@ -188,7 +166,7 @@ mod tests {
             (storage::Error::Poisoned { path: path() }, "start the member again"),
             (io(io::ErrorKind::StorageFull), "Free space for /data"),
             (io(io::ErrorKind::PermissionDenied), "chown -R"),
-            (io(io::ErrorKind::Other), "RAFT_JOIN=node1:5001,node3:5001, and RAFT_REPLACES=2"),
+            (io(io::ErrorKind::Other), "RAFT_JOIN=node1:5001,node3:5001, and start"),
         ];
         let mut remedies = remedies("1=node1:5001,2=node2:5001,3=node3:5001");
         let existing = tempfile::tempdir().expect("a directory");
@@ -222,6 +200,6 @@ mod tests {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
         let text = remedies("2=node2:5001").on_start(&StartError::Storage(error));
-        assert!(text.contains("a whole copy of /data"), "{text}");
+        assert!(text.contains("a whole copy of the directory"), "{text}");
     }
 }

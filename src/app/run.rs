@@ -10,12 +10,11 @@ use crate::config::{Config, NodeConfig};
 use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
 use crate::process::{exit, log};
-use crate::start::wipe::{self, Lost};
-use crate::start::{Identity, StartError, fence, pod, security};
+use crate::start::cause::Cause;
+use crate::start::{Identity, StartError, pod, security};
 use crate::tasks::memory;
 
 use super::host::Host;
-use super::node::Node;
 use super::remedies::Remedies;
 use super::settings::{VERSIONS, write_memory_bytes};
 use super::signals::Signals;
@@ -54,8 +53,8 @@ pub fn run_full(config: &NodeConfig) -> ExitCode {
     };
     security::warn_of_open_ports(config);
     match Starter::new(config, Host::Process, &mut signals) {
-        Ok(starter) => {
-            if let Err(error) = run_member(&starter, &mut signals) {
+        Ok(mut starter) => {
+            if let Err(error) = run_member(&mut starter, &mut signals) {
                 fatal(config, &starter.identity, &error);
             }
         }
@@ -67,62 +66,42 @@ pub fn run_full(config: &NodeConfig) -> ExitCode {
 }
 
 /// Runs one node for each data directory.
-fn run_member(starter: &Starter, signals: &mut Signals) -> Result<(), StartError> {
-    let mut rejoined = None;
+fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartError> {
+    let config = starter.config;
     loop {
-        let lost = match starter.start(rejoined.take(), signals) {
-            Ok(node) => run_node(starter, node, signals)?,
-            Err(Abort::Failed(error)) => {
-                Some(wipe::after_error(starter.config, &starter.identity, error)?)
-            }
-            Err(Abort::Signalled(signal)) => {
-                info!(signal, "stopped before this node joined the cluster");
-                None
-            }
-        };
-        let Some(lost) = lost else { return Ok(()) };
-        let why = &lost.why;
-        warn!("{why}. The other members are asked to take this one back with an empty directory");
-        match starter.rejoin(&lost, signals) {
-            Ok(bootstrap) => rejoined = Some(bootstrap),
+        let node = match starter.start(true, signals) {
+            Ok(node) => node,
             Err(Abort::Failed(error)) => return Err(error),
             Err(Abort::Signalled(signal)) => {
-                info!(signal, "stopped before the cluster took this member back");
+                info!(signal, "stopped before the cluster accepted this node");
                 return Ok(());
             }
+        };
+        // The wait must not be an argument of the macro, which does not evaluate arguments if the
+        // log level is off.
+        match signals.wait(node.verdict_after(|| pod::record_service(config))) {
+            Err(signal) => info!(signal, "stopping"),
+            Ok(Verdict::Removed) => {
+                info!("{}", Cause::Removed.explain(config));
+                pod::record_removal(config, starter.identity.node_id())?;
+            }
+            Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
+                starter.abandon(node, fence)?;
+                continue;
+            }
+            // No orderly shutdown: this member must send nothing more.
+            Ok(Verdict::Fenced(fence)) => {
+                fatal(config, &starter.identity, &StartError::Fenced(fence))
+            }
         }
+        node.stop(Duration::from_millis(config.shutdown_grace_ms));
+        info!("stopped");
+        return Ok(());
     }
-}
-
-/// Runs `node` until it stops. Returns its directory if that has to be rebuilt.
-fn run_node(
-    starter: &Starter,
-    node: Node,
-    signals: &mut Signals,
-) -> Result<Option<Lost>, StartError> {
-    let Starter { config, identity, .. } = starter;
-    // The wait must not be an argument of the macro, which does not evaluate arguments if the log
-    // level is off.
-    match signals.wait(node.verdict_after(|| pod::record_service(config))) {
-        Err(signal) => info!(signal, "stopping"),
-        Ok(Verdict::Removed) => {
-            info!("removed from the cluster: stopping");
-            pod::record_removal(config, identity.node_id())?;
-        }
-        Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
-            return starter.abandon(node, fence).map(Some);
-        }
-        // No orderly shutdown: this member must send nothing more.
-        Ok(Verdict::Fenced(fence)) => fatal(config, identity, &StartError::Fenced(fence)),
-    }
-    node.stop(Duration::from_millis(config.shutdown_grace_ms));
-    info!("stopped");
-    Ok(None)
 }
 
 fn fatal(config: &NodeConfig, identity: &Identity, error: &StartError) -> ! {
     let why = match error {
-        StartError::Fenced(fence) => fence::explain(config, identity.node_id(), fence),
         StartError::Security(faults) => {
             let (others, last) = faults.rsplit_once('\n').unwrap_or(("", faults));
             others.lines().for_each(|fault| error!("{fault}"));

@@ -33,8 +33,8 @@ use crate::raft::Attributes;
 use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
+use crate::start::round::Token;
 use crate::start::security::Security;
-use crate::start::sponsors::Token;
 use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Tracer;
@@ -54,7 +54,7 @@ use crate::start::{Identity, import};
 use crate::tasks::survey::{self, SurveyParts};
 use crate::tasks::{
     conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader, publish,
-    quotas, readiness, scheduled_backups, scrub, stale_files, traces,
+    quotas, readiness, scheduled_backups, scrub, size, stale_files, traces,
 };
 
 /// Maximum number of long lists queued for sorting or freeing.
@@ -238,6 +238,9 @@ impl Clients {
         let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
         let operations = operations.with_transfers(Arc::clone(&calls) as _);
         runtime.spawn(quotas::learn(handle.clone(), Arc::clone(&calls) as _));
+        if let Some(pod) = config.pod.clone() {
+            runtime.spawn(size::follow(pod, handle.clone(), Arc::clone(&calls) as _));
+        }
         let overview = server::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let operations = operations.with_overview(overview.clone());

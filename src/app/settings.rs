@@ -204,12 +204,10 @@ pub(super) fn first_status(config: &NodeConfig, node_id: NodeId, cluster_id: u64
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Configuration;
 
     #[test]
     fn heartbeat_interval_is_independent_of_tick_length() {
-        let first = Configuration::default();
-        let bootstrap = Bootstrap { cluster_id: 1, first, peers: Vec::new(), restore: None };
+        let bootstrap = Bootstrap::joined(1, Vec::new());
         for heartbeat_ms in [1, 9, 11, 19, 50, 75, 1000_u64] {
             let times_ms = [
                 ("RAFT_HEARTBEAT_INTERVAL_MS", heartbeat_ms),

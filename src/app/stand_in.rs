@@ -15,7 +15,6 @@ use tracing::warn;
 
 use crate::config::NodeConfig;
 use crate::node::clock::Watchdog;
-use crate::node::status::conditions::Conditions;
 use crate::node::{Event, Handle, Member, Reply, ReplyChannels, RequestError};
 use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
@@ -217,7 +216,7 @@ async fn refuse(
 ) {
     loop {
         watchdog.beat();
-        handle.conditions().start_awaits = Some(Conditions::excerpt(&awaited.get()));
+        handle.conditions().start_awaits = Some(awaited.get());
         let reply = match timeout(REFRESH_INTERVAL, requests.recv()).await {
             Ok(Some(Event::Propose { reply, .. })) => Reply::Proposal(reply),
             Ok(Some(Event::LeaseTimes { reply, .. })) => Reply::LeaseTimes(reply),

@@ -2,18 +2,15 @@
 //! identify the member, find its cluster, and start the node. A [`StandIn`] answers at the client
 //! port meanwhile.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 
 use tokio::runtime::{Builder, Runtime};
 
 use crate::config::{Config, NodeConfig};
 use crate::platform::threads::runtime;
-use crate::start::identify::identify;
 use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
-use crate::start::wipe::Lost;
-use crate::start::{self, Bootstrap, Identity, StartError, join};
+use crate::start::{Identity, Start, StartError, pod};
 use crate::storage::{Fence, RealDisk};
 
 use super::authentication;
@@ -62,7 +59,8 @@ pub(super) struct Starter<'a> {
     security: Security,
     host: Host,
     /// The client port, while no node has it.
-    listeners: Cell<Option<ClientListeners>>,
+    listeners: Option<ClientListeners>,
+    start: Start<'a>,
 }
 
 impl<'a> Starter<'a> {
@@ -71,75 +69,53 @@ impl<'a> Starter<'a> {
         host: Host,
         waiter: &mut W,
     ) -> Result<Self, Abort<W::Signal>> {
-        start::pod::prepare(config)?;
+        pod::prepare(config)?;
         let security = Security::load(config, authentication::faults(config))?;
         // A failure is reported later. The cause may be an etcd that still runs, which the import
         // explains better.
         let listeners = ClientListeners::bind(config).ok();
         let stand_in =
             StandIn::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
-        let identity = waiter
-            .wait(identify(config, &security, stand_in.awaited()))
-            .map_err(Abort::Signalled)??;
+        let identified = Start::identify(config, security.clone(), stand_in.awaited());
+        let (start, identity) = waiter.wait(identified).map_err(Abort::Signalled)??;
         drop(stand_in);
-        Ok(Self { config, identity, security, host, listeners: Cell::new(listeners) })
+        Ok(Self { config, identity, security, host, listeners, start })
     }
 
-    /// Starts a node in the cluster that has just taken the member back, or else in the one that
-    /// its directory leads to.
+    /// Starts a node in the cluster that its directory leads to. If it `may_rebuild`, the cluster
+    /// replaces a directory that is lost.
     pub(super) fn start<W: Wait>(
-        &self,
-        rejoined: Option<Bootstrap>,
+        &mut self,
+        may_rebuild: bool,
         waiter: &mut W,
     ) -> Result<Node, Abort<W::Signal>> {
-        let Self { config, identity, security, host, .. } = self;
-        let listeners = self.take_listeners()?;
-        let bootstrap = if let Some(bootstrap) = rejoined {
-            bootstrap
+        let Self { config, identity, security, host, start, .. } = self;
+        let listeners = if let Some(listeners) = self.listeners.take() {
+            listeners
         } else {
-            let stand_in = self.stand_in(&listeners, Phase::FindCluster(identity.node_id()))?;
-            let found = start::find_cluster(config, identity, security, stand_in.awaited());
-            waiter.wait(found).map_err(Abort::Signalled)?.inspect_err(|_| {
-                self.listeners.set(listeners.try_clone().ok());
-            })?
+            // A Unix socket may lie in the data directory. Opening the directory reports an error.
+            drop(RealDisk::open(&config.data_dir));
+            ClientListeners::bind(config)?
         };
-        let stand_in = self.stand_in(&listeners, Phase::Open(identity.node_id()))?;
-        let clients = listeners.try_clone().map_err(StartError::from)?;
-        let node = Node::assemble(config, identity, security, bootstrap, host, clients, stand_in);
-        Ok(node.inspect_err(|_| self.listeners.set(Some(listeners)))?)
-    }
-
-    /// Ends a node whose `fence` asks for a rebuild. Returns its directory if that may be wiped.
-    pub(super) fn abandon(&self, mut node: Node, fence: Fence) -> Result<Lost, StartError> {
-        self.listeners.set(node.spare_listeners.take());
-        node.abandon(self.config, &self.identity, fence)
-    }
-
-    /// Asks the cluster to take the member back with an empty directory.
-    pub(super) fn rejoin<W: Wait>(
-        &self,
-        lost: &Lost,
-        waiter: &mut W,
-    ) -> Result<Bootstrap, Abort<W::Signal>> {
-        let Self { config, identity, security, .. } = self;
-        let listeners = self.take_listeners()?;
-        let stand_in = self.stand_in(&listeners, Phase::FindCluster(identity.node_id()))?;
-        self.listeners.set(Some(listeners));
-        let asked = join::rejoin(config, identity, security, lost, stand_in.awaited());
-        Ok(waiter.wait(asked).map_err(Abort::Signalled)??)
-    }
-
-    fn take_listeners(&self) -> Result<ClientListeners, StartError> {
-        if let Some(listeners) = self.listeners.take() {
-            return Ok(listeners);
+        let stand_in = |phase| StandIn::start(config, security, host, Some(&listeners), phase);
+        loop {
+            let finding = stand_in(Phase::FindCluster(identity.node_id()))?;
+            let found = start.find_cluster(may_rebuild, finding.awaited());
+            waiter.wait(found).map_err(Abort::Signalled)??;
+            drop(finding);
+            let opening = stand_in(Phase::Open(identity.node_id()))?;
+            let clients = listeners.try_clone().map_err(StartError::from)?;
+            match Node::assemble(config, identity, security, start, host, clients, opening) {
+                Err(error) => start.on_error(error)?,
+                Ok(node) => return Ok(node),
+            }
         }
-        // A Unix socket may lie in the data directory. Opening the directory reports an error.
-        drop(RealDisk::open(&self.config.data_dir));
-        ClientListeners::bind(self.config)
     }
 
-    fn stand_in(&self, listeners: &ClientListeners, phase: Phase) -> Result<StandIn, StartError> {
-        StandIn::start(self.config, &self.security, &self.host, Some(listeners), phase)
+    /// Ends a node whose `fence` asks for a rebuild.
+    pub(super) fn abandon(&mut self, mut node: Node, fence: Fence) -> Result<(), StartError> {
+        self.listeners = node.spare_listeners.take();
+        self.start.on_fence(fence, node.abandon())
     }
 }
 
@@ -153,6 +129,6 @@ impl Node {
     pub fn start(config: &Config) -> Result<Self, StartError> {
         let mut runtime = runtime(Builder::new_current_thread())?;
         let config = &NodeConfig::of_view(config).map_err(StartError::Security)?;
-        Ok(Starter::new(config, Host::Process, &mut runtime)?.start(None, &mut runtime)?)
+        Ok(Starter::new(config, Host::Process, &mut runtime)?.start(false, &mut runtime)?)
     }
 }

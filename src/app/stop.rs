@@ -11,15 +11,11 @@ use tokio::runtime::Builder;
 use tokio::time::timeout_at;
 use tracing::warn;
 
-use crate::config::NodeConfig;
 use crate::kv::Store;
 use crate::node::survey::FIRST_INDEX;
 use crate::node::{Event, Handle, Member};
 use crate::platform::threads::start_thread;
 use crate::raft::{NodeId, Role};
-use crate::start::wipe::{self, Lost};
-use crate::start::{Identity, StartError};
-use crate::storage::Fence;
 use crate::telemetry::log_detail::detail;
 
 use super::host::Host;
@@ -56,18 +52,11 @@ impl Node {
         self.end(Shutdown::Graceful(grace));
     }
 
-    /// Ends a node whose `fence` asks for a rebuild. Returns its directory if that may be wiped.
-    pub(super) fn abandon(
-        self,
-        config: &NodeConfig,
-        identity: &Identity,
-        fence: Fence,
-    ) -> Result<Lost, StartError> {
+    /// Ends a node whose fence asks for a rebuild. Returns whether its store has any writes.
+    pub(super) fn abandon(self) -> bool {
         let handle = self.handle.clone();
         self.end(Shutdown::Abandon);
-        let has_writes =
-            handle.status().last_index > FIRST_INDEX && !handle.with_store(Store::is_unused);
-        wipe::after_fence(config, identity, fence, has_writes)
+        handle.status().last_index > FIRST_INDEX && !handle.with_store(Store::is_unused)
     }
 
     /// Blocks the thread until the node has freed its ports and its data directory, so that another

@@ -12,11 +12,12 @@ use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::node::survey::Verdict;
 use crate::platform::threads::{runtime, start_thread};
-use crate::start::{StartError, fence};
+use crate::start::StartError;
 use crate::sync::MutexExt;
 
 use super::host::Host;
 use super::node::Node;
+use super::remedies::Remedies;
 use super::starter::{Abort, Starter, Wait};
 use super::stop::Shutdown;
 
@@ -78,14 +79,14 @@ impl Supervisor {
         let (shutdown, asked) = oneshot::channel();
         let thread = start_thread("supervisor", move || {
             let (fail, failures) = mpsc::channel(1);
-            let (runtime, starter, node) = match start(&config, Host::Embedded(fail)) {
+            let (runtime, mut starter, node) = match start(&config, Host::Embedded(fail)) {
                 Ok(parts) => parts,
                 Err(error) => return drop(report_start.send(Err(error))),
             };
             presence.set(State::Up(Box::new(node.handle().clone())));
             drop(report_start.send(Ok(())));
             let mut run = Run { runtime, asked, failures, presence };
-            let ended = run.member(&starter, node);
+            let ended = run.member(&mut starter, node);
             if let Some(why) = ended.err().or_else(|| run.failures.try_recv().ok()) {
                 drop(report_failure.send(why));
             }
@@ -113,8 +114,8 @@ impl Supervisor {
 
 fn start(config: &NodeConfig, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
     let mut runtime = runtime(Builder::new_current_thread())?;
-    let starter = Starter::new(config, host, &mut runtime)?;
-    let node = starter.start(None, &mut runtime)?;
+    let mut starter = Starter::new(config, host, &mut runtime)?;
+    let node = starter.start(false, &mut runtime)?;
     Ok((runtime, starter, node))
 }
 
@@ -144,28 +145,22 @@ impl Wait for Run {
 
 impl Run {
     /// Runs one node for each data directory. The error is the reason for which the member failed.
-    fn member(&mut self, starter: &Starter, mut node: Node) -> Result<(), String> {
-        let Starter { config, identity, .. } = starter;
+    fn member(&mut self, starter: &mut Starter, mut node: Node) -> Result<(), String> {
+        let remedies = Remedies::new(starter.config, &starter.identity);
         loop {
             let end = match self.wait(node.verdict()) {
                 Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
                     self.presence.set(State::Changing);
-                    let lost = starter.abandon(node, fence).map_err(Abort::Failed);
-                    let rejoined = lost.and_then(|lost| starter.rejoin(&lost, self));
-                    node = match rejoined.and_then(|cluster| starter.start(Some(cluster), self)) {
+                    let abandoned = starter.abandon(node, fence).map_err(Abort::Failed);
+                    node = match abandoned.and_then(|()| starter.start(true, self)) {
                         Ok(node) => node,
                         Err(Abort::Signalled(end)) => return end.map(drop),
-                        Err(Abort::Failed(StartError::Fenced(fence))) => {
-                            return Err(fence::explain(config, identity.node_id(), &fence));
-                        }
-                        Err(Abort::Failed(error)) => return Err(error.to_string()),
+                        Err(Abort::Failed(error)) => return Err(remedies.on_start(&error)),
                     };
                     self.presence.set(State::Up(Box::new(node.handle().clone())));
                     continue;
                 }
-                Ok(Verdict::Fenced(fence)) => {
-                    Err(fence::explain(config, identity.node_id(), &fence))
-                }
+                Ok(Verdict::Fenced(fence)) => Err(remedies.on_start(&StartError::Fenced(fence))),
                 Ok(Verdict::Removed) => Ok(GRACEFUL),
                 Err(end) => end,
             };

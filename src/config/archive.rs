@@ -30,6 +30,19 @@ pub(crate) struct ArchiveAccess {
     pub(crate) key_file: Option<PathBuf>,
     /// Whether credentials may come from the cloud's metadata address.
     pub(crate) uses_metadata: bool,
+    /// Where the provider's variables are. None for this process.
+    pub(crate) environment: Option<ForeignVariables>,
+}
+
+/// The variables of another process. Of two with one name, the later counts.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ForeignVariables(pub(crate) Vec<(std::ffi::OsString, std::ffi::OsString)>);
+
+/// The values may be secrets.
+impl std::fmt::Debug for ForeignVariables {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ForeignVariables").finish_non_exhaustive()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +171,7 @@ pub(super) fn access(reader: &mut Reader) -> ArchiveAccess {
     ArchiveAccess {
         key_file: reader.raw("RAFT_ARCHIVE_KEY_FILE").map(PathBuf::from),
         uses_metadata: uses_metadata.unwrap_or(false),
+        environment: None,
     }
 }
 

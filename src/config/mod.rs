@@ -63,14 +63,14 @@ pub use view::Config;
 pub(crate) use addresses::Sockets;
 #[cfg(feature = "archive")]
 pub(crate) use archive::Cloud;
-pub(crate) use archive::{ArchiveAccess, ArchiveUrl, ArchivedState, Archiving};
+pub(crate) use archive::{ArchiveAccess, ArchiveUrl, ArchivedState, Archiving, ForeignVariables};
 pub(crate) use auth::{ROOT_PASSWORD, ROOT_PASSWORD_FILE, go_duration};
 pub(crate) use cgroup::SocketMemory;
 pub(crate) use names::{injected_for_a_service, nearest};
 pub(crate) use node::LogOutput;
 pub(crate) use pod::{Pod, PodAddress};
 pub(crate) use usage::reference;
-pub(crate) use value::switch;
+pub(crate) use value::{parse_duration, switch};
 
 /// Every variable begins with this.
 pub const PREFIX: &str = "RAFT_";
@@ -118,7 +118,7 @@ pub(crate) fn member_id(name: &str) -> NonZeroU64 {
 
 /// Where this machine reaches a listener: at its address, or at loopback if that stands for every
 /// interface.
-fn reachable(listen: SocketAddr) -> HostPort {
+pub(crate) fn reachable(listen: SocketAddr) -> HostPort {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -170,7 +170,8 @@ impl Provider for Defaults {
 
 /// Reads one variable at a time and collects the faults.
 struct Reader {
-    figment: Figment,
+    /// The variables that are set, over the defaults.
+    values: BTreeMap<String, String>,
     set: BTreeMap<&'static str, String>,
     faults: Vec<Fault>,
     warnings: Vec<String>,
@@ -179,9 +180,9 @@ struct Reader {
 
 impl Reader {
     fn new(environment: Environment) -> Self {
-        let figment = Figment::from(Defaults).merge(&environment);
+        let values = Figment::from(Defaults).merge(&environment).extract().expect("strings");
         let Environment { set, faults, warnings, has_notify_socket } = environment;
-        Self { figment, set, faults, warnings, has_notify_socket }
+        Self { values, set, faults, warnings, has_notify_socket }
     }
 
     /// Parses `name` with `parse`, whose error says what it expected. `None` if the variable is
@@ -203,7 +204,7 @@ impl Reader {
 
     /// The value of `name`, or else its fixed default.
     fn raw(&self, name: &str) -> Option<String> {
-        self.figment.extract_inner(name).ok()
+        self.values.get(name).cloned()
     }
 
     fn is_set(&self, name: &str) -> bool {

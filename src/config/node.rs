@@ -135,7 +135,8 @@ impl NodeConfig {
         Self::for_this_process(pairs.iter().cloned()).or_else(|_| Self::for_this_process(needed))
     }
 
-    pub(crate) fn from_pairs(
+    /// The settings in these variables.
+    pub fn from_pairs(
         pairs: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
     ) -> Result<Self, Faults> {
         Self::read(pairs.into_iter().map(|(name, value)| (name.into(), value.into())), None)

@@ -102,6 +102,12 @@ fn duration(raw: &str) -> Result<Duration, &'static str> {
     humantime::parse_duration(&raw.to_ascii_lowercase()).map_err(|_| "")
 }
 
+/// The duration in a command's argument, by the same rules as in a variable.
+pub(crate) fn parse_duration(raw: &str) -> Result<Duration, String> {
+    duration(raw.trim())
+        .map_err(|cause| format!("expected a duration such as 90s, 1h or 7d{cause}"))
+}
+
 /// Milliseconds: plain, or a time with units.
 pub(super) fn milliseconds(range: RangeInclusive<u64>, raw: &str) -> Result<u64, String> {
     let (least, most) = (range.start(), range.end());

@@ -63,6 +63,12 @@ pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 /// The metadata of a `JoinRequest` that has the node's quota and memory limit, as JSON.
 pub(crate) const CAPACITY_KEY: &str = "raft-capacity-bin";
 
+/// The metadata of a refusal to join that has the id with which the node would be accepted.
+pub(crate) const ID_TO_USE_KEY: &str = "raft-id-to-use";
+
+/// The metadata of a refusal to rebuild a member, whose data may be the only copy.
+pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
+
 /// The metadata of a `TransferRequest` that has the id of the next leader, if an operator chose it.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 

@@ -1,79 +1,211 @@
-//! Asks one member after the other, for as long as it takes: at a start, the others may be starting
-//! too.
+//! Puts a [`Question`] to other members, at their peer ports.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde::Deserialize;
+use tokio::time::timeout;
+use tonic::{Code, Extensions, Request, Status};
+
+use crate::api::health_client;
+use crate::api::peer::import::{self, ImportState};
+use crate::api::peer::{survey, vacancy};
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
-use crate::net::backoff::Backoff;
-use crate::sync::MutexExt;
-use crate::transport::CallTimeouts;
+use crate::node::survey::Report;
+use crate::proto::TOKEN_KEY;
+use crate::proto::node::Empty;
+use crate::proto::node::node_registration_client::NodeRegistrationClient;
+use crate::raft::NodeId;
+use crate::transport::{CallTimeouts, Callee, PeerClient};
 
-/// A response may need a leader and a quorum.
-pub(super) const TIMEOUTS: CallTimeouts =
-    CallTimeouts { dial: Duration::from_secs(2), response: Duration::from_secs(10) };
+use super::import::Witness;
+use super::round::{Answer, Candidate, Listing, Question, Token};
 
-/// The backoff after a round without an answer.
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// No answer needs a quorum.
+const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT };
 
-/// What a start waits for, as the predicate of a sentence about the member. The advice shows it.
-/// Clones share the text.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Awaited(Arc<Mutex<String>>);
+/// How long the other addresses may take, once a candidate's own cluster has answered. A dead
+/// address must not delay a rebuild, but the first to answer may be cut off from its leader.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-impl Awaited {
-    pub(crate) fn set(&self, predicate: impl Into<String>) {
-        *self.0.locked() = predicate.into();
-    }
+const NO_PEER_PORT: &str = "it is no peer port of raft-node, or its member waits to import etcd's \
+                            data. A node joins by peer addresses, and not by client addresses";
 
-    pub(crate) fn get(&self) -> String {
-        self.0.locked().clone()
-    }
+pub(super) struct Asker<'a> {
+    pub(super) config: &'a NodeConfig,
+    pub(super) client: &'a PeerClient,
+    /// This member's copy of etcd's data.
+    pub(super) witness: Option<Witness>,
 }
 
-/// The pauses between rounds without an answer.
-pub(super) fn backoff() -> Backoff {
-    Backoff::new(BACKOFF_MIN, BACKOFF_MAX)
-}
+impl Asker<'_> {
+    /// Asks all `addresses` at once, and returns an answer for each.
+    pub(super) async fn ask(
+        &self,
+        question: &Question,
+        addresses: &[HostPort],
+    ) -> Vec<(HostPort, Answer)> {
+        let late = || Answer::Silence("it has not answered in time".to_owned());
+        let mut answers: Vec<_> = addresses.iter().map(|one| (one.clone(), late())).collect();
+        let ask = async |(at, address)| (at, self.ask_one(question, address).await);
+        let mut pending: FuturesUnordered<_> = addresses.iter().enumerate().map(ask).collect();
+        let mut patience = Duration::MAX;
+        while let Ok(Some((at, answer))) = timeout(patience, pending.next()).await {
+            if let (Question::Members(candidate), Ok(Answer::Members(cluster))) =
+                (question, &answer)
+                && candidate.is_at_home(cluster)
+            {
+                patience = STRAGGLER_TIMEOUT;
+            }
+            answers[at].1 = answer.unwrap_or_else(|why| Answer::Silence(why.message().to_owned()));
+        }
+        answers
+    }
 
-/// The first answer to `ask`, and who gave it. `log` gets each failure of an address once.
-pub(super) async fn in_turn<T>(
-    addrs: &[HostPort],
-    ask: impl AsyncFn(&HostPort) -> Result<T, String>,
-    log: impl Fn(&HostPort, &str),
-) -> (&HostPort, T) {
-    let mut backoff = backoff();
-    let mut logged = BTreeSet::new();
-    loop {
-        for addr in addrs {
-            match ask(addr).await {
-                Ok(answer) => return (addr, answer),
-                Err(why) if logged.insert((addr, why.clone())) => log(addr, &why),
-                Err(_) => {}
+    async fn ask_one(&self, question: &Question, address: &HostPort) -> Result<Answer, Status> {
+        let yes_if =
+            |holds: bool| holds.then_some(Answer::Yes).ok_or_else(|| Status::unknown("no"));
+        match question {
+            Question::Pods { .. } => self.pod(address).await,
+            Question::Copies { .. } => self.copy(address).await,
+            Question::Members(candidate) => self.members(candidate, address).await,
+            Question::Etcd(own) => {
+                yes_if(self.etcd_members(address).await.is_some_and(|list| has_run(&list, own)))
+            }
+            Question::Liveness => {
+                yes_if(health_client::answers(&self.client.dialer, address).await)
             }
         }
-        tokio::time::sleep(backoff.wait()).await;
     }
+
+    async fn exchange(&self, address: &HostPort, own: Report) -> Result<Report, Status> {
+        let exchange = |channel, metadata| survey::exchange(channel, metadata, own);
+        self.client.call_peer(Callee::Address(address), TIMEOUTS, exchange).await
+    }
+
+    async fn pod(&self, address: &HostPort) -> Result<Answer, Status> {
+        // A certificate that lists ids has the ordinals.
+        let ordinal = self.config.pod.as_ref().and_then(|pod| NodeId::new(pod.address.ordinal));
+        let id = ordinal.unwrap_or(self.config.node_id.into());
+        let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());
+        match self.exchange(address, inquiry).await {
+            Ok(report) => Ok(Answer::Report(Box::new(report))),
+            Err(status) => match vacancy::address_in(&status) {
+                Some(vacant) => Ok(Answer::Vacancy(vacant.to_owned())),
+                None => Err(status),
+            },
+        }
+    }
+
+    async fn copy(&self, address: &HostPort) -> Result<Answer, Status> {
+        let witness = self.witness.as_ref().expect("etcd's directory was read");
+        let report = async || self.exchange(address, witness.inquiry()?).await.ok();
+        match self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask).await {
+            Ok(ImportState::Offered(offer)) => Ok(Answer::Offer(offer)),
+            Ok(ImportState::Done(outcome)) => {
+                Ok(Answer::Imported(outcome, report().await.map(Box::new)))
+            }
+            Err(status) if status.code() == Code::NotFound => {
+                let theirs = report().await.ok_or(status)?;
+                if let Some(call) = witness.call(address, &theirs) {
+                    // The next round repeats a call that fails.
+                    drop(self.exchange(address, call).await);
+                }
+                Ok(Answer::Report(Box::new(theirs)))
+            }
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn members(&self, candidate: &Candidate, address: &HostPort) -> Result<Answer, Status> {
+        let (mut members, token) = self.list(address).await?;
+        let mut tokens: BTreeSet<Token> = token.into_iter().collect();
+        if let Some(own) = candidate.token.filter(|own| Some(*own) != token) {
+            let others = members.keys().filter_map(|other| other.parse::<HostPort>().ok());
+            let others = others.filter(|other| *other != candidate.address);
+            let ask = async |other: HostPort| self.list(&other).await;
+            let mut lists: FuturesUnordered<_> = others.map(ask).collect();
+            // The address of a dead member may belong to a third cluster by now.
+            let is_peer = |(theirs, _): &(BTreeMap<String, String>, _)| {
+                let shared = theirs.iter().filter(|(at, id)| members.get(*at) == Some(*id));
+                2 * shared.count() > members.len()
+            };
+            while !tokens.contains(&own)
+                && let Some(list) = lists.next().await
+            {
+                tokens.extend(list.ok().filter(is_peer).and_then(|(_, token)| token));
+            }
+        }
+        let listed = members.remove(&candidate.address.as_str().to_ascii_lowercase());
+        let listed = listed.and_then(|id| NodeId::new(id.parse().ok()?));
+        Ok(Answer::Members(Listing { listed, tokens }))
+    }
+
+    /// The ids of a cluster's members by their addresses, and its token.
+    async fn list(
+        &self,
+        address: &HostPort,
+    ) -> Result<(BTreeMap<String, String>, Option<Token>), Status> {
+        let call = async |channel, metadata| {
+            let request = Request::from_parts(metadata, Extensions::new(), Empty {});
+            NodeRegistrationClient::new(channel).get_nodes(request).await
+        };
+        let listed = self.client.call_peer(Callee::Address(address), TIMEOUTS, call).await;
+        let explain = |status: Status| match status.code() {
+            Code::Unimplemented => Status::unimplemented(NO_PEER_PORT),
+            _ => status,
+        };
+        let (metadata, list, _) = listed.map_err(explain)?.into_parts();
+        let token = metadata.get(TOKEN_KEY).and_then(|text| text.to_str().ok()?.parse().ok());
+        let members = list.nodes.into_iter().map(|node| (node.addr.to_ascii_lowercase(), node.id));
+        Ok((members.collect(), token.map(Token)))
+    }
+
+    /// etcd answers no survey, so it is asked as etcd asks it: with `GET /members`.
+    async fn etcd_members(&self, address: &HostPort) -> Option<Vec<u8>> {
+        // A member of this program would log that request as a fault.
+        let asked = self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask);
+        if let Ok(answer) = timeout(TIMEOUT, asked).await
+            && answer.err().is_none_or(|status| status.code() == Code::NotFound)
+        {
+            return None;
+        }
+        Some(self.client.dialer.get(address, "/members", TIMEOUT).await.ok()?.into_body().into())
+    }
+}
+
+#[derive(Deserialize)]
+struct EtcdMember {
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    /// Empty until the member has run.
+    #[serde(default, rename = "clientURLs")]
+    client_urls: Vec<String>,
+}
+
+/// Whether etcd's `list` has a started member at `address`.
+fn has_run(list: &[u8], address: &HostPort) -> bool {
+    let is_own = |url: &String| {
+        url.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(address.as_str()))
+    };
+    let members: Vec<EtcdMember> = serde_json::from_slice(list).unwrap_or_default();
+    members.iter().any(|one| !one.client_urls.is_empty() && one.peer_urls.iter().any(is_own))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::{Cell, RefCell};
-
     use super::*;
 
-    #[tokio::test]
-    async fn repeated_failure_is_logged_once() {
-        let addrs = ["a:1", "b:1"].map(|addr| addr.parse::<HostPort>().unwrap());
-        let (calls, logged) = (Cell::new(0), RefCell::new(Vec::new()));
-        let ask = async |_: &HostPort| match calls.replace(calls.get() + 1) {
-            0..3 => Err("down".to_owned()),
-            call => Ok(call),
-        };
-        let log = |addr: &HostPort, why: &str| logged.borrow_mut().push(format!("{addr} {why}"));
-        assert_eq!(in_turn(&addrs, ask, log).await, (&addrs[1], 3));
-        assert_eq!(logged.take(), ["a:1 down", "b:1 down"]);
+    #[test]
+    fn only_a_started_member_of_etcd_at_this_address_counts() {
+        let list = br#"[{"id": 1, "peerURLs": ["https://a:1"], "clientURLs": ["https://a:2"]},
+                        {"id": 2, "peerURLs": ["https://b:1"], "name": "b"}]"#;
+        let has_run = |list, own: &str| has_run(list, &own.parse().unwrap());
+        assert_eq!(["a:1", "b:1", "c:1"].map(|own| has_run(list, own)), [true, false, false]);
+        assert!(!has_run(b"404 page not found", "a:1"));
     }
 }

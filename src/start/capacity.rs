@@ -45,7 +45,7 @@ impl Capacity {
     }
 
     /// How many keys a [`Footprint`] may track at once.
-    pub(super) fn keys_max(self) -> usize {
+    pub(crate) fn keys_max(self) -> usize {
         let memory_bytes =
             self.memory_bytes.unwrap_or(MemoryLimit::planned_bytes(self.quota.bytes_max));
         (memory_bytes / MEASURING_BYTES_PER_KEY) as usize

@@ -63,10 +63,7 @@ pub enum StartError {
         why: String,
     },
     /// The data to import are those of a member that etcd's cluster has removed.
-    #[error(
-        "RAFT_ETCD_DATA_DIR: this member was removed from etcd's cluster. Add it again, with an \
-         empty volume"
-    )]
+    #[error("RAFT_ETCD_DATA_DIR: this member was removed from etcd's cluster")]
     RemovedFromEtcd,
     /// The system is out of threads or sockets.
     #[error(transparent)]
@@ -163,11 +160,7 @@ pub enum RestoreError {
     },
     /// The first start with a file was interrupted, and the variable now names another file or
     /// none.
-    #[error(
-        "the data directory was set up to be restored from a backup ({hash:016x}): set \
-         RAFT_RESTORE to it again, with the same RAFT_RESTORE_BUMP_REVISION, or empty the \
-         directory"
-    )]
+    #[error("the data directory was set up to be restored from a backup ({hash:016x})")]
     Unfinished {
         /// The hash of the file.
         hash: u64,
@@ -176,13 +169,12 @@ pub enum RestoreError {
 
 /// Why a member does not continue alone, although the operator has asked for it
 /// (`RAFT_FORCE_NEW_CLUSTER`).
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NewClusterError {
     /// It has no data.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and without data there is \
-         nothing to continue with. Check RAFT_DATA_DIR, or unset the variable to start a new \
-         member",
+         nothing to continue with",
         .directory.display()
     )]
     NoData {
@@ -192,8 +184,7 @@ pub enum NewClusterError {
     /// It is a first member without data, and a member was to continue with its data.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and this node forms no empty \
-         cluster as long as the variable names a member that continues. Name the peer address \
-         of that member in RAFT_JOIN",
+         cluster as long as the variable names a member that continues",
         .directory.display()
     )]
     Emptied {
@@ -203,10 +194,9 @@ pub enum NewClusterError {
     /// The operator has not confirmed yet which data it would continue with.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
-         at revision {revision} or later. If a majority of its cluster is lost for good, and no \
-         other member that is left has a later entry (the higher term counts, then the higher \
-         index), it continues alone with RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. Writes \
-         that only the others had are then lost",
+         at revision {revision} or later. It continues alone with \
+         RAFT_FORCE_NEW_CLUSTER={confirmed}-{state:08x}. Writes that only the others had are then \
+         lost",
         .last.index, .last.term
     )]
     Unconfirmed {
@@ -222,9 +212,7 @@ pub enum NewClusterError {
     /// The cluster still has a quorum.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there: {}. \
-         This confirmation is void, and the next start is an ordinary one. \
-         If the member has to continue without them all the same, stop them for good, and get a \
-         new confirmation with RAFT_FORCE_NEW_CLUSTER=true",
+         This confirmation is void, and the next start is an ordinary one",
         .there.len(), list(.there)
     )]
     Quorum {

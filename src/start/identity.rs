@@ -1,50 +1,54 @@
-//! Who a member is. The settings say so at its first start; later the data directory, the cluster
-//! or an import may know better.
+//! Who a member is, and in which cluster. The settings say so at its first start; later the data
+//! directory, the cluster or an import may know better.
 
 use std::num::NonZeroU64;
 
 use crate::backup::data_dir::Outcome;
-use crate::config::{BootstrapPolicy, NodeConfig, Peer};
+use crate::config::{NodeConfig, Peer};
 use crate::net::address::HostPort;
 use crate::node::survey::Formation;
-use crate::raft::NodeId;
+use crate::raft::{Configuration, NodeId};
 
-/// Takes the place of `node_id`, `peer_advertise`, `peers`, `join` and `bootstrap` in
-/// [`NodeConfig`], and of what is derived from them.
+/// Takes the place of `node_id`, `peer_advertise`, `peers` and `join` in [`NodeConfig`],
+/// and of what is derived from them.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
-    pub(crate) id: NonZeroU64,
+pub struct Identity {
+    pub id: NonZeroU64,
     /// Where the other members reach it.
-    pub(crate) address: HostPort,
+    pub address: HostPort,
     /// See [`is_launched`].
-    pub(crate) is_launched: bool,
+    pub is_launched: bool,
     /// The initial members. Empty for a member that was added later.
-    pub(crate) peers: Vec<Peer>,
+    pub peers: Vec<Peer>,
     /// Where a join request goes.
-    pub(crate) join: Vec<HostPort>,
+    pub join: Vec<HostPort>,
     /// The peer addresses of all other members that are known without the log, each once.
-    pub(crate) others: Vec<HostPort>,
-    pub(crate) policy: BootstrapPolicy,
+    pub others: Vec<HostPort>,
     /// The id of the cluster that `peers` form without any data.
-    pub(crate) plain_cluster_id: u64,
+    pub plain_cluster_id: u64,
     /// The etcd cluster that this member continues.
-    pub(crate) imported: Option<Outcome>,
+    pub imported: Option<Outcome>,
 }
 
 impl Identity {
     /// As the settings have it. With `RAFT_NODE_ID=auto`, the id is the one of the member's name.
     pub(crate) fn configured(config: &NodeConfig) -> Self {
-        Self::initial(config, config.node_id)
+        Self::initial(config, config.node_id.into())
     }
 
     /// The member `id` among the configured ones.
-    pub(super) fn initial(config: &NodeConfig, id: NonZeroU64) -> Self {
+    pub(super) fn initial(config: &NodeConfig, id: NodeId) -> Self {
         Self::new(config, id, config.peers.clone(), config.join.clone())
     }
 
     /// The member `id`, which was added to a running cluster. Configured members are only contacts.
-    pub(super) fn added(config: &NodeConfig, id: NonZeroU64) -> Self {
-        Self::new(config, id, Vec::new(), config.others_of(id, &config.peers, &config.join))
+    pub(super) fn added(config: &NodeConfig, id: NodeId) -> Self {
+        Self::new(
+            config,
+            id,
+            Vec::new(),
+            config.others_of(non_zero(id), &config.peers, &config.join),
+        )
     }
 
     /// The member `id` of the cluster that continues etcd's.
@@ -54,33 +58,25 @@ impl Identity {
         let join = config.join.iter().cloned().chain(others).collect();
         let own = outcome.members.iter().find(|member| member.id == id);
         let own = own.map(|member| member.address.clone()).unwrap_or_default();
-        Self {
-            // A member without data must wait for one with data, now and after losing its disk.
-            policy: BootstrapPolicy::Never,
-            imported: Some(outcome),
-            ..Self::new(config, id, config.peers.clone(), join).known_at(config, &own)
-        }
+        let identity = Self::new(config, id.into(), config.peers.clone(), join);
+        Self { imported: Some(outcome), ..identity.known_at(config, &own) }
     }
 
     pub(super) fn new(
         config: &NodeConfig,
-        id: NonZeroU64,
+        id: NodeId,
         peers: Vec<Peer>,
         join: Vec<HostPort>,
     ) -> Self {
-        let others = config.others_of(id, &peers, &join);
-        let plain_cluster_id = config.cluster_id_of(&peers);
-        let (address, policy) = (config.peer_advertise.clone(), config.bootstrap);
         Self {
-            id,
-            address,
+            id: non_zero(id),
+            address: config.peer_advertise.clone(),
             is_launched: is_launched(config),
+            others: config.others_of(non_zero(id), &peers, &join),
+            plain_cluster_id: config.cluster_id_of(&peers),
+            imported: None,
             peers,
             join,
-            others,
-            policy,
-            plain_cluster_id,
-            imported: None,
         }
     }
 
@@ -94,12 +90,7 @@ impl Identity {
         }
     }
 
-    /// Whether it would form a cluster with an empty store, if it had no data.
-    pub(super) fn may_form_empty(&self, config: &NodeConfig) -> bool {
-        !self.peers.is_empty() && self.policy != BootstrapPolicy::Never && config.restore.is_none()
-    }
-
-    pub(crate) fn node_id(&self) -> NodeId {
+    pub fn node_id(&self) -> NodeId {
         NodeId::from(self.id)
     }
 
@@ -109,13 +100,42 @@ impl Identity {
     }
 }
 
-/// `RAFT_BOOTSTRAP` in the survey's terms.
-pub(crate) fn formation(policy: BootstrapPolicy) -> Formation {
-    match policy {
-        BootstrapPolicy::Majority => Formation::Majority,
-        BootstrapPolicy::All => Formation::All,
-        BootstrapPolicy::Never => Formation::Never,
+/// The cluster of a node, and what is known of its members before the log says more.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    pub cluster_id: u64,
+    /// The configuration that the log begins with.
+    pub first: Configuration,
+    /// The addresses of members. Those in the log take precedence.
+    pub peers: Vec<(NodeId, String)>,
+    /// The fingerprint of the backup that the cluster begins with.
+    pub restore: Option<u64>,
+    /// When the member forms this cluster with other empty members.
+    pub formation: Formation,
+}
+
+impl Bootstrap {
+    /// The successor of an etcd cluster.
+    pub fn imported(outcome: &Outcome) -> Self {
+        let mut first = Configuration::default();
+        for member in &outcome.members {
+            let set = if member.is_learner { &mut first.learners } else { &mut first.voters };
+            set.insert(member.id.into());
+            first.addresses.insert(member.id.into(), member.address.clone());
+        }
+        let peers = first.addresses.clone().into_iter().collect();
+        Self { first, ..Self::joined(outcome.cluster_id, peers) }
     }
+
+    /// A cluster that has accepted this node.
+    pub fn joined(cluster_id: u64, peers: Vec<(NodeId, String)>) -> Self {
+        let first = Configuration::default();
+        Self { cluster_id, first, peers, restore: None, formation: Formation::Never }
+    }
+}
+
+pub(super) fn non_zero(id: NodeId) -> NonZeroU64 {
+    NonZeroU64::new(id.get()).expect("ids begin at 1")
 }
 
 /// Whether the member runs in etcd's place, where first-start settings count only without data.
@@ -144,7 +164,7 @@ mod tests {
         assert_eq!(initial.others, config.other_members());
         assert_eq!(initial.plain_cluster_id, config.cluster_id_of(&config.peers));
 
-        let added = Identity::added(&config, NonZeroU64::new(9).unwrap());
+        let added = Identity::added(&config, NodeId::new(9).unwrap());
         assert!(added.peers.is_empty());
         // The first address is this node's own.
         assert_eq!(added.join, ["b:5001", "c:5001"].map(|addr| addr.parse::<HostPort>().unwrap()));

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// None if there is no such file.
-pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(None)
@@ -18,7 +18,7 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 /// Replaces the file atomically and durably, unless it has this content already.
-pub(super) fn write<T>(path: &Path, content: &T) -> io::Result<()>
+pub(crate) fn write<T>(path: &Path, content: &T) -> io::Result<()>
 where
     T: Serialize + DeserializeOwned + PartialEq,
 {

@@ -13,101 +13,83 @@ use tracing::warn;
 
 use crate::config::{NodeConfig, Peer};
 use crate::raft::{Configuration, NodeId};
-use crate::storage::{self, RealDisk};
 
-use super::bootstrap::Bootstrap;
-use super::identity::{Identity, is_launched};
+use super::identity::{Bootstrap, Identity, is_launched, non_zero};
 use super::json_file;
 
 const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct KnownMembers {
+pub struct KnownMembers {
     version: u32,
     /// [`Identity::plain_cluster_id`], if this is an initial member.
     founded: Option<u64>,
     /// The peer addresses, this member's included.
-    members: BTreeMap<NonZeroU64, String>,
+    pub(crate) members: BTreeMap<NonZeroU64, String>,
 }
 
 fn path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("members")
 }
 
-/// The recorded peer addresses, if they can be read.
-pub(super) fn addresses(config: &NodeConfig) -> BTreeMap<NonZeroU64, String> {
-    let known = json_file::read::<KnownMembers>(&path(config)).ok().flatten();
-    known.filter(|known| known.version == VERSION).map(|known| known.members).unwrap_or_default()
-}
-
-/// Corrects the `identity` that the settings give by what the data directory knows.
-pub(super) fn recall(config: &NodeConfig, identity: Identity) -> Identity {
-    if !is_launched(config) {
-        return identity;
+impl KnownMembers {
+    /// The members of an opened directory. `membership` is empty in a node that has just joined.
+    pub fn of(
+        identity: &Identity,
+        cluster: &Bootstrap,
+        membership: &Configuration,
+    ) -> Option<Self> {
+        let mut addresses: BTreeMap<NodeId, String> = cluster.peers.iter().cloned().collect();
+        addresses.retain(|id, _| membership.voters.is_empty() || membership.is_member(*id));
+        addresses.insert(identity.node_id(), identity.address.to_string());
+        addresses.extend(membership.addresses.clone());
+        identity.is_launched.then(|| Self {
+            version: VERSION,
+            founded: (!identity.peers.is_empty()).then_some(identity.plain_cluster_id),
+            members: addresses.into_iter().map(|(id, at)| (non_zero(id), at)).collect(),
+        })
     }
-    match json_file::read::<KnownMembers>(&path(config)) {
-        Ok(Some(known)) if known.version == VERSION => {
-            let disk = RealDisk::open(&config.data_dir);
-            decide(config, identity, &known, disk.is_ok_and(|disk| storage::has_data(&disk)))
-        }
-        Ok(_) => identity,
-        Err(error) => {
+
+    pub(crate) fn read(config: &NodeConfig) -> Option<Self> {
+        let read = is_launched(config).then(|| json_file::read::<Self>(&path(config)))?;
+        let known = read.inspect_err(|error| {
             warn!(file = %path(config).display(), %error, "not read; the flags name the members");
-            identity
+        });
+        known.ok()?.filter(|known| known.version == VERSION)
+    }
+
+    pub(super) fn write(&self, config: &NodeConfig) {
+        if let Err(error) = json_file::write(&path(config), self) {
+            warn!(file = %path(config).display(), %error, "not written; keep --initial-cluster");
         }
     }
-}
 
-fn decide(config: &NodeConfig, flags: Identity, known: &KnownMembers, has_data: bool) -> Identity {
-    let lists_others = flags.peers.len() > 1;
-    // Until the cluster has formed, the operator may correct the list.
-    let Some(own) = known.members.get(&flags.id).filter(|_| has_data || !lists_others) else {
-        return flags;
-    };
-    let parse =
-        |(id, addr): (&NonZeroU64, &String)| Some(Peer { id: *id, addr: addr.parse().ok()? });
-    let members: Vec<Peer> = known.members.iter().filter_map(parse).collect();
-    let others = members.iter().filter(|peer| peer.id != flags.id).map(|peer| peer.addr.clone());
-    let contacts = others.chain(flags.others.iter().cloned()).collect();
-    let founded = known.founded.filter(|_| members.len() > 1);
-    let mut peers = flags.peers;
-    if founded.is_some() {
-        peers.retain(|peer| !known.members.contains_key(&peer.id));
-        peers.extend(members);
-        peers.sort();
-    }
-    Identity {
-        // An emptied member derives this from the present list, and the others must recognise it.
-        plain_cluster_id: founded.filter(|_| !lists_others).unwrap_or(flags.plain_cluster_id),
-        policy: flags.policy,
-        imported: flags.imported,
-        ..Identity::new(config, flags.id, peers, contacts).known_at(config, own)
-    }
-}
-
-/// Records the members of the opened directory. `membership` is empty in a node that has just
-/// joined.
-pub(super) fn remember(
-    config: &NodeConfig,
-    identity: &Identity,
-    bootstrap: &Bootstrap,
-    membership: &Configuration,
-) {
-    if !is_launched(config) {
-        return;
-    }
-    let mut addresses: BTreeMap<NodeId, String> = bootstrap.peers.iter().cloned().collect();
-    addresses.retain(|id, _| membership.voters.is_empty() || membership.is_member(*id));
-    addresses.insert(identity.node_id(), identity.address.to_string());
-    addresses.extend(membership.addresses.clone());
-    let member = |(id, address): (NodeId, String)| Some((NonZeroU64::new(id.get())?, address));
-    let known = KnownMembers {
-        version: VERSION,
-        founded: (!identity.peers.is_empty()).then_some(identity.plain_cluster_id),
-        members: addresses.into_iter().filter_map(member).collect(),
-    };
-    if let Err(error) = json_file::write(&path(config), &known) {
-        warn!(file = %path(config).display(), %error, "not written; keep --initial-cluster");
+    /// Corrects the identity that the `flags` give.
+    pub(super) fn correct(&self, config: &NodeConfig, flags: Identity, has_data: bool) -> Identity {
+        let lists_others = flags.peers.len() > 1;
+        // Until the cluster has formed, the operator may correct the list.
+        let Some(own) = self.members.get(&flags.id).filter(|_| has_data || !lists_others) else {
+            return flags;
+        };
+        let parse =
+            |(id, addr): (&NonZeroU64, &String)| Some(Peer { id: *id, addr: addr.parse().ok()? });
+        let members: Vec<Peer> = self.members.iter().filter_map(parse).collect();
+        let others =
+            members.iter().filter(|peer| peer.id != flags.id).map(|peer| peer.addr.clone());
+        let contacts = others.chain(flags.others.iter().cloned()).collect();
+        let founded = self.founded.filter(|_| members.len() > 1);
+        let mut peers = flags.peers;
+        if founded.is_some() {
+            peers.retain(|peer| !self.members.contains_key(&peer.id));
+            peers.extend(members);
+            peers.sort();
+        }
+        Identity {
+            // An emptied member derives this from the present list, and the others must know it.
+            plain_cluster_id: founded.filter(|_| !lists_others).unwrap_or(flags.plain_cluster_id),
+            imported: flags.imported,
+            ..Identity::new(config, flags.id.into(), peers, contacts).known_at(config, own)
+        }
     }
 }
 
@@ -140,7 +122,7 @@ mod tests {
             ("a=a:1,b=b:2,c=c:1", false, "a=a:1,b=b:2,c=c:1", false),
         ] {
             let now = config(list);
-            let identity = decide(&now, Identity::configured(&now), &known, has_data);
+            let identity = known.correct(&now, Identity::configured(&now), has_data);
             assert_eq!(identity.peers, config(expected).peers, "{list}");
             assert_eq!(identity.address.as_str(), "a:1", "{list}");
             assert_eq!(identity.plain_cluster_id == 7, is_recalled_id, "{list}");
@@ -151,8 +133,8 @@ mod tests {
     fn added_member_gets_contacts_from_version_1() {
         let text = r#"{"version": 1, "founded": null, "members": {"4": "b:1", "9": "a:1"}}"#;
         let known: KnownMembers = serde_json::from_str(text).unwrap();
-        let (now, id) = (config("a=localhost:1"), NonZeroU64::new(9).unwrap());
-        let identity = decide(&now, Identity::added(&now, id), &known, true);
+        let (now, id) = (config("a=localhost:1"), NodeId::new(9).unwrap());
+        let identity = known.correct(&now, Identity::added(&now, id), true);
         assert_eq!((identity.peers.len(), identity.address.as_str()), (0, "a:1"));
         assert_eq!(identity.others, ["b:1".parse::<HostPort>().unwrap()]);
     }

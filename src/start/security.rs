@@ -1,5 +1,5 @@
-//! Loads the files for TLS and the secret of the cluster at startup, and reloads the certificates
-//! when they change.
+//! Loads the files for TLS and the secret of the cluster at startup, and follows changes of the
+//! certificates, and of the password from which a pod derives the secret.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,6 +16,7 @@ use crate::transport::{self, PeerClient, PeerSecret};
 
 use super::error::StartError;
 use super::identity::lacks_address;
+use super::pod;
 
 /// How often the files are checked. New ones are used after the second check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -87,6 +88,11 @@ impl Security {
         }
         if !watchers.is_empty() {
             start_thread("certificates", move || follow(watchers))?;
+        }
+        if let Some(secret) = secret.clone().filter(|_| pod::derives_secret(config)) {
+            secret.follow(&secret.clone());
+            let config = config.clone();
+            start_thread("peer-secret", move || follow_password(&config, &secret))?;
         }
         let dialer = match &peers {
             Some(port) => Dialer::secured(Dialling::Members(port.clone())),
@@ -161,6 +167,21 @@ fn follow(mut watchers: Vec<Watcher>) {
             }
             watcher.is_needed()
         });
+    }
+}
+
+/// A pod that loses its volume knows only the secret of the present password, so the running pods
+/// have to learn that one without a restart.
+fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
+    while !secret.is_unused() {
+        thread::sleep(LOOK_EVERY);
+        // A file that the kubelet is replacing is read at the next attempt.
+        if let (Ok(true), Some(file)) = (pod::derive_secret(config), &config.peer_secret_file)
+            && let Ok(newer) = read_secret(file)
+        {
+            secret.follow(&newer);
+            info!("root's password has changed; the members' new secret is accepted too");
+        }
     }
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod quotas;
 pub(crate) mod readiness;
 pub(crate) mod scheduled_backups;
 pub(crate) mod scrub;
+pub(crate) mod size;
 pub(crate) mod stale_files;
 pub(crate) mod survey;
 pub(crate) mod traces;

@@ -11,20 +11,22 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::transport::Channel;
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
+use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::survey::{
-    Finding, Formation, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source,
+    Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
     Survey, Verdict,
 };
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::platform::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{DirectoryId, EntryId, Index, NodeId};
-use crate::start::{Bootstrap, Identity, formation, list};
+use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
+use crate::start::cause::Cause;
+use crate::start::{Bootstrap, Identity};
 use crate::storage::{self, PeerDirectories, RealDisk};
 use crate::sync::MutexExt;
 use crate::telemetry::log_detail::detail;
@@ -34,8 +36,10 @@ use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 pub(crate) const QUEUE_MAX: usize = 64;
 /// How long a fenced member tries to tell the others why it stops.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a member waits before it logs what it waits for.
-const WAIT_NOTICE: Duration = Duration::from_secs(3);
+/// How long an empty member waits before it says what it waits for.
+const EMPTY_NOTICE: Duration = Duration::from_secs(3);
+/// The same for a member of a cluster, whose status has reported the lack of a leader by then.
+const LEADERLESS_NOTICE: Duration = Duration::from_secs(15);
 /// Maximum number of findings that are remembered as logged. Any host can cause some.
 const LOGGED_MAX: usize = 256;
 /// A sentinel for the current commit index.
@@ -49,6 +53,7 @@ pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
 
 /// The inputs of the survey task.
 pub(crate) struct SurveyParts {
+    config: NodeConfig,
     settings: Settings,
     disk: RealDisk,
     verdict: watch::Sender<Option<Verdict>>,
@@ -58,6 +63,7 @@ impl SurveyParts {
     /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
     /// history gets its origin now.
     pub(crate) fn new(
+        config: &NodeConfig,
         identity: &Identity,
         bootstrap: &Bootstrap,
         disk: &RealDisk,
@@ -78,15 +84,19 @@ impl SurveyParts {
             is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
             is_launched: identity.is_launched,
             forced: storage::new_cluster(&disk)?,
+            imported: identity
+                .imported
+                .as_ref()
+                .map(|one| EntryId { term: Term(one.last.term), index: Index(one.last.index) }),
             directory,
             process: rand::random(),
             lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
             initial: bootstrap.first.voters.clone(),
             configured: identity.others.iter().map(HostPort::to_string).collect(),
-            formation: formation(identity.policy),
+            formation: bootstrap.formation,
             forms_at_once,
         };
-        Ok((Self { settings, disk, verdict }, decided))
+        Ok((Self { config: config.clone(), settings, disk, verdict }, decided))
     }
 }
 
@@ -139,6 +149,8 @@ struct Task {
     stored: Lineage,
     /// Each finding is logged once per process.
     logged: BTreeMap<(String, Finding), u64>,
+    /// Since when the member does not serve, and the reason that was reported.
+    stalled: Option<(Instant, Option<Stall>)>,
 }
 
 /// Starts the task. Returns the service for the peer port, and where rejections go.
@@ -159,8 +171,8 @@ async fn run(
     mut calls: mpsc::Receiver<Call>,
     mut rejections: mpsc::Receiver<Rejection>,
 ) -> Option<()> {
-    let SurveyParts { settings, disk, verdict } = parts;
-    let (stored, formation, began) = (settings.lineage, settings.formation, Instant::now());
+    let SurveyParts { config, settings, disk, verdict } = parts;
+    let (stored, began) = (settings.lineage, Instant::now());
     let mut task = Task {
         survey: Survey::new(settings, &member.local(began, LATEST).await?.log),
         member,
@@ -173,10 +185,10 @@ async fn run(
         newcomers: Vec::new(),
         stored,
         logged: BTreeMap::new(),
+        stalled: None,
     };
     let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut has_noticed = false;
     while task.survey.verdict().is_none() {
         let local = tokio::select! {
             now = ticks.tick() => task.ask_due(now).await?,
@@ -189,11 +201,7 @@ async fn run(
             Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
         };
         task.follow(&local).await?;
-        let waits = task.participation == Participation::Waiting && !local.log.has_history();
-        if waits && !has_noticed && task.began.elapsed() > WAIT_NOTICE {
-            has_noticed = true;
-            log_wait(formation, &task.survey.missing().collect::<Vec<_>>());
-        }
+        task.report_stall(&config, &local);
     }
     drop((calls, rejections));
     verdict.send_replace(task.end().await);
@@ -366,6 +374,25 @@ impl Task {
         Some(())
     }
 
+    /// Logs a lasting stall with its remedy. The advice for a member of a cluster knows more than
+    /// the survey, so it shows only the stall of an empty member.
+    fn report_stall(&mut self, config: &NodeConfig, local: &Local) {
+        let Some(stall) = self.survey.stall(local) else {
+            if self.stalled.take().is_some() {
+                self.member.handle.conditions().survey_awaits = None;
+            }
+            return;
+        };
+        let is_empty = matches!(stall, Stall::Founders(_) | Stall::NoData);
+        let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
+        let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
+        if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {
+            let text = Cause::Stalled(stall).explain(config);
+            warn!("this member {text}");
+            self.member.handle.conditions().survey_awaits = is_empty.then_some(text);
+        }
+    }
+
     /// Makes a fence durable, and tells the other members of it.
     async fn end(mut self) -> Option<Verdict> {
         let verdict = self.survey.verdict()?.clone();
@@ -387,23 +414,6 @@ impl Task {
             drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
         }
         Some(verdict)
-    }
-}
-
-fn log_wait(formation: Formation, missing: &[NodeId]) {
-    match formation {
-        Formation::Majority => {
-            info!("this member is empty, and waits for its peers to answer");
-        }
-        Formation::All => warn!(
-            missing = list(missing),
-            "this member is empty, and forms no cluster before all initial members have answered \
-             that they are empty too (RAFT_BOOTSTRAP=all)"
-        ),
-        Formation::Never => warn!(
-            "this member is empty, and waits for a member with data (RAFT_BOOTSTRAP=never). A new \
-             cluster needs RAFT_BOOTSTRAP=all or majority at its first start"
-        ),
     }
 }
 

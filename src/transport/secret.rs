@@ -5,13 +5,18 @@
 //!
 //! A file may contain several secrets, one per line. The first is sent, and all are accepted, so
 //! the secret can be changed member by member without downtime (`docs/security.md`).
+//!
+//! Pods derive the secret from a password, and learn of a new one at different times: a pod that is
+//! being deleted never does, and a pod with an empty volume knows no earlier one. So a pod also
+//! sends its earlier secrets. A callee accepts any of them, and takes them over from a caller that
+//! has its present secret.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use subtle::ConstantTimeEq;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
@@ -23,6 +28,7 @@ use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 const HEADER: &str = "raft-secret";
+const EARLIER_HEADER: &str = "raft-earlier-secret";
 
 /// A shorter secret can be guessed.
 const BYTES_MIN: usize = 16;
@@ -32,11 +38,18 @@ const LINES_MAX: usize = 4;
 /// The refusal of one sender is logged this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The secret of the cluster, or several while it is being changed.
+/// The secret of the cluster, or several while it is being changed. Clones share them.
 #[derive(Clone)]
-pub struct PeerSecret {
-    sent: MetadataValue<Ascii>,
-    accepted: Arc<[Vec<u8>]>,
+pub struct PeerSecret(Arc<Mutex<Secrets>>);
+
+#[derive(Default)]
+struct Secrets {
+    /// The present one first.
+    own: Vec<MetadataValue<Ascii>>,
+    /// Whether the earlier ones are exchanged with other members.
+    is_derived: bool,
+    /// The earlier secrets of another member. They are not passed on, so that they can be revoked.
+    taken_over: Vec<Vec<u8>>,
 }
 
 impl fmt::Debug for PeerSecret {
@@ -53,17 +66,16 @@ impl PeerSecret {
     /// The fault of `text`, worded to follow the name of its file.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let accepted: Vec<Vec<u8>> =
-            lines.filter(|line| !line.is_empty()).map(<[u8]>::to_vec).collect();
-        let fits = |secret: &Vec<u8>| {
-            (BYTES_MIN..=BYTES_MAX).contains(&secret.len())
-                && secret.iter().all(u8::is_ascii_graphic)
+        let secret = |line: &[u8]| {
+            let fits = (BYTES_MIN..=BYTES_MAX).contains(&line.len())
+                && line.iter().all(u8::is_ascii_graphic);
+            let mut secret = MetadataValue::try_from(line).ok().filter(|_| fits)?;
+            secret.set_sensitive(true);
+            Some(secret)
         };
-        let first = accepted.first().and_then(|first| MetadataValue::try_from(&first[..]).ok());
-        match first {
-            Some(mut sent) if accepted.len() <= LINES_MAX && accepted.iter().all(fits) => {
-                sent.set_sensitive(true);
-                Ok(Self { sent, accepted: accepted.into() })
+        match lines.filter(|line| !line.is_empty()).map(secret).collect::<Option<Vec<_>>>() {
+            Some(own) if (1..=LINES_MAX).contains(&own.len()) => {
+                Ok(Self(Arc::new(Mutex::new(Secrets { own, ..Secrets::default() }))))
             }
             Some(_) | None => Err(format!(
                 "must contain 1 to {LINES_MAX} lines, each of {BYTES_MIN} to \
@@ -74,15 +86,43 @@ impl PeerSecret {
 
     /// Adds the secret to the metadata of a call.
     pub fn sign(&self, metadata: &mut MetadataMap) {
-        metadata.insert(HEADER, self.sent.clone());
+        let secrets = self.0.locked();
+        metadata.insert(HEADER, secrets.own[0].clone());
+        for earlier in secrets.own[1..].iter().filter(|_| secrets.is_derived) {
+            metadata.append(EARLIER_HEADER, earlier.clone());
+        }
+    }
+
+    /// Uses the secrets that a pod has `derived` from now on.
+    pub(crate) fn follow(&self, derived: &Self) {
+        let own = derived.0.locked().own.clone();
+        *self.0.locked() = Secrets { own, is_derived: true, taken_over: Vec::new() };
+    }
+
+    /// Whether nothing else holds this secret.
+    pub(crate) fn is_unused(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
     }
 
     /// Whether these headers contain one of the secrets.
     fn is_in(&self, headers: &HeaderMap) -> bool {
         let Some(shown) = headers.get(HEADER) else { return false };
+        let (mut secrets, shown) = (self.0.locked(), shown.as_bytes());
+        let earlier = headers.get_all(EARLIER_HEADER).iter().map(HeaderValue::as_bytes);
+        let earlier: Vec<_> =
+            earlier.take(if secrets.is_derived { LINES_MAX } else { 0 }).collect();
         // All are compared, so that the time does not reveal which one was right.
-        let equal = self.accepted.iter().map(|secret| secret[..].ct_eq(shown.as_bytes()));
-        equal.fold(subtle::Choice::from(0), |any, one| any | one).into()
+        let mut is_equal = subtle::Choice::from(0);
+        let own = secrets.own.iter().map(MetadataValue::as_bytes);
+        for secret in own.chain(secrets.taken_over.iter().map(Vec::as_slice)) {
+            for shown in earlier.iter().chain([&shown]) {
+                is_equal |= secret.ct_eq(shown);
+            }
+        }
+        if !earlier.is_empty() && secrets.own[0].as_bytes().ct_eq(shown).into() {
+            secrets.taken_over = earlier.into_iter().map(<[u8]>::to_vec).collect();
+        }
+        is_equal.into()
     }
 }
 
@@ -146,6 +186,30 @@ mod tests {
         assert!(old.is_in(&sent_by(&old)) && !old.is_in(&sent_by(&both)));
         assert!(!old.is_in(&HeaderMap::new()));
         assert!(!format!("{both:?} {:?}", sent_by(&both)).contains(NEW), "logs do not tell it");
+    }
+
+    #[test]
+    fn pods_reach_each_other_whichever_passwords_they_have_seen() {
+        let pod = |text: &str| {
+            let secret = PeerSecret::parse(text.as_bytes()).unwrap();
+            secret.follow(&secret.clone());
+            secret
+        };
+        let accepts = |callee: &PeerSecret, caller: &PeerSecret| {
+            let mut metadata = MetadataMap::new();
+            caller.sign(&mut metadata);
+            callee.is_in(&metadata.into_headers())
+        };
+        let (running, deleted, empty) = (pod(&format!("{NEW}\n{OLD}")), pod(OLD), pod(NEW));
+        assert!(accepts(&running, &deleted) && accepts(&deleted, &running));
+        assert!(!accepts(&empty, &deleted));
+        assert!(accepts(&empty, &running) && accepts(&empty, &deleted));
+
+        let revoked = pod(NEW);
+        assert!(accepts(&revoked, &empty) && !accepts(&revoked, &deleted), "it is passed on");
+        let stranger = "a-secret-of-no-member";
+        assert!(accepts(&running, &pod(&format!("{OLD}\n{stranger}"))));
+        assert!(!accepts(&running, &pod(stranger)), "an old secret has introduced another");
     }
 
     #[tokio::test]

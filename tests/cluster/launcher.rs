@@ -34,7 +34,7 @@ async fn learner_is_added_started_and_promoted_as_by_kubeadm() {
         initial_cluster(&[&first, &second])
     );
     second.start(&joining);
-    second.member.logged("add one with `etcdctl member add`").await;
+    second.member.logged("Run `etcdctl member add m2 --peer-urls=https://").await;
     voters(&client, &["m1"]).await;
 
     let add = pb::MemberAddRequest { peer_ur_ls: vec![second.peer_url.clone()], is_learner: true };

@@ -252,7 +252,7 @@ async fn successor_at_the_old_address_is_told_the_id_that_works() {
     member.set("RAFT_JOIN", &peer);
     member.start();
     assert_eq!(member.exit(Duration::from_secs(20)).await.code(), Some(CONFIGURATION));
-    member.logged("RAFT_NODE_ID=3 and without RAFT_REPLACES").await;
+    member.logged("unset RAFT_PEERS and RAFT_REPLACES, set RAFT_NODE_ID=3").await;
     member.set("RAFT_NODE_ID", "3");
     member.unset("RAFT_REPLACES");
     member.start();

@@ -151,7 +151,7 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
     cluster.restart(2);
     assert_eq!(cluster.client(2).sure_value("key").await, Some(b"value".to_vec()));
     let after = cluster.client(2).put("after", "the loss").await.expect("written");
-    assert_eq!(after, revision + 1_000_000_001, "the voter may have handed out later revisions");
+    assert!(after > revision + 1_000_000_000, "the voter may have handed out later revisions");
 
     // The voter returns emptied, after its removal.
     cluster.remove(1, 2).await;

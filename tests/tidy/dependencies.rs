@@ -105,6 +105,8 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             &["storage", "backup", "archive", "api", "net", "config", "process"],
             DRY_RUN,
             &["admin::advice", "proto"],
+            // The way back to etcd reads a member's log.
+            &["kv", "node::replay", "raft"],
         ],
     ),
     ("compat", &[&["config", "net::address"]]),

@@ -49,7 +49,7 @@ pub(super) const WAITING: Card = Card {
     effect: "This member refuses all requests for data.",
     remedy: "Start the other members: with RAFT_BOOTSTRAP=all, a new or restored cluster waits \
              for every one. All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore \
-             the same file and bump. The log says what this member waits for.",
+             the same file and bump.",
     command: "raft-node inspect",
     manual: "docs/recovery.md",
 };
@@ -59,10 +59,8 @@ pub(super) const STARTING: Card = Card {
     severity: Severity::Critical,
     title: "This member has not started yet",
     effect: "This member refuses all requests for data.",
-    remedy: "A member that reads its directory needs only time. If the finding names another \
-             cluster, correct the address or the token. Otherwise start the members that are \
-             down: only a quorum can accept or rebuild a member. If a majority has lost its data \
-             for good, force a new cluster or restore a backup.",
+    remedy: "A member that reads its directory needs only time. For a member that waits, the \
+             finding names the steps.",
     command: "etcdctl endpoint status -w table",
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };

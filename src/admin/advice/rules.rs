@@ -69,6 +69,11 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
         return advisor.advice;
     }
     advisor.quorum();
+    if let Some(awaited) =
+        facts.reports().find_map(|(_, own)| own.conditions.survey_awaits.as_ref())
+    {
+        advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
+    }
     advisor.alarms();
     for view in facts.view.members.iter().filter(|view| view.member.replica) {
         advisor.replica(view);

@@ -94,7 +94,8 @@ impl Snapshots {
     }
 }
 
-/// The way back to etcd needs the members, and the flags of a grown cluster disagree on them.
+/// The way back to etcd needs the members, and the flags of a grown cluster disagree on them. etcd
+/// has no replicas.
 fn cluster_of(server: &Server) -> Cluster {
     let peer = |member: Member| Peer {
         id: member.id.get(),
@@ -102,7 +103,8 @@ fn cluster_of(server: &Server) -> Cluster {
         address: member.peer_addr,
         is_learner: member.learner,
     };
-    let peers = server.handle().members().into_iter().map(peer).collect();
+    let peers =
+        server.handle().members().into_iter().filter(|one| !one.replica).map(peer).collect();
     Cluster { id: server.handle().status().cluster_id, peers, ..Cluster::default() }
 }
 

@@ -12,10 +12,10 @@ use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::net::tls::PeerConnection;
 use crate::node::{Handle, NoStore, RequestError};
-use crate::proto::CAPACITY_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::membership_server::{Membership, MembershipServer};
 use crate::proto::raft::replicas_server::{Replicas, ReplicasServer};
+use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
 use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
@@ -31,6 +31,17 @@ const _: () = assert!(HostPort::BYTES_MAX <= ADDRESS_BYTES_MAX);
 
 /// The status for a failed registration. The code says whether the node should try again.
 pub(crate) fn refusal(error: NotRegistered) -> Status {
+    let (key, value) = match error {
+        NotRegistered::AddressInUse(id) | NotRegistered::IdSpent(id) => (ID_TO_USE_KEY, id.get()),
+        NotRegistered::OtherCluster | NotRegistered::MembersEmptied(_) => (ONLY_COPY_KEY, 1),
+        _ => return status_of(error),
+    };
+    let mut status = status_of(error);
+    status.metadata_mut().insert(key, value.into());
+    status
+}
+
+fn status_of(error: NotRegistered) -> Status {
     let why = match error {
         NotRegistered::IdInUse { id, address } => {
             return Status::already_exists(format!(

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::net::address::HostPort;
 
-use super::{Fnv1a, Reader, value};
+use super::{BootstrapPolicy, Fnv1a, NodeConfig, Reader, value};
 
 pub(super) const VOLUME: &str = "RAFT_POD_VOLUME";
 const UID: &str = "RAFT_POD_UID";
@@ -17,7 +17,7 @@ pub(crate) struct Pod {
     pub(crate) volume: PathBuf,
     /// A hash of the pod's UID, which tells a restarted container from a new pod. Never 0.
     pub(crate) uid: u64,
-    /// The pods with the ordinals from 1 to this number form a new cluster.
+    /// The number of pods that form a new cluster. They have the lowest ordinals.
     pub(crate) initial_replicas: u64,
     pub(crate) address: PodAddress,
 }
@@ -25,6 +25,13 @@ pub(crate) struct Pod {
 impl Pod {
     /// The largest cluster.
     pub(crate) const REPLICAS_MAX: u64 = 9;
+}
+
+impl NodeConfig {
+    /// Whether a pod expects etcd's data on some volume, and so forms no cluster.
+    pub(crate) fn awaits_import(&self) -> bool {
+        self.etcd_data_dir.is_some() && self.bootstrap != BootstrapPolicy::All
+    }
 }
 
 /// The peer address of a pod: `SET-ORDINAL.SERVICE[.NAMESPACE…]:PORT`.
@@ -53,6 +60,12 @@ impl PodAddress {
     /// The peer address of another pod of the set. `None` if its host name would be too long.
     pub(crate) fn sibling(&self, ordinal: u64) -> Option<HostPort> {
         format!("{}.{}:{}", self.name_of(ordinal), self.domain, self.port).parse().ok()
+    }
+
+    /// The host name of the Service `SET-SUFFIX`, in the pod's namespace.
+    pub(crate) fn service(&self, suffix: &str) -> String {
+        let namespace = self.domain.find('.').map_or("", |dot| &self.domain[dot..]);
+        format!("{}-{suffix}{namespace}", self.set)
     }
 
     /// The ordinal in `address`, if that is a pod of the same set. Only the Service and the
@@ -116,7 +129,6 @@ pub(super) fn read(reader: &mut Reader, is_auto: bool) -> Option<Pod> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::NodeConfig;
     use super::*;
 
     const POD: [(&str, &str); 8] = [
@@ -167,6 +179,7 @@ mod tests {
     fn pods_of_one_set_share_name_service_and_namespace() {
         let own = read(&[]).unwrap().pod.unwrap().address;
         assert_eq!(own.sibling(10).unwrap().as_str(), "my-store-10.members.apps.svc:5001");
+        assert_eq!(own.service("last"), "my-store-last.apps.svc");
         for (address, expected) in [
             ("my-store-0.members.apps.svc:5001", Some(0)),
             ("My-Store-4.members.apps.svc.cluster.local:2380", Some(4)),

@@ -1,7 +1,10 @@
 //! Raises the revision of a cluster that continues with less than it may have acknowledged. Clients
 //! cache by revision and use it as a fencing token, so no revision may get a second meaning.
 
+use std::time::Duration;
+
 use crate::kv::machine::Machine;
+use crate::testpoints::mutate;
 
 use super::SnapshotLoader;
 use super::foreign::{ForeignVersions, Placeholder};
@@ -11,13 +14,26 @@ use super::sections;
 /// More writes than a survivor lacks in practice: 1000 per second for 11 days.
 const FORCED_BUMP: i64 = 1_000_000_000;
 
+/// The bump grows by this for each millisecond since [`EPOCH`]. A forced cluster may be lost too,
+/// and one that is forced later from another survivor must not repeat its revisions. The result
+/// stays below 10^14, which Lua and JavaScript print exactly.
+const BUMP_PER_MS: i64 = 10;
+/// The start of 2026.
+const EPOCH: Duration = Duration::from_hours(490_896);
+/// Against a clock that is far ahead.
+const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
+
 const CHUNK_BYTES: usize = 64 << 10;
 
 impl Machine {
-    /// The same keys at a far higher revision, with all earlier revisions compacted.
-    pub(crate) fn bumped(self) -> Self {
+    /// The same keys at a far higher revision, with all earlier revisions compacted. `now` is the
+    /// time since 1970.
+    #[must_use]
+    pub fn bumped(self, now: Duration) -> Self {
+        mutate!(RevisionsReused => return self);
+        let age_ms = now.saturating_sub(EPOCH).min(AGE_MAX).as_millis() as i64;
         let (store, applied) = (self.store(), self.applied());
-        let revision = store.revision() + FORCED_BUMP;
+        let revision = store.revision() + FORCED_BUMP + BUMP_PER_MS * age_ms;
         let mut keys = ForeignVersions::present_in(store);
         keys.insert_placeholder(revision, Placeholder::Bump);
         let keys = keys.retained(revision, store.leases().map(|lease| lease.id).collect());
@@ -48,7 +64,7 @@ mod tests {
         }
         let before = machine.store().current(b"a").unwrap().to_key_value();
 
-        let mut machine = machine.bumped();
+        let mut machine = machine.bumped(Duration::ZERO);
         let (store, bumped) = (machine.store(), 3 + FORCED_BUMP);
         assert_eq!((store.revision(), store.compacted_revision()), (bumped, bumped));
         assert_eq!(store.current(b"a").unwrap().to_key_value(), before);
@@ -56,6 +72,7 @@ mod tests {
         assert_eq!(store.readable(23), Err(Error::Compacted));
         let next = machine.apply(LogPosition { term: 2, index: 4 }, put("b", 0));
         assert_eq!(next, Ok(bumped + 1));
-        assert_eq!(Machine::new().bumped().store().revision(), 1 + FORCED_BUMP);
+        let later = Machine::new().bumped(EPOCH + Duration::from_secs(1));
+        assert_eq!(later.store().revision(), 1 + FORCED_BUMP + 10_000);
     }
 }

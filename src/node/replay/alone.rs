@@ -7,6 +7,8 @@
 //! The lost members may have acknowledged further revisions, so the revision is bumped. No command
 //! does that: the new cluster begins with a snapshot, which members of every release can load.
 
+use std::time::Duration;
+
 use crate::node::workers::committed::{command_of, position_of};
 use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{self, Disk};
@@ -31,6 +33,16 @@ impl<D: Disk> Replayed<D> {
         id: NodeId,
         directory: DirectoryId,
     ) -> Result<(), storage::Error> {
+        self.continue_alone_at(id, directory, Duration::ZERO)
+    }
+
+    /// Like [`continue_alone`](Self::continue_alone). The bump grows with the Unix time `now`.
+    pub(crate) fn continue_alone_at(
+        &mut self,
+        id: NodeId,
+        directory: DirectoryId,
+        now: Duration,
+    ) -> Result<(), storage::Error> {
         let mut machine = std::mem::take(&mut self.machine);
         for entry in self.restored.entries.iter().filter(|one| one.id.index > self.applied.index) {
             if let Some(command) = command_of(entry).map_err(|_| self.wal.of_later_release())? {
@@ -40,6 +52,6 @@ impl<D: Disk> Replayed<D> {
         }
         self.config = self.restored.membership().alone(id);
         self.config.directories.insert(id, directory);
-        self.restart_with(self.next_alone(), &machine.bumped())
+        self.restart_with(self.next_alone(), &machine.bumped(now))
     }
 }

@@ -25,8 +25,12 @@ pub struct Conditions {
     pub(crate) lacks_data: bool,
     /// Its directory has the cluster's data, although it may not serve them yet.
     pub(crate) is_intact: bool,
-    /// What the start waits for, while there is no node yet.
+    /// What the start waits for, and the remedy. Only the member itself shows that.
+    #[serde(skip)]
     pub(crate) start_awaits: Option<String>,
+    /// The same for the survey of an empty member.
+    #[serde(skip)]
+    pub(crate) survey_awaits: Option<String>,
     /// How much of a snapshot has arrived, while it receives one.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
@@ -42,6 +46,8 @@ pub struct Conditions {
     /// None unless it is a replica.
     pub(crate) replica_lag: Option<ReplicaLag>,
     pub(crate) standing: Standing,
+    /// Its pod is deleted, and the preStop hook keeps it running.
+    pub(crate) is_deleted: bool,
 }
 
 impl Conditions {

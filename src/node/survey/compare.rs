@@ -37,7 +37,7 @@ fn has_removed(member: &Report, forced: &Report) -> bool {
 }
 
 /// A cluster without a quorum displaces nobody.
-fn has_quorum(witness: &Report) -> bool {
+pub(super) fn has_quorum(witness: &Report) -> bool {
     mutate!(MinorityDisplaces => return witness.has_history());
     witness.has_leader == Some(true) || witness.leads
 }

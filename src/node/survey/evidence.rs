@@ -30,15 +30,28 @@ impl Survey {
         if theirs.id == own.id {
             return self.on_own_id(&own, theirs, asked.is_some() && is_listed).or(stranger);
         }
+        // The way back keeps terms and indexes, so a member from before it shows nothing newer.
+        let is_older = self.settings.imported.is_some_and(|end| theirs.last <= end);
+        if is_older && stranger.is_some() && theirs.has_history() && !compare::has_quorum(theirs) {
+            return stranger;
+        }
         // An empty member has nothing to lose. Before it forms a cluster, any place that it asks
         // can show that one exists.
         let may_form = !self.settings.initial.is_empty();
         let is_asked = asked.is_some() && !own.has_history() && (is_listed || may_form);
-        // The successor of its cluster has removed it, and so lists it no longer.
-        let is_succeeded = may_form && own.is_unused && theirs.has_left(&own);
+        // A forced or restored successor of its cluster has removed it, and so lists it no longer.
+        let is_of_family = theirs.family == Some(own.cluster_id) && theirs.has_history();
+        let is_successor =
+            theirs.has_left(&own) || (is_of_family && theirs.cluster_id != own.cluster_id);
+        let is_succeeded = may_form && own.is_unused && is_successor;
+        mutate!(SuccessorUnheard => let is_succeeded = false);
         let is_heeded = is_asked || is_succeeded;
         if is_listed && stranger.is_some() {
             self.displaced_ms = Some(local.now_ms);
+        }
+        let is_served = theirs.cluster_id == own.cluster_id && theirs.has_leader == Some(true);
+        if let Some(address) = asked.filter(|_| is_served && !theirs.may_list(own.id)) {
+            self.left_out_at = Some(address.to_owned());
         }
         if !is_heeded && !witness::are_compared(caller, receiver) {
             return stranger;

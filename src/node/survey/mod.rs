@@ -41,7 +41,9 @@ use peers::Peers;
 
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
-pub use types::{Finding, Formation, Lineage, Local, Participation, Settings, Source, Verdict};
+pub use types::{
+    Finding, Formation, Lineage, Local, Participation, Settings, Source, Stall, Verdict,
+};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
@@ -76,6 +78,8 @@ pub struct Survey {
     led_ms: Option<u64>,
     /// When another cluster last claimed this member's address, or held that of a peer.
     displaced_ms: Option<u64>,
+    /// See [`Stall::LeftOut`].
+    left_out_at: Option<String>,
     rollback: Option<Rollback>,
     /// A member that has forced a new cluster calls from elsewhere than its address.
     forced: Option<Suspicion>,
@@ -115,6 +119,7 @@ impl Survey {
             rejections: BTreeMap::new(),
             led_ms: None,
             displaced_ms: None,
+            left_out_at: None,
             rollback: None,
             forced: None,
             superseded_by: None,
@@ -160,14 +165,10 @@ impl Survey {
         self.verdict.as_ref()
     }
 
-    /// The initial members that have not answered that they are empty.
-    pub fn missing(&self) -> impl Iterator<Item = NodeId> {
-        self.settings.initial.difference(&self.empty).copied()
-    }
-
     /// `address` did not answer.
     pub fn on_silence(&mut self, address: &str) {
         self.pending.remove(address);
+        self.left_out_at.take_if(|at| at == address);
         self.peers.forget(address);
     }
 

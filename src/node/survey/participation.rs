@@ -4,7 +4,7 @@ use crate::raft::{EntryId, NodeId, is_quorum};
 use crate::testpoints::mutate;
 
 use super::report::LogView;
-use super::types::{Formation, Local, Participation, Settings};
+use super::types::{Formation, Local, Participation, Settings, Stall};
 use super::{LISTEN_MS, Rollback, SETTLE_MS, Survey};
 
 /// How long a member that forms no cluster waits for addresses that are silent.
@@ -46,6 +46,23 @@ impl Survey {
         }
     }
 
+    /// Why the member does not serve at the moment.
+    pub fn stall(&self, Local { log, .. }: &Local) -> Option<Stall> {
+        let is_silent = |id: &&NodeId| **id != self.settings.id && self.peers.get(**id).is_none();
+        let name = |id| log.peers.get(id).cloned().unwrap_or_else(|| format!("member {id}"));
+        let silent: Vec<_> = log.config.voters.iter().filter(is_silent).map(name).collect();
+        let has_data = log.has_history();
+        Some(match (&self.left_out_at, self.settings.formation) {
+            _ if log.has_leader || self.verdict.is_some() => return None,
+            (Some(address), _) => Stall::LeftOut(address.clone()),
+            _ if self.is_displaced(log) => Stall::Displaced,
+            _ if has_data || self.cluster_exists => Stall::NoLeader { silent, has_data },
+            (_, Formation::Never) => Stall::NoData,
+            _ if silent.is_empty() => return None,
+            _ => Stall::Founders(silent),
+        })
+    }
+
     fn full(&self, log: &LogView, campaigns: bool) -> Participation {
         let id = self.settings.id;
         let is_sole_voter = is_quorum(&log.config, |voter| voter == id);
@@ -57,11 +74,9 @@ impl Survey {
     }
 
     fn may_form(&self, now_ms: u64) -> bool {
-        let is_allowed = match self.settings.formation {
-            Formation::Majority => true,
-            Formation::All => self.missing().next().is_none(),
-            Formation::Never => false,
-        };
+        // The election counts the majority.
+        let is_allowed =
+            self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
         mutate!(FormationIgnored => let is_allowed = true);
         let has_listened = now_ms >= LISTEN_MS || self.settings.forms_at_once;
         mutate!(CallersUnheard => let has_listened = true);

@@ -12,6 +12,11 @@ fn id(raw: u64) -> NodeId {
 /// The report of a member of three with data, whose history began at `origin_ms`. `directories` are
 /// those that it knows for members 1 to 3, its own included; 0 stands for none.
 fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
+    let (survey, local) = survey(member, origin_ms, directories);
+    survey.report(&local)
+}
+
+fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
     let address = |member| format!("node{member}:5001");
     let known = (1..).zip(directories).filter(|(_, directory)| *directory != 0);
     let met: BTreeMap<_, _> =
@@ -27,6 +32,7 @@ fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
         is_founder: true,
         is_launched: false,
         forced: None,
+        imported: None,
         directory: met[&id(member)],
         process: member,
         lineage: Lineage { origin_ms, family: Some(7) },
@@ -35,7 +41,7 @@ fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
         formation: Formation::Majority,
         forms_at_once: false,
     };
-    Survey::new(settings, &log).report(&Local { now_ms: 0, log, met, is_store_unused: false })
+    (Survey::new(settings, &log), Local { now_ms: 0, log, met, is_store_unused: false })
 }
 
 /// The reasons of both to stop.
@@ -57,6 +63,20 @@ fn exactly_one_of_two_histories_yields() {
     }
     let (joined, unmet) = (report(2, 200, [21, 22, 0]), report(3, 100, [11, 0, 13]));
     assert_eq!(stops(&joined, &unmet), FIRST_YIELDS, "they differ on member 1");
+}
+
+#[test]
+fn member_from_before_the_way_back_stops_no_later_import() {
+    for (imported_index, has_leader, is_stopped) in
+        [(9, false, false), (8, false, true), (9, true, true)]
+    {
+        let (mut new, local) = survey(1, 200, [21, 22, 0]);
+        new.settings.imported = Some(EntryId { term: Term(1), index: Index(imported_index) });
+        let (targets, has_leader) = ([id(1)].into(), Some(has_leader));
+        let old = Report { targets, has_leader, ..report(3, 100, [11, 12, 13]) };
+        new.on_report(&local, Source::Called, &old);
+        assert_eq!(new.verdict().is_some(), is_stopped, "{imported_index} {has_leader:?}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::raft::{DirectoryId, NodeId};
+use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{Fence, NewCluster};
 
 use super::report::LogView;
@@ -16,6 +16,35 @@ pub enum Formation {
     All,
     /// Never.
     Never,
+}
+
+impl Formation {
+    /// Whether they may, if most or all of them have answered that they are empty, and none has
+    /// heard of data.
+    pub fn allows(self, are_most_empty: bool, are_all_empty: bool) -> bool {
+        match self {
+            Self::Majority => are_most_empty,
+            Self::All => are_all_empty,
+            Self::Never => false,
+        }
+    }
+}
+
+/// Why a running member does not serve. The addresses are those of the voters that do not answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stall {
+    /// It is empty, and waits for the other initial members.
+    Founders(Vec<String>),
+    /// It is empty, and forms no cluster.
+    NoData,
+    NoLeader {
+        silent: Vec<String>,
+        has_data: bool,
+    },
+    /// The member at this address has a leader in the same cluster, and does not list it.
+    LeftOut(String),
+    /// It has no leader, and another cluster has taken the place of its own.
+    Displaced,
 }
 
 /// The settings of this process, fixed at its start.
@@ -34,6 +63,8 @@ pub struct Settings {
     pub is_launched: bool,
     /// The cluster that it has forced, if any.
     pub forced: Option<NewCluster>,
+    /// The end of etcd's log, if its history began with an import.
+    pub imported: Option<EntryId>,
     /// Its data directory.
     pub directory: DirectoryId,
     /// A random number for this process.

@@ -2,36 +2,37 @@
 //! stale, so a second import would silently undo every write since the first.
 
 /// What a record or a data directory belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Found {
+    #[default]
     Nothing,
     Unreadable,
     Cluster(u64),
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
-pub(super) struct Facts {
+pub struct Facts {
     /// The record in the member's directory.
-    pub(super) own: Found,
+    pub own: Found,
     /// The record beside etcd's files.
-    pub(super) marker: Found,
+    pub marker: Found,
     /// The member's data.
-    pub(super) directory: Found,
+    pub directory: Found,
     /// Whether `RAFT_RESTORE` is set.
-    pub(super) names_backup: bool,
+    pub names_backup: bool,
     /// Whether etcd's directory has data, and no marker.
-    pub(super) has_unmarked_data: bool,
+    pub has_unmarked_data: bool,
     /// Whether the member has none of those data, despite its own record.
-    pub(super) is_unfinished: bool,
+    pub is_unfinished: bool,
     /// Whether etcd's log ends elsewhere than the record says.
-    pub(super) has_etcd_run_again: bool,
+    pub has_etcd_run_again: bool,
     /// Whether `member/` has other data than the recorded ones, or has any after its retirement.
-    pub(super) is_replaced: bool,
+    pub is_replaced: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub enum Decision {
     /// The member does not continue etcd's cluster.
     Skip,
     Import,
@@ -47,7 +48,7 @@ pub(super) enum Decision {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub enum Refusal {
     UnreadableRecord,
     /// etcd's data were never imported, and there are other data too.
     TwoSources,
@@ -55,7 +56,7 @@ pub(super) enum Refusal {
     EtcdRanAgain,
 }
 
-pub(super) fn decide(facts: Facts) -> Decision {
+pub fn decide(facts: Facts) -> Decision {
     let is_empty = facts.directory == Found::Nothing;
     let resume = |decision| match facts {
         Facts { is_replaced: true, .. } => Decision::Refuse(Refusal::EtcdRanAgain),

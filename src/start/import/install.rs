@@ -1,169 +1,175 @@
-//! Turns this member's copy of etcd's data into the first snapshot of the cluster.
+//! Reads this member's copy of etcd's data, and turns it into the first snapshot of the cluster.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::{Instant, SystemTime};
 
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::api::etcd::convert;
-use crate::backup::data_dir::{DataDir, History, Member, Outcome, Successor};
-use crate::config::{self, NodeConfig};
+use crate::backup::Footprint;
+use crate::backup::data_dir::{self, DataDir, History, Paths};
+use crate::config::NodeConfig;
 use crate::kv::Machine;
-use crate::net::address::HostPort;
 use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
+use crate::platform::threads::off_loop;
 use crate::raft::types::NUMBER_MAX;
-use crate::raft::{EntryId, Index, NodeId, Term};
-use crate::start::bootstrap::first_members;
+use crate::raft::{EntryId, Index, Term};
+use crate::start::capacity::Capacity;
 use crate::start::error::StartError;
-use crate::start::identity;
-use crate::storage::{self, Identity, Options, RealDisk};
+use crate::start::identity::Bootstrap;
+use crate::storage::{self, Disk, Identity, Options, RealDisk};
 
+use super::copy::EtcdCopy;
 use super::record::ImportRecord;
-use super::refusal;
+use super::stale::store_checksum;
+use super::witness::Witness;
+use super::{refusal, write_own};
 
-/// The settings that the snapshot depends on.
-pub(super) struct Target {
-    data_dir: PathBuf,
-    log_cache_bytes: usize,
+/// etcd's directory, on which no etcd starts while it is open.
+pub(in crate::start) struct OpenCopy {
+    pub(in crate::start) copy: EtcdCopy,
+    directory: DataDir,
+    /// Damage counts only in the copy that is chosen.
+    measured: Result<(Footprint, History), data_dir::Error>,
+    process: u64,
 }
 
-impl Target {
-    pub(super) fn of(config: &NodeConfig) -> Self {
-        Self { data_dir: config.data_dir.clone(), log_cache_bytes: config.log_cache_bytes }
+impl OpenCopy {
+    /// None while etcd runs on the directory. Every member has to hold the data, so each measures
+    /// its own copy.
+    pub(in crate::start) async fn open(config: &NodeConfig) -> Result<Option<Self>, StartError> {
+        let named = config.etcd_data_dir.as_deref().expect("it has data");
+        let (paths, capacity) =
+            (Paths::new(named, config.etcd_wal_dir.as_deref()), Capacity::of(config));
+        blocking(move || {
+            let directory = match DataDir::open(&paths) {
+                Err(data_dir::Error::InUse) => return Ok(None),
+                opened => opened.map_err(refusal)?,
+            };
+            let mut copy = EtcdCopy::of(&directory);
+            info!(
+                etcd_cluster = format!("{:x}", copy.offer.cluster_id),
+                etcd_member = format!("{:x}", copy.offer.member_id),
+                term = copy.offer.last.term,
+                index = copy.offer.last.index,
+                voters = copy.voters.len(),
+                "found etcd's data; comparing this copy with those of the other members"
+            );
+            let measured = match directory.footprint(capacity.keys_max()) {
+                Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
+                Err(error) => Err(error),
+            };
+            // Only a leader appends in a later term. A restored directory begins in the first too.
+            let is_unused =
+                |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
+            copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
+            copy.last_entry = paths.last_entry().map_err(refusal)?;
+            copy.database_checksum =
+                measured.as_ref().ok().map(|(footprint, _)| footprint.checksum);
+            Ok(Some(Self { copy, directory, measured, process: rand::random() }))
+        })
+        .await
     }
-}
 
-/// The record of the cluster that continues with this copy, with all members or this one alone.
-pub(super) fn record(
-    config: &NodeConfig,
-    etcd: &DataDir,
-    is_alone: bool,
-) -> Result<ImportRecord, StartError> {
-    let offer = etcd.offer();
-    let mut members = etcd.members().to_vec();
-    if is_alone {
-        members.retain(|member| member.id == offer.member_id);
-        for member in &mut members {
-            member.is_learner = false;
+    pub(in crate::start) fn witness(&self) -> Witness {
+        Witness { copy: self.copy.clone(), process: self.process }
+    }
+
+    /// Writes nothing before the whole store is read. The marker is not written, so until it is,
+    /// the next start repeats this.
+    pub(in crate::start) async fn import(
+        self,
+        config: &NodeConfig,
+        is_alone: bool,
+    ) -> Result<ImportRecord, StartError> {
+        let config = config.clone();
+        blocking(move || self.import_here(&config, is_alone)).await
+    }
+
+    fn import_here(self, config: &NodeConfig, is_alone: bool) -> Result<ImportRecord, StartError> {
+        let (Self { copy, directory: etcd, measured, .. }, began) = (self, Instant::now());
+        let outcome = copy.outcome(config, is_alone).map_err(refusal)?;
+        let mut record = copy.record(outcome).ok_or(StartError::RemovedFromEtcd)?;
+        let (footprint, history) = measured.map_err(refusal)?;
+        let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
+        info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
+        if history == History::Compacted {
+            warn!(
+                bytes_with_history = footprint.history.bytes,
+                quota_bytes = config.quota_bytes,
+                "etcd's history is not imported: it would leave too little room for writes"
+            );
         }
+        if etcd.v2_keys() > 0 {
+            warn!(keys = etcd.v2_keys(), "the keys of etcd's v2 store are not imported");
+        }
+        if etcd.term().max(copy.offer.last.index) > NUMBER_MAX / 2 {
+            return Err(refusal("the term or the index of etcd's log is impossibly high"));
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut machine = load(&etcd, history)?;
+        if copy.may_lack_writes(&record.outcome) {
+            machine = machine.bumped(now);
+        }
+        let store = machine.store();
+        info!(
+            revision = store.revision(),
+            keys = store.live_keys(),
+            "etcd's data are read; saving"
+        );
+        record.outcome.store_checksum = Some(store_checksum(store));
+        write_own(config, &record)?;
+        let disk = RealDisk::open(&config.data_dir)?;
+        storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+        install(&mut replay(config, &disk, &record)?, &machine, etcd.term(), &record)?;
+        info!(
+            revision = store.revision(),
+            keys = store.live_keys(),
+            leases = store.lease_count(),
+            users = store.auth().users().count(),
+            authentication = store.auth().is_enabled(),
+            took_ms = began.elapsed().as_millis() as u64,
+            "etcd's data are imported"
+        );
+        Ok(record)
     }
-    let members = successors(config, &members)?;
-    let (cluster_id, last) = (offer.cluster_id, offer.last);
-    record_of(etcd, Outcome { cluster_id, last, members, store_checksum: None })
 }
 
-/// This member's record of `outcome`.
-pub(super) fn record_of(etcd: &DataDir, outcome: Outcome) -> Result<ImportRecord, StartError> {
-    ImportRecord::new(etcd.offer().member_id, outcome).ok_or(StartError::RemovedFromEtcd)
-}
-
-fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>, StartError> {
-    let successor = |member: &Member| {
-        // A member that loses its whole volume has only its name to find its id.
-        let namesakes = members.iter().filter(|other| other.name == member.name).count();
-        let is_named = namesakes == 1 && !member.name.is_empty();
-        let id = if is_named {
-            Some(config::member_id(&member.name))
-        } else {
-            member.id.try_into().ok()
-        };
-        let address = match members {
-            [_] => Some(address_of_only(config, member)),
-            _ => member.address().parse::<HostPort>().ok(),
-        };
-        let (Some(id), Some(address)) = (id, address) else {
-            return Err(refusal(format!(
-                "member {:x} has the peer URL {:?}, which names no host and port. Start etcd \
-                 again, change it with `etcdctl member update`, and repeat the swap",
-                member.id,
-                member.address()
-            )));
-        };
-        let (etcd_id, is_learner) = (member.id, member.is_learner);
-        Ok(Successor { etcd_id, id, address: address.to_string(), is_learner })
-    };
-    let members: Vec<_> = members.iter().map(successor).collect::<Result<_, _>>()?;
-    if members.iter().map(|member| member.id).collect::<BTreeSet<_>>().len() < members.len() {
-        return Err(refusal("the names of two members give the same id: rename one in etcd"));
-    }
-    Ok(members)
-}
-
-/// A single etcd is never dialled, so its peer URL is often an unusable default. Any other URL
-/// stays, unless the settings advertise an address: members that join later dial it.
-fn address_of_only(config: &NodeConfig, member: &Member) -> HostPort {
-    let is_derived = identity::lacks_address(config)
-        || (identity::is_launched(config)
-            && config.peer_advertise.as_str() == config.peer_listen.to_string());
-    let is_usable = |address: &HostPort| {
-        let ip = address.host().trim_matches(['[', ']']).parse::<IpAddr>();
-        let is_default = address.host() == "localhost" || ip.is_ok_and(|ip| ip.is_unspecified());
-        !is_default && !member.is_at_socket()
-    };
-    let recorded = member.address().parse().ok().filter(|address| is_derived && is_usable(address));
-    recorded.unwrap_or_else(|| config.peer_advertise.clone())
+/// Runs `work` on another thread, so that a signal ends the process at once.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    off_loop(move || Ok(work())).await.map_err(refusal)?
 }
 
 /// The store at the end of etcd's log.
-pub(super) fn load(etcd: &DataDir, history: History) -> Result<Machine, StartError> {
+pub(crate) fn load(etcd: &DataDir, history: History) -> Result<Machine, StartError> {
     etcd.load(history, |txn| convert::txn(txn).ok()).map_err(refusal)
 }
 
-/// Writes the snapshot into the directory of a member that has no data yet. `term` is etcd's.
-pub(super) fn install(
-    target: &Target,
+/// Writes the snapshot into a blank directory. `term` is etcd's.
+pub fn install<D: Disk>(
+    blank: &mut Replayed<D>,
     machine: &Machine,
     term: u64,
     record: &ImportRecord,
-    began: Instant,
-) -> Result<(), StartError> {
-    let store = machine.store();
-    info!(revision = store.revision(), keys = store.live_keys(), "etcd's data are read; saving");
-
+) -> Result<(), storage::Error> {
+    assert!(blank.is_blank(), "existing data is never replaced");
+    // An interrupted import may have left other members.
+    blank.config = Bootstrap::imported(&record.outcome).first;
     // Clients that remember the cluster's id and term must not see the term decrease. An index
     // above the first tells the other members that the cluster has data.
     let index = Index(record.outcome.last.index).max(FIRST_INDEX.next());
-    let last = EntryId { term: Term(term.max(1)), index };
-    if last.term.0.max(last.index.0) > NUMBER_MAX / 2 {
-        return Err(refusal("the term or the index of etcd's log is impossibly high"));
-    }
-    let disk = RealDisk::open(&target.data_dir)?;
-    let mut replayed = open(target, &disk, record)?;
-    // An interrupted import may have left other members.
-    replayed.config = first_members(&record.outcome);
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
-    assert!(replayed.is_blank(), "existing data is never replaced");
-    replayed.restart_with(last, machine)?;
-    info!(
-        revision = store.revision(),
-        keys = store.live_keys(),
-        leases = store.lease_count(),
-        users = store.auth().users().count(),
-        authentication = store.auth().is_enabled(),
-        took_ms = began.elapsed().as_millis() as u64,
-        "etcd's data are imported"
-    );
-    Ok(())
+    blank.restart_with(EntryId { term: Term(term.max(1)), index }, machine)
 }
 
-/// Whether the import that wrote `record` was interrupted before its snapshot took effect. Damage
-/// is left to the normal start, which can have the directory rebuilt.
-pub(super) fn is_unfinished(target: &Target, record: &ImportRecord) -> Result<bool, StartError> {
-    let disk = RealDisk::open(&target.data_dir)?;
-    Ok(!storage::has_data(&disk) || open(target, &disk, record).is_ok_and(|found| found.is_blank()))
-}
-
-fn open(
-    target: &Target,
+pub(super) fn replay(
+    config: &NodeConfig,
     disk: &RealDisk,
     record: &ImportRecord,
 ) -> Result<Replayed<RealDisk>, StartError> {
-    let node_id = NodeId::from(record.own.id);
-    let identity = Identity { cluster_id: record.outcome.cluster_id, node_id };
-    let (options, first) = (Options::for_disk(disk.total_bytes()?), first_members(&record.outcome));
-    Ok(replay::replay(disk, options, identity, &first, target.log_cache_bytes)?)
+    let Bootstrap { cluster_id, first, .. } = Bootstrap::imported(&record.outcome);
+    let identity = Identity { cluster_id, node_id: record.own.id.into() };
+    let options = Options::for_disk(disk.total_bytes()?);
+    Ok(replay::replay(disk, options, identity, &first, config.log_cache_bytes)?)
 }

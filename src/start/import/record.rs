@@ -19,23 +19,23 @@ pub(super) fn own_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("imported")
 }
 
-pub(super) fn marker_path(etcd_data_dir: &Path) -> PathBuf {
+pub(crate) fn marker_path(etcd_data_dir: &Path) -> PathBuf {
     etcd_data_dir.join("raft-node.imported")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ImportRecord {
+pub struct ImportRecord {
     pub(super) version: u32,
     /// This member.
-    pub(super) own: Successor,
+    pub own: Successor,
     /// The last entry of etcd's log on this member, at the time of the import.
-    pub(super) last_entry: Position,
+    pub last_entry: Position,
     /// Of etcd's database on this member, at that time. Earlier releases do not record it.
     pub(super) database_checksum: Option<u32>,
     /// Whether etcd's files were moved away. Any in their place are new.
     #[serde(default)]
-    pub(super) is_retired: bool,
-    pub(super) outcome: Outcome,
+    pub is_retired: bool,
+    pub outcome: Outcome,
 }
 
 impl ImportRecord {

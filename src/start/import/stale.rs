@@ -14,16 +14,17 @@ use crate::backup::data_dir::Outcome;
 use crate::config::NodeConfig;
 use crate::kv::Store;
 use crate::raft::Configuration;
-use crate::start::bootstrap::first_members;
+use crate::start::identity::Bootstrap;
+use crate::testpoints::mutate;
 
 use super::record::{ImportRecord, marker_path, own_path};
 
-pub(super) const MEMBER: &str = "member";
-const RETIRED: &str = "member.imported";
+pub(crate) const MEMBER: &str = "member";
+pub(crate) const RETIRED: &str = "member.imported";
 /// Inside etcd's `--wal-dir`, which is often a mount point and cannot be renamed.
 const RETIRED_LOG: &str = "imported";
 /// etcd needs a directory of this name, and has its database there.
-pub(super) const NOTE: &str = "snap";
+pub(crate) const NOTE: &str = "snap";
 /// An empty file beside the note. See [`began_empty`].
 const BEGAN_EMPTY: &str = "began-empty";
 const NOTE_TEXT: &str = "\
@@ -36,7 +37,7 @@ etcd, use `raft-node etcd --revert`. See docs/from-etcd.md.
 ";
 
 /// Changes with every write of a client that a return to etcd's files would lose.
-pub(crate) fn store_checksum(store: &Store) -> u32 {
+pub fn store_checksum(store: &Store) -> u32 {
     let auth = store.auth();
     let numbers = [
         store.revision().cast_unsigned(),
@@ -47,9 +48,26 @@ pub(crate) fn store_checksum(store: &Store) -> u32 {
     crc32c::crc32c(numbers.map(u64::to_le_bytes).as_flattened())
 }
 
-/// Whether a return to etcd's files would undo a change of members.
-pub(crate) fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
-    let first = first_members(imported);
+/// Whether etcd would serve other data than `store` on this directory, or have other `members`.
+/// Without the checksum of an `imported` store, any store counts as changed. If the cluster
+/// `began_empty`, etcd would form the same one, and may do so until the first write.
+pub fn is_stale(
+    imported: Option<&Outcome>,
+    began_empty: bool,
+    store: &Store,
+    members: &Configuration,
+) -> bool {
+    mutate!(EmptyEtcdAllowed if imported.is_none() => return false);
+    match imported {
+        Some(one) => {
+            one.store_checksum != Some(store_checksum(store)) || has_other_members(one, members)
+        }
+        None => !(began_empty && store.is_unused()),
+    }
+}
+
+fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
+    let first = Bootstrap::imported(imported).first;
     let has_moved = |(id, address)| now.addresses.get(id).is_some_and(|now| now != address);
     (&first.voters, &first.learners) != (&now.voters, &now.learners)
         || first.addresses.iter().any(has_moved)
@@ -63,6 +81,13 @@ pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
 /// Whether the note in `directory` is of a cluster that the member's flags formed without data.
 pub(crate) fn began_empty(directory: &Path) -> bool {
     directory.join(MEMBER).join(BEGAN_EMPTY).exists()
+}
+
+/// For an empty member that has heard of data: etcd would form an empty cluster in its directory.
+pub(crate) fn keep_etcd_out(config: &NodeConfig, is_launched: bool) {
+    if let Some(files) = EtcdFiles::find(config, is_launched).filter(|one| one.records.is_empty()) {
+        EtcdFiles { began_empty: true, ..files }.retire();
+    }
 }
 
 /// The files of an import that are not retired yet.
@@ -93,7 +118,7 @@ impl EtcdFiles {
         (!is_done).then_some(files)
     }
 
-    pub(super) fn of(config: &NodeConfig, directory: &Path) -> Self {
+    pub(crate) fn of(config: &NodeConfig, directory: &Path) -> Self {
         let read = |path: PathBuf| ImportRecord::read(&path).ok()?.map(|record| (path, record));
         let records = [own_path(config), marker_path(directory)].into_iter().filter_map(read);
         Self {
@@ -128,7 +153,7 @@ impl EtcdFiles {
         }
     }
 
-    pub(super) fn replace_by_note(self) -> io::Result<()> {
+    pub(crate) fn replace_by_note(self) -> io::Result<()> {
         let (directory, member) = (&self.directory, self.directory.join(MEMBER));
         if database_in(directory).is_some_and(|found| Some(found) != self.database) {
             return Err(io::Error::other("they have changed since this member started"));
@@ -179,7 +204,7 @@ impl EtcdFiles {
 }
 
 /// The names of the segments of etcd's log, oldest first.
-pub(super) fn segments_in(directory: &Path) -> io::Result<Vec<OsString>> {
+pub(crate) fn segments_in(directory: &Path) -> io::Result<Vec<OsString>> {
     if !directory.is_dir() {
         return Ok(Vec::new());
     }
@@ -196,34 +221,8 @@ fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
     Some((metadata.ino(), metadata.modified().ok()?))
 }
 
-/// Exists if the member last ran with `--wal-dir`.
-pub(super) fn wal_flag_path(config: &NodeConfig) -> PathBuf {
-    config.data_dir.join("etcd-wal-dir")
-}
-
-/// Records `--wal-dir`, so that the way back notices if the flag is forgotten.
-pub(crate) fn record_wal_flag(config: &NodeConfig) {
-    let path = wal_flag_path(config);
-    let recorded = match &config.etcd_wal_dir {
-        Some(wal_dir) => fs::write(&path, wal_dir.as_os_str().as_encoded_bytes()),
-        None if path.exists() => fs::remove_file(&path),
-        None => Ok(()),
-    };
-    if let Err(error) = recorded {
-        warn!(file = %path.display(), %error, "--wal-dir is not recorded for the way back");
-    }
-}
-
-/// The files of the latest import, if they are retired and not deleted.
-pub(super) fn last_retired(directory: &Path) -> Option<PathBuf> {
-    note_in(directory)?;
-    let names = (2..u32::MAX).map(|number| format!("{RETIRED}.{number}"));
-    let paths = [RETIRED.to_owned()].into_iter().chain(names).map(|name| directory.join(name));
-    paths.take_while(|path| path.exists()).last()
-}
-
 /// The files of earlier imports are kept.
-pub(super) fn unused_name(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn unused_name(directory: &Path, name: &str) -> PathBuf {
     let (mut path, mut number) = (directory.join(name), 1);
     while path.exists() {
         number += 1;
@@ -284,7 +283,7 @@ mod tests {
             Outcome { cluster_id: 7, last: <_>::default(), members, store_checksum: None };
         let second = NodeId::from(imported.members[1].id);
         let differs = |change: &dyn Fn(&mut Configuration)| {
-            let mut now = first_members(&imported);
+            let mut now = Bootstrap::imported(&imported).first;
             change(&mut now);
             has_other_members(&imported, &now)
         };

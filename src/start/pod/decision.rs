@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::survey::{Formation, Report};
 use crate::raft::{EntryId, NodeId};
-use crate::storage::{self, Disk, Fence, FenceReason};
+use crate::start::directory::Directory;
+use crate::storage::FenceReason;
 use crate::testpoints::mutate;
 
 /// The member that a volume belongs to.
@@ -26,6 +27,8 @@ pub struct Seat {
 pub enum Volume {
     /// No member has opened it.
     Empty,
+    /// As `Empty`, but the pod has heard of data.
+    Informed,
     /// Its member has voted at most.
     Unused(Seat),
     /// Its member has lost its data, and has not got them back yet.
@@ -36,47 +39,42 @@ pub enum Volume {
     Removed {
         /// The member.
         id: NodeId,
-        /// Whether the member has served in this very pod.
+        /// Whether the member has served in this very pod, whose deletion may be imminent.
         is_same_pod: bool,
     },
 }
 
 impl Volume {
-    /// Reads the directory of the `recorded` member, in the pod with this `uid`.
-    pub fn read<D: Disk>(
-        disk: &D,
-        recorded: Option<Seat>,
-        uid: u64,
-    ) -> Result<Self, storage::Error> {
-        if let Some(id) = NodeId::new(storage::REMOVED.read(disk)?) {
-            return Ok(Self::Removed { id, is_same_pod: storage::SERVED_IN.read(disk)? == uid });
+    /// The directory of the `recorded` member. `uid` is the pod's, unless the pod has stopped
+    /// waiting for its deletion. `None` if the directory has data, and no file names their member.
+    pub fn of(own: &Directory, recorded: Option<Seat>, uid: Option<u64>) -> Option<Self> {
+        if let Some(id) = own.removed {
+            return Some(Self::Removed { id, is_same_pod: Some(own.served_in) == uid });
         }
-        let (owner, has_data) = (storage::identity(disk), storage::has_data(disk));
-        let Some(seat) = recorded else {
-            return match owner? {
-                Some(owner) => Self::read(disk, Some(Seat { id: owner.node_id, founders: 0 }), uid),
-                None if has_data => Err(storage::Error::Corrupt {
-                    path: disk.path(""),
-                    offset_bytes: 0,
-                    what: "there are data, but no file names their member".to_owned(),
-                }),
-                None => Ok(Self::Empty),
-            };
+        let has_data = own.has_history || own.damage.is_some();
+        let Some(seat) = recorded.or(own.owner.map(|one| Seat { id: one.node_id, founders: 0 }))
+        else {
+            return (!has_data)
+                .then_some(own.fence.as_ref().map_or(Self::Empty, |_| Self::Informed));
         };
-        let fence = Fence::read(disk).map(|fence| fence.map(|fence| fence.reason));
-        Ok(match (owner, fence, storage::rejoined(disk)) {
+        Some(match (own.owner, own.fence.as_ref().map(|fence| fence.reason), own.rejoined) {
             _ if has_data => Self::Data(seat),
-            (Ok(None), Ok(None), Ok(None)) => Self::Empty,
-            (Ok(_), Ok(None), Ok(None)) => Self::Unused(seat),
-            (Ok(_), Ok(None | Some(FenceReason::Emptied)), Ok(_)) => Self::Rebuilding(seat),
+            (None, None, None) => Self::Empty,
+            (_, None, None) => Self::Unused(seat),
+            (_, None | Some(FenceReason::Emptied), _) => Self::Rebuilding(seat),
             // The ordinary start reports what is wrong with it.
             _ => Self::Data(seat),
         })
     }
 
+    /// Whether the pod has never heard of data.
+    pub fn is_new(self) -> bool {
+        matches!(self, Self::Empty | Self::Unused(_))
+    }
+
     /// Whether the pod tells other pods that it is empty.
     pub fn is_empty(self) -> bool {
-        matches!(self, Self::Empty | Self::Unused(_) | Self::Rebuilding(_))
+        !matches!(self, Self::Data(_) | Self::Removed { .. })
     }
 }
 
@@ -130,7 +128,9 @@ pub struct Facts<'a> {
     pub ordinal: u64,
     /// Its data directory.
     pub volume: Volume,
-    /// The pods from 1 to this ordinal form a new cluster.
+    /// The lowest ordinal of the set.
+    pub first: u64,
+    /// This many pods, from the first, form a new cluster. Their ids count from 1.
     pub initial_replicas: u64,
     /// How many pods must be empty for that.
     pub formation: Formation,
@@ -157,7 +157,7 @@ pub enum Decision {
 /// What a pod waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Its deletion. A scale-down removes a member before it deletes the pod.
+    /// Its deletion. `raft-node shrink` removes a member before its pod is deleted.
     Deletion,
     /// A leader among these pods, which have data.
     Leader(Vec<u64>),
@@ -211,7 +211,7 @@ pub fn decide(facts: Facts) -> Decision {
 }
 
 fn without_leader(facts: Facts) -> Decision {
-    let Facts { ordinal, volume, initial_replicas, formation, answers, .. } = facts;
+    let Facts { ordinal, volume, first, initial_replicas, formation, answers, .. } = facts;
     let pods_with = |answer: Answer| -> Vec<u64> {
         answers.iter().filter(|(_, one)| **one == answer).map(|(pod, _)| *pod).collect()
     };
@@ -219,15 +219,12 @@ fn without_leader(facts: Facts) -> Decision {
     if !with_data.is_empty() {
         return Decision::Wait(Wait::Leader(with_data));
     }
-    let are_enough = match formation {
-        Formation::Majority => 2 * silent.len() <= answers.len(),
-        Formation::All | Formation::Never => silent.is_empty(),
-    };
+    let are_enough = formation.allows(2 * silent.len() <= answers.len(), silent.is_empty());
     mutate!(LaterPodsUnheard => let are_enough = silent.iter().all(|pod| *pod > initial_replicas));
-    let may_found = volume.is_empty() && formation != Formation::Never;
-    let founder = NodeId::new(ordinal).filter(|_| may_found && ordinal <= initial_replicas);
+    let may_found = volume.is_new() && are_enough && ordinal < first + initial_replicas;
+    let founder = NodeId::new(ordinal + 1 - first).filter(|_| may_found);
     match founder.map(|id| Seat { id, founders: initial_replicas }) {
-        _ if !are_enough => Decision::Wait(Wait::Answers(silent)),
+        _ if !are_enough && !silent.is_empty() => Decision::Wait(Wait::Answers(silent)),
         Some(seat) if volume == Volume::Unused(seat) => Decision::Resume(seat),
         Some(seat) => Decision::Begin(seat),
         None => Decision::Wait(Wait::Cluster),
@@ -279,7 +276,8 @@ mod tests {
     ) -> Decision {
         let answers = &(1..).filter(|pod| *pod != ordinal).zip(others.iter().cloned()).collect();
         let (initial_replicas, formation) = start;
-        decide(Facts { ordinal, volume, initial_replicas, formation, is_awaited: true, answers })
+        let (first, is_awaited) = (1, true);
+        decide(Facts { ordinal, volume, first, initial_replicas, formation, is_awaited, answers })
     }
 
     #[test]
@@ -296,8 +294,15 @@ mod tests {
             (Volume::Data(seat(2, 0)), &with, All, false, Resume(seat(2, 0))),
         ] {
             let answers = &BTreeMap::from([(1, answer.clone())]);
-            let facts =
-                Facts { ordinal: 2, volume, initial_replicas: 1, formation, is_awaited, answers };
+            let facts = Facts {
+                ordinal: 2,
+                volume,
+                first: 1,
+                initial_replicas: 1,
+                formation,
+                is_awaited,
+                answers,
+            };
             assert_eq!(decide(facts), expected, "{facts:?}");
         }
     }
@@ -312,6 +317,7 @@ mod tests {
             (1, Volume::Empty, (1, All), &[Empty, Empty], Begin(seat(1, 1))),
             (1, Volume::Empty, (1, All), &[Empty, Silence], wait(Wait::Answers(vec![3]))),
             (1, Volume::Empty, (1, All), &[Leaderless, Empty], wait(Wait::Leader(vec![2]))),
+            (1, Volume::Informed, (1, All), &[Empty, Empty], wait(Wait::Cluster)),
             (2, Volume::Empty, (1, All), &[Empty, Empty], wait(Wait::Cluster)),
             (3, Volume::Empty, (3, All), &[Empty, Empty], Begin(seat(3, 3))),
             (0, Volume::Empty, (3, All), &[Empty, Empty], wait(Wait::Cluster)),
@@ -320,7 +326,7 @@ mod tests {
             (1, Volume::Empty, (2, Majority), &[Silence], wait(Wait::Answers(vec![2]))),
             (1, Volume::Unused(seat(1, 1)), (1, All), &[Silence], wait(Wait::Answers(vec![2]))),
             (1, Volume::Unused(seat(1, 2)), (2, All), &[Empty], Resume(seat(1, 2))),
-            (1, Volume::Rebuilding(seat(1, 2)), (2, All), &[Empty], Begin(seat(1, 2))),
+            (1, Volume::Rebuilding(seat(1, 2)), (2, All), &[Empty], wait(Wait::Cluster)),
             (1, removed, (2, All), &[Empty], wait(Wait::Cluster)),
         ] {
             assert_eq!(decided(ordinal, volume, start, others), expected, "{volume:?} {others:?}");

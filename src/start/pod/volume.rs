@@ -15,8 +15,12 @@ use crate::config::{NodeConfig, Peer, Pod, RootPassword};
 use crate::start::error::StartError;
 use crate::storage;
 
+use super::decision::Seat;
+
 /// Where Bitnami's chart has etcd's data directory on a volume.
 const BITNAMI: &str = "data";
+/// The record of the member, on a volume that has no directory of etcd.
+const OWN: &str = "member.env";
 const SECRET: &str = "peer-secret";
 /// The current secret, and those that other pods use until they restart.
 const SECRETS_MAX: usize = 4;
@@ -24,19 +28,26 @@ const SECRETS_MAX: usize = 4;
 /// The member that a pod has chosen. Its file is one line:
 /// `export RAFT_NODE_ID=2 RAFT_PEERS=1=a:5001,2=b:5001`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ChosenMember {
+pub struct ChosenMember {
     /// `None` if an import has given the member its id.
-    pub(super) id: Option<NonZeroU64>,
+    pub id: Option<NonZeroU64>,
     /// The initial members, if this is one.
-    pub(super) founders: Vec<Peer>,
+    pub founders: Vec<Peer>,
 }
 
 impl ChosenMember {
     fn path(config: &NodeConfig, pod: &Pod) -> PathBuf {
-        pod.volume.join(if config.etcd_data_dir.is_some() { "bitnami.env" } else { "member.env" })
+        pod.volume.join(if config.etcd_data_dir.is_some() { "bitnami.env" } else { OWN })
     }
 
-    pub(super) fn read(config: &NodeConfig, pod: &Pod) -> Result<Option<Self>, StartError> {
+    pub(in crate::start) fn seat(&self) -> Option<Seat> {
+        Some(Seat { id: self.id?.into(), founders: self.founders.len() as u64 })
+    }
+
+    pub(in crate::start) fn read(
+        config: &NodeConfig,
+        pod: &Pod,
+    ) -> Result<Option<Self>, StartError> {
         let path = Self::path(config, pod);
         let Some(text) = read(&path)? else { return Ok(None) };
         let why = "is damaged. Delete it: the data directory has the member's id too";
@@ -62,13 +73,23 @@ impl ChosenMember {
         format!("export RAFT_NODE_ID={id} RAFT_PEERS={}\n", founders.collect::<Vec<_>>().join(","))
     }
 
-    pub(super) fn write(&self, config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
+    /// Does nothing outside a pod.
+    pub(in crate::start) fn write(&self, config: &NodeConfig) -> Result<(), StartError> {
+        let Some(pod) = &config.pod else { return Ok(()) };
         replace(&Self::path(config, pod), &self.render(), 0o644)
     }
 }
 
-/// Refuses settings that would leave the data of Bitnami's chart unused.
+/// Refuses settings that would leave the data in the other layout unused.
 pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
+    if config.etcd_data_dir.is_some() && !config.awaits_import() && pod.volume.join(OWN).exists() {
+        return Err(refusal(
+            "this volume has a member of a release without Bitnami's values. To continue with it, \
+             remove `raftNodeImage`, `replicaCount` and `auth.rbac` from the chart's values. To \
+             begin empty, delete the claims"
+                .into(),
+        ));
+    }
     let directory = config.etcd_data_dir.clone().unwrap_or_else(|| pod.volume.join(BITNAMI));
     let Ok(found) = fs::metadata(&directory) else { return Ok(()) };
     let shown = directory.display();
@@ -89,7 +110,7 @@ pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         return Ok(());
     }
     Err(refusal(format!(
-        "{why}. To continue with it, uninstall this release, and install it with bitnami.enabled \
+        "{why}. To continue with it, uninstall this release, and install it with raftNodeImage \
          (deploy/helm/README.md). To begin empty, delete the claims"
     )))
 }
@@ -115,13 +136,19 @@ pub(super) fn set_aside(
     Ok(Some(aside))
 }
 
+pub(in crate::start) fn derives_secret(config: &NodeConfig) -> bool {
+    config.pod.as_ref().is_some_and(|pod| config.peer_secret_file == Some(pod.volume.join(SECRET)))
+}
+
 /// If `RAFT_PEER_SECRET_FILE` is on the volume, derives the secret from root's password. All pods
-/// then get the same secret, however the chart is rendered.
-pub(super) fn derive_secret(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
+/// then get the same secret, however the chart is rendered. Returns whether the secret is new.
+pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, StartError> {
+    let Some(pod) = config.pod.as_ref().filter(|_| derives_secret(config)) else {
+        return Ok(false);
+    };
     let path = pod.volume.join(SECRET);
     let password = match &config.root_password {
-        _ if config.peer_secret_file.as_ref() != Some(&path) => return Ok(()),
-        None => return Ok(()),
+        None => return Ok(false),
         Some(RootPassword::Text(text)) => text.clone(),
         Some(RootPassword::File(file)) => fs::read_to_string(file).map_err(|error| {
             let why = format!("{} cannot be read: {error}", file.display());
@@ -132,9 +159,9 @@ pub(super) fn derive_secret(config: &NodeConfig, pod: &Pod) -> Result<(), StartE
     let secrets = with_secret(&earlier, &pod.address.domain, &password);
     // A member must start on a full disk too.
     if secrets.lines().next() == earlier.lines().next() {
-        Ok(())
+        Ok(false)
     } else {
-        replace(&path, &secrets, 0o600)
+        replace(&path, &secrets, 0o600).map(|()| true)
     }
 }
 
@@ -179,11 +206,11 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
+pub(super) fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {
     move |source| storage::Error::Io { path: path.to_owned(), op, source }.into()
 }
 
-pub(super) fn refusal(why: String) -> StartError {
+fn refusal(why: String) -> StartError {
     StartError::File { variable: "RAFT_POD_VOLUME", why }
 }
 

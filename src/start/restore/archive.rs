@@ -10,67 +10,28 @@ use tracing::{info, warn};
 
 use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target, Usage};
 use crate::config::{ArchiveUrl, ArchivedState, NodeConfig};
+use crate::start::directory::STAGED_BACKUP;
 use crate::start::error::StartError;
-use crate::storage::{self, RealDisk};
-
-/// Stays until the directory has the data, so that an interrupted start can continue. Empty during
-/// the replay.
-const STAGED: &str = "restore-from-archive.db";
+use crate::storage;
 
 /// The backup that `RAFT_RESTORE` stands for.
-pub(super) fn file(config: &NodeConfig) -> Option<PathBuf> {
-    let named = config.restore.clone()?;
-    Some(if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED) } else { named })
+pub(super) fn file(config: &NodeConfig) -> PathBuf {
+    let named = config.restore.clone().expect("a backup is named");
+    if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED_BACKUP) } else { named }
 }
 
 pub(super) fn remove_staged(config: &NodeConfig) {
     // Usually there is none, and a leftover only takes space.
-    drop(std::fs::remove_file(config.data_dir.join(STAGED)));
+    drop(std::fs::remove_file(config.data_dir.join(STAGED_BACKUP)));
 }
 
-/// The directory of an initial member, before it is opened.
-#[derive(Clone, Copy, Debug)]
-struct Facts {
-    is_formed: bool,
-    /// Whether `RAFT_RESTORE` is set.
-    is_asked: bool,
-    /// Whether an earlier start began a replay.
-    is_begun: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Decision {
-    /// Replay the archive, if the variable names one.
-    Stage,
-    /// The member would begin empty after an interrupted restore.
-    Refuse,
-    Skip,
-}
-
-fn decide(Facts { is_formed, is_asked, is_begun }: Facts) -> Decision {
-    match (is_formed, is_asked, is_begun) {
-        (false, true, _) => Decision::Stage,
-        (false, false, true) => Decision::Refuse,
-        _ => Decision::Skip,
-    }
-}
-
-/// Writes the backup, unless the directory belongs to a cluster already.
-pub(crate) async fn stage(config: &NodeConfig, disk: &RealDisk) -> Result<(), StartError> {
-    let (path, is_formed) = (config.data_dir.join(STAGED), storage::identity(disk)?.is_some());
-    let facts = Facts { is_formed, is_asked: config.restore.is_some(), is_begun: path.exists() };
-    match (decide(facts), config.restore.as_deref().and_then(ArchivedState::parse)) {
-        (Decision::Stage, Some(Ok(state))) => {
-            replay(config, state, &path).await.inspect_err(|_| remove_staged(config))
-        }
-        (Decision::Stage, Some(Err(expected))) => Err(wrong(format!("expected {expected}"))),
-        (Decision::Refuse, _) => Err(wrong(
-            "a restore from the archive was interrupted: set the variable again, or empty the data \
-             directory"
-                .to_owned(),
-        )),
-        (Decision::Stage | Decision::Skip, _) => Ok(()),
-    }
+/// Writes the backup, if `RAFT_RESTORE` names an archive.
+pub(super) async fn stage(config: &NodeConfig) -> Result<(), StartError> {
+    let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
+        return Ok(());
+    };
+    let state = state.map_err(|expected| wrong(format!("expected {expected}")))?;
+    replay(config, state, &file(config)).await.inspect_err(|_| remove_staged(config))
 }
 
 fn wrong(why: String) -> StartError {
@@ -135,20 +96,5 @@ mod tests {
         let url = ArchiveUrl::Directory("/a".into());
         let errors = [Error::Unavailable("503".to_owned()), Error::Empty];
         assert_eq!(errors.map(|error| failed(&url, &error.into()).exit_code()), [74, 78]);
-    }
-
-    #[test]
-    fn interrupted_replay_needs_the_variable_again() {
-        for (is_formed, is_asked, is_begun, expected) in [
-            (false, true, false, Decision::Stage),
-            (false, true, true, Decision::Stage),
-            (false, false, true, Decision::Refuse),
-            (false, false, false, Decision::Skip),
-            (true, true, false, Decision::Skip),
-            (true, false, true, Decision::Skip),
-        ] {
-            let facts = Facts { is_formed, is_asked, is_begun };
-            assert_eq!(decide(facts), expected, "{facts:?}");
-        }
     }
 }

@@ -6,8 +6,7 @@
 //! begins with anything else is refused. The data directory stores a fingerprint of the two,
 //! because the variables and the file may be absent at later starts.
 
-pub(super) mod archive;
-pub(super) mod etcd_directory;
+mod archive;
 
 use std::fs::TryLockError;
 use std::path::Path;
@@ -26,137 +25,36 @@ use super::error::{RestoreError, StartError};
 /// Odd, so that different numbers have different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The directory of an initial member, before it is opened.
-#[derive(Clone, Copy, Debug)]
-pub struct Facts {
-    /// Whether `RAFT_RESTORE` is set.
-    pub names_backup: bool,
-    /// Whether the directory belongs to a cluster.
-    pub is_formed: bool,
-    /// The fingerprint in the directory.
-    pub recorded: Option<u64>,
-}
-
-/// Which backup the member's cluster begins with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision {
-    /// The one in `RAFT_RESTORE`, whose fingerprint the directory records.
-    Named,
-    /// The one with this fingerprint, whatever the variable says.
-    Recorded(u64),
-    /// None, and the variable has no effect.
-    Ignore,
-    /// None.
-    Skip,
-}
-
-/// Which backup the member's cluster begins with.
-pub fn decide(Facts { names_backup, is_formed, recorded }: Facts) -> Decision {
-    match recorded {
-        _ if names_backup && !is_formed => Decision::Named,
-        Some(fingerprint) => Decision::Recorded(fingerprint),
-        None if names_backup => Decision::Ignore,
-        None => Decision::Skip,
-    }
-}
-
-/// The replayed directory of a member whose cluster begins with a backup.
-#[derive(Clone, Copy, Debug)]
-struct LogFacts {
-    /// Whether the directory has neither a log entry nor a snapshot.
-    is_blank: bool,
-    /// The fingerprint in the directory.
-    recorded: u64,
-    /// Whether `RAFT_RESTORE` is set.
-    names_backup: bool,
-    /// The fingerprint of that backup. Read only for a blank directory: the file may be gone later.
-    named: Option<u64>,
-}
-
-/// Whether the backup is written into the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LogDecision {
-    Write,
-    /// The directory has data.
-    Keep,
-    /// The directory has data, and the variable has no effect.
-    KeepAndWarn,
-    /// An interrupted restore lacks its backup.
-    Refuse,
-}
-
-fn decide_log(LogFacts { is_blank, recorded, names_backup, named }: LogFacts) -> LogDecision {
-    match (is_blank, names_backup) {
-        (false, false) => LogDecision::Keep,
-        (false, true) => LogDecision::KeepAndWarn,
-        (true, _) if named == Some(recorded) => LogDecision::Write,
-        (true, _) => LogDecision::Refuse,
-    }
-}
-
 /// The id of a cluster that begins with the backup `fingerprint`. Without it the id is `plain`.
-pub fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
+pub(super) fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
     // Any mixing function works that depends on all bits of both.
     let mixed = plain ^ fingerprint.rotate_left(32);
     let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
     (mixed ^ (mixed >> 29)).max(1)
 }
 
-/// The fingerprint of the backup that the member begins with, or has begun with.
-pub(super) fn find(config: &NodeConfig, disk: &RealDisk) -> Result<Option<u64>, StartError> {
-    let (is_formed, recorded) = (storage::identity(disk)?.is_some(), storage::restored_from(disk)?);
-    match decide(Facts { names_backup: config.restore.is_some(), is_formed, recorded }) {
-        Decision::Named => {
-            let path = &archive::file(config).expect("a backup is named");
-            let named = fingerprint(&read(path, config)?, config);
-            if recorded != Some(named) {
-                storage::restore_from(disk, named)?;
-            }
-            Ok(Some(named))
-        }
-        Decision::Recorded(fingerprint) => Ok(Some(fingerprint)),
-        Decision::Ignore => {
-            warn_of_no_effect();
-            Ok(None)
-        }
-        Decision::Skip => Ok(None),
+/// Reads the backup in `RAFT_RESTORE`, and records its fingerprint in the directory.
+pub(super) async fn record(config: &NodeConfig) -> Result<u64, StartError> {
+    let disk = RealDisk::open(&config.data_dir)?;
+    archive::stage(config).await?;
+    let named = fingerprint(&read(&archive::file(config), config)?, config);
+    if storage::restored_from(&disk)? != Some(named) {
+        storage::restore_from(&disk, named)?;
     }
+    Ok(named)
 }
 
-/// Writes the backup with the `recorded` fingerprint into a directory that has no data yet. If
-/// true, the directory has changed and must be read again.
-pub(super) fn begin(
+/// Writes the backup in `RAFT_RESTORE` into the blank directory that has `recorded` it.
+pub(super) fn write(
     config: &NodeConfig,
     recorded: u64,
     replayed: &mut Replayed<RealDisk>,
-) -> Result<bool, StartError> {
-    let is_blank = replayed.is_blank();
-    let path = archive::file(config).filter(|_| is_blank);
-    let backup = path.as_ref().map(|path| read(path, config)).transpose()?;
-    let named = backup.as_ref().map(|backup| fingerprint(backup, config));
-    let names_backup = config.restore.is_some();
-    match decide_log(LogFacts { is_blank, recorded, names_backup, named }) {
-        LogDecision::Write => {
-            let (path, backup) = path.zip(backup).expect("a backup was read");
-            write(config, &path, backup, replayed)?;
-            archive::remove_staged(config);
-            Ok(true)
-        }
-        LogDecision::Keep => Ok(false),
-        LogDecision::KeepAndWarn => {
-            warn_of_no_effect();
-            Ok(false)
-        }
-        LogDecision::Refuse => Err(RestoreError::Unfinished { hash: recorded }.into()),
-    }
-}
-
-fn write(
-    config: &NodeConfig,
-    path: &Path,
-    backup: Backup,
-    replayed: &mut Replayed<RealDisk>,
 ) -> Result<(), StartError> {
+    let path = &archive::file(config);
+    let backup = read(path, config)?;
+    if fingerprint(&backup, config) != recorded {
+        return Err(RestoreError::Unfinished { hash: recorded }.into());
+    }
     info!(
         file = %path.display(),
         revision = backup.revision(),
@@ -171,7 +69,9 @@ fn write(
             Written::Content(source) => {
                 RestoreError::Content { path: path.to_owned(), source }.into()
             }
-        })
+        })?;
+    archive::remove_staged(config);
+    Ok(())
 }
 
 /// The content of the file at `path`, with the configured bump.
@@ -232,10 +132,6 @@ fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
     }
 }
 
-fn warn_of_no_effect() {
-    warn!("RAFT_RESTORE has no effect: the data directory already has a member's data");
-}
-
 /// An error while the restored data are written.
 enum Written {
     Storage(storage::Error),
@@ -257,37 +153,6 @@ impl From<storage::Error> for Written {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn variable_counts_only_until_the_directory_is_formed() {
-        for (names_backup, is_formed, recorded, expected) in [
-            (true, false, None, Decision::Named),
-            (true, false, Some(5), Decision::Named),
-            (true, true, None, Decision::Ignore),
-            (true, true, Some(5), Decision::Recorded(5)),
-            (false, false, None, Decision::Skip),
-            (false, false, Some(5), Decision::Recorded(5)),
-            (false, true, None, Decision::Skip),
-            (false, true, Some(5), Decision::Recorded(5)),
-        ] {
-            let facts = Facts { names_backup, is_formed, recorded };
-            assert_eq!(decide(facts), expected, "{facts:?}");
-        }
-    }
-
-    #[test]
-    fn backup_is_written_only_into_a_blank_directory_that_recorded_it() {
-        for (is_blank, names_backup, named, expected) in [
-            (true, true, Some(5), LogDecision::Write),
-            (true, true, Some(6), LogDecision::Refuse),
-            (true, false, None, LogDecision::Refuse),
-            (false, true, None, LogDecision::KeepAndWarn),
-            (false, false, None, LogDecision::Keep),
-        ] {
-            let facts = LogFacts { is_blank, recorded: 5, names_backup, named };
-            assert_eq!(decide_log(facts), expected, "{facts:?}");
-        }
-    }
 
     /// Restored directories have recorded the result.
     #[test]

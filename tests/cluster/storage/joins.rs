@@ -1,5 +1,5 @@
 //! An empty member joins only its own cluster, and says what it waits for. The rule has a table in
-//! `start::sponsors`, and stories in `tests/sim/starts`.
+//! `start::decision`, and stories in `tests/sim/starts`.
 
 use std::fs;
 use std::process::Command;
@@ -55,7 +55,7 @@ async fn emptied_member_answers_while_it_waits_for_a_quorum() {
     let probes = format!("127.0.0.1:{}", free_port());
     cluster.member(3).set("RAFT_METRICS_LISTEN", &probes);
     cluster.restart(3);
-    doctor_says(cluster.member(3), 1, "node3 waits for its cluster to rebuild it").await;
+    doctor_says(cluster.member(3), 1, "and waits for its cluster to rebuild it").await;
     let addr = cluster.member(3).client_addr.clone();
     for (path, status) in [("/livez", 200), ("/readyz", 503), ("/health", 503), ("/metrics", 200)] {
         for port in [&addr, &probes] {

@@ -1,0 +1,151 @@
+//! Why a member does not start, stops, or waits. `text` describes each cause, and `remedies` says
+//! what to do about it.
+
+mod remedies;
+mod text;
+
+use crate::backup::data_dir::{Member, Position};
+use crate::config::NodeConfig;
+use crate::net::address::HostPort;
+use crate::node::survey::Stall;
+use crate::raft::NodeId;
+use crate::storage::{self, Fence};
+
+use super::directory::Damage;
+use super::error::{NewClusterError, RestoreError, StartError};
+use super::import::ImportFiles;
+use super::import::decision::Refusal;
+use super::join::{Declined, Why};
+use super::pod::Wait;
+use super::stray::Stray;
+
+/// `failures` name the addresses that gave no useful answer, each with its reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    // The member's own directory.
+    Fenced(NodeId, Fence),
+    Damaged(Damage),
+    /// The directory belongs to another member or cluster than the settings.
+    Foreign {
+        found: storage::Identity,
+        expected: storage::Identity,
+    },
+    /// A pod's volume belongs to the set that has this address.
+    ForeignVolume(String),
+    Force(NewClusterError),
+    /// The directory was set up for the backup with this fingerprint, and `RAFT_RESTORE` is unset.
+    HalfRestored(u64),
+    HalfReplayed,
+
+    // The cluster.
+    /// Empty members would form a cluster without asking this member for its data.
+    Unawaited,
+    /// The cluster has no member at this address.
+    Unlisted,
+    /// A cluster that has `refused` the member may be another one than its own.
+    NotAccepted {
+        is_lost: bool,
+        failures: Vec<String>,
+        refused: Option<(HostPort, Why)>,
+    },
+    Declined(HostPort, Declined),
+    Pod {
+        wait: Wait,
+        failures: Vec<String>,
+    },
+    /// The member runs, and does not serve.
+    Stalled(Stall),
+    Removed,
+
+    // etcd's data.
+    Stray(Stray),
+    /// The etcd at this address has seen this empty member start.
+    EtcdHasData(HostPort),
+    EtcdRuns,
+    EtcdRanAgain,
+    TwoSources,
+    UnreadableRecord(String),
+    /// The volume belongs to another member of etcd, as this text says.
+    Crossed(String),
+    UnconfirmedImport {
+        last: Position,
+        code: String,
+    },
+    /// `has_rival`: a member has the data of another cluster.
+    Unswapped {
+        missing: Vec<Member>,
+        failures: Vec<String>,
+        has_rival: bool,
+    },
+    /// Another member's copy is chosen.
+    Importer {
+        failures: Vec<String>,
+    },
+    Outvoted,
+    /// This member has gone back to etcd, and the member `at` that address has not.
+    Reverted {
+        at: HostPort,
+        is_outdated: bool,
+    },
+    RemovedFromEtcd,
+    /// The result of an import is gone.
+    ImportLost,
+}
+
+impl Cause {
+    /// The cause and its remedy, in one line.
+    pub fn explain(&self, config: &NodeConfig) -> String {
+        match self.remedy(config).render(config) {
+            remedy if remedy.is_empty() => self.describe(config),
+            remedy => format!("{}. {remedy}", self.describe(config)),
+        }
+    }
+
+    pub(crate) fn of_conflict(why: Refusal, files: &ImportFiles) -> Self {
+        match why {
+            Refusal::UnreadableRecord => {
+                Self::UnreadableRecord(files.unreadable.clone().unwrap_or_default())
+            }
+            Refusal::TwoSources => Self::TwoSources,
+            Refusal::EtcdRanAgain => Self::EtcdRanAgain,
+        }
+    }
+
+    /// The cause in an `error` whose own text has no remedy.
+    pub(crate) fn of(error: &StartError, id: NodeId) -> Option<Self> {
+        match error {
+            StartError::Fenced(fence) => Some(Self::Fenced(id, fence.clone())),
+            StartError::NewCluster(error) => Some(Self::Force(error.clone())),
+            StartError::Restore(RestoreError::Unfinished { hash }) => {
+                Some(Self::HalfRestored(*hash))
+            }
+            StartError::RemovedFromEtcd => Some(Self::RemovedFromEtcd),
+            StartError::Storage(storage::Error::ForeignDirectory { found, expected, .. }) => {
+                Some(Self::Foreign { found: *found, expected: *expected })
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_error(self, config: &NodeConfig) -> StartError {
+        let why = self.explain(config);
+        let variable = match self {
+            Self::Fenced(_, fence) => return StartError::Fenced(fence),
+            Self::Damaged(damage) => return StartError::Storage(damage.into()),
+            Self::Foreign { found, expected } => return text::foreign(config, found, expected),
+            Self::Force(error) => return error.into(),
+            Self::HalfRestored(hash) => return RestoreError::Unfinished { hash }.into(),
+            Self::Declined(addr, _) => return StartError::JoinRefused { addr, why },
+            Self::RemovedFromEtcd => return StartError::RemovedFromEtcd,
+            Self::Reverted { .. } => return super::import::refusal(format!("this member {why}")),
+            Self::ForeignVolume(_) => "RAFT_POD_VOLUME",
+            Self::HalfReplayed => "RAFT_RESTORE",
+            Self::Unawaited if config.pod.is_some() => "RAFT_JOIN",
+            Self::Unawaited => "RAFT_BOOTSTRAP",
+            Self::Stray(stray) if stray.is_in_own_directory() => "RAFT_DATA_DIR",
+            Self::UnconfirmedImport { .. } => "RAFT_FORCE_NEW_CLUSTER",
+            _ => "RAFT_ETCD_DATA_DIR",
+        };
+        StartError::File { variable, why }
+    }
+}

@@ -1,0 +1,279 @@
+//! The description of each cause. That of a wait is the predicate of a sentence about the member.
+
+use crate::backup::data_dir::{Member, Position};
+use crate::config::NodeConfig;
+use crate::node::survey::Stall;
+use crate::raft::NodeId;
+use crate::start::error::{RestoreError, StartError};
+use crate::start::identity::is_launched;
+use crate::start::join::Why;
+use crate::start::pod::Wait;
+use crate::start::stray::Stray;
+use crate::storage::{self, Fence, FenceReason, Newer};
+
+use super::Cause;
+
+impl Cause {
+    #[allow(clippy::too_many_lines, reason = "a table")]
+    pub fn describe(&self, config: &NodeConfig) -> String {
+        let directory = config.data_dir.display();
+        match self {
+            Self::Fenced(id, fence) => fenced(config, *id, fence),
+            Self::Damaged(damage) => storage::Error::from(damage.clone()).to_string(),
+            Self::Foreign { found, expected } => foreign(config, *found, *expected).to_string(),
+            Self::ForeignVolume(recorded) => format!(
+                "this volume belongs to the cluster of {recorded}, and this pod is {}. Nothing was \
+                 changed",
+                config.peer_advertise
+            ),
+            Self::Force(error) => error.to_string(),
+            Self::HalfRestored(hash) => RestoreError::Unfinished { hash: *hash }.to_string(),
+            Self::HalfReplayed => "a restore from the archive was interrupted".into(),
+            Self::Unawaited if config.pod.is_some() => "the list of pods lacks this pod, so empty \
+                pods could form a new cluster without asking this pod for its data"
+                .into(),
+            Self::Unawaited => "the members in RAFT_PEERS would form a new cluster after a loss \
+                of their volumes, without asking this member for its data"
+                .into(),
+            Self::Unlisted => format!(
+                "does not know its id yet: its cluster has no member at {}",
+                config.peer_advertise
+            ),
+            Self::NotAccepted { is_lost, failures, .. } => format!(
+                "is not accepted yet, and waits for its cluster to {} it{}",
+                if *is_lost { "rebuild" } else { "accept" },
+                details(failures)
+            ),
+            Self::Declined(_, declined) => match declined.why {
+                Why::IdSpent(free) => format!(
+                    "a member of this id was removed, or many with higher ids were, and an id is \
+                     never used again. Each new member needs an id of its own, from {free} on"
+                ),
+                Why::AddressInUse(id) => format!("node {id} has this address"),
+                _ => declined.text.clone(),
+            },
+            Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
+            Self::Stalled(Stall::Founders(silent)) => format!(
+                "is empty, and waits for the initial members to answer that they are empty too{}. \
+                 With RAFT_BOOTSTRAP=all, every one must answer",
+                details(silent)
+            ),
+            Self::Stalled(Stall::NoData) => "is empty, and waits for a member with data. To \
+                form a new cluster instead, remove RAFT_BOOTSTRAP=never or \
+                --initial-cluster-state=existing"
+                .into(),
+            Self::Stalled(Stall::NoLeader { silent, .. }) if silent.is_empty() => {
+                "has no leader, although no voter is down".into()
+            }
+            Self::Stalled(Stall::NoLeader { silent, .. }) => {
+                format!(
+                    "has no leader, and these voters are down, or wait at their start: {}",
+                    silent.join(", ")
+                )
+            }
+            Self::Stalled(Stall::LeftOut(at)) => {
+                format!("has no leader, and the cluster that serves at {at} does not list it")
+            }
+            Self::Stalled(Stall::Displaced) => "has no leader, and refuses clients, because \
+                another cluster runs at the addresses of its members"
+                .into(),
+            Self::Removed => "removed from the cluster: stopping".into(),
+            Self::Stray(stray) => stray_data(config, stray),
+            Self::EtcdHasData(at) => format!(
+                "there are no data here, but the etcd at {at} lists this member as started, so a \
+                 new cluster would serve an empty store in its place"
+            ),
+            Self::EtcdRuns => "waits while etcd is running on this directory: all members must be \
+                               swapped together"
+                .into(),
+            Self::EtcdRanAgain => "etcd has run again since the import, or a backup was restored \
+                into its directory, so each side may have writes that the other lacks"
+                .into(),
+            Self::TwoSources if config.restore.is_some() => {
+                "etcd's data were never imported, and RAFT_RESTORE names a backup".into()
+            }
+            Self::TwoSources => {
+                format!("etcd's data were never imported, and {directory} has other data")
+            }
+            Self::UnreadableRecord(text) | Self::Crossed(text) => text.clone(),
+            Self::UnconfirmedImport { last: Position { term, index }, code } => format!(
+                "this member has etcd's log up to entry {index} of term {term}. It continues alone \
+                 with RAFT_FORCE_NEW_CLUSTER={code}. Writes that only the others had are then lost"
+            ),
+            Self::Unswapped { missing, failures, .. } => {
+                let named =
+                    |one: &Member| format!("{:x} ({}, {})", one.id, one.name, one.address());
+                format!(
+                    "has changed nothing yet, because all members of etcd must be swapped \
+                     together. These still run etcd, are down, or lack their data: {}{}",
+                    missing.iter().map(named).collect::<Vec<_>>().join(", "),
+                    details(failures)
+                )
+            }
+            Self::Importer { failures } => {
+                format!("waits for another member's import of etcd's data{}", details(failures))
+            }
+            Self::Outvoted => "this member has the longest log, but most voters lack entries that \
+                it records as committed, so their directories were restored or rolled back without \
+                this one. Nothing was changed"
+                .into(),
+            Self::Reverted { at, is_outdated: true } => format!(
+                "was reverted to etcd, or etcd has run again here, but its cluster still runs \
+                 raft-node at {at}, and has all data of this copy"
+            ),
+            Self::Reverted { at, is_outdated: false } => format!(
+                "was reverted to etcd, or etcd has run again here, and the member at {at} was not \
+                 reverted. That member has no leader, or may lack writes of this copy"
+            ),
+            Self::RemovedFromEtcd => StartError::RemovedFromEtcd.to_string(),
+            Self::ImportLost => format!(
+                "{directory} is empty, and etcd's files were imported before, so they are stale \
+                 and are not read. This member waits for another one to send the data"
+            ),
+        }
+    }
+}
+
+pub(super) fn foreign(
+    config: &NodeConfig,
+    found: storage::Identity,
+    expected: storage::Identity,
+) -> StartError {
+    let path = config.data_dir.join("identity");
+    storage::Error::ForeignDirectory { path, found, expected }.into()
+}
+
+fn details(items: &[String]) -> String {
+    if items.is_empty() { String::new() } else { format!(" ({})", items.join("; ")) }
+}
+
+fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
+    let pod = config.pod.as_ref().expect("only a pod waits so");
+    let names = |pods: &[u64]| {
+        pods.iter().map(|one| pod.address.name_of(*one)).collect::<Vec<_>>().join(", ")
+    };
+    match wait {
+        Wait::Deletion => "was removed from the cluster".into(),
+        Wait::Leader(pods) => {
+            format!("waits for a leader among the pods with data: {}", names(pods))
+        }
+        Wait::Answers(_) | Wait::Cluster if config.awaits_import() => {
+            "has no data of etcd, and waits for a pod that has".into()
+        }
+        Wait::Answers(pods) => format!(
+            "forms a new cluster only when all pods answer that they are empty, and waits for pods \
+             that may have the cluster's data: {}",
+            names(pods)
+        ),
+        Wait::Cluster => format!(
+            "waits for a cluster to join. The initial pods ({}) form one, unless \
+             RAFT_BOOTSTRAP=never or RAFT_FORCE_NEW_CLUSTER is set, or a volume has or had data",
+            pod.initial_replicas
+        ),
+    }
+}
+
+fn stray_data(config: &NodeConfig, stray: &Stray) -> String {
+    let (own, file) = (config.data_dir.display(), stray.file().display());
+    let named = config.etcd_data_dir.clone().unwrap_or_default();
+    let named = std::path::absolute(&named).unwrap_or(named);
+    match stray {
+        Stray::DatabaseInOwn(_) => {
+            format!("{own} has the data of etcd, which cannot be opened in place: {file}")
+        }
+        Stray::NoteInOwn(_) => {
+            format!("{own} is a directory of etcd whose data were imported: see {file}")
+        }
+        Stray::NoteInNamed(_) => {
+            format!("etcd's data in {} were imported, and the result is gone", named.display())
+        }
+        Stray::DatabaseNearNamed(_) => {
+            format!(
+                "{} has no data to import, but there is etcd's database {file}",
+                named.display()
+            )
+        }
+    }
+}
+
+fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
+    let directory = config.data_dir.display();
+    // As `etcdctl member list` shows ids.
+    let shown =
+        |id: NodeId| if is_launched(config) { format!("{:x}", id.get()) } else { id.to_string() };
+    let named =
+        fence.witness.as_ref().map(|one| format!("member {} at {}", shown(one.id), one.address));
+    let id = if is_launched(config) { config.node_name.clone() } else { id.to_string() };
+    let (witness, newer) = (named.unwrap_or_else(|| "a peer".to_owned()), newer(fence));
+    match fence.reason {
+        FenceReason::Emptied => format!(
+            "{directory} is empty, and {witness} shows that this node has to get its data from the \
+             cluster"
+        ),
+        FenceReason::RolledBack => format!(
+            "{directory} lacks entries that this member acknowledged to {witness}: its volume was \
+             rolled back"
+        ),
+        FenceReason::Superseded if is_outdated(fence) => format!(
+            "{witness} shows that the cluster has rebuilt node {id} since it used {directory}, so \
+             this directory is out of date and there are two histories of the member. {newer}. \
+             Nothing was deleted"
+        ),
+        FenceReason::Superseded => format!(
+            "{witness} shows that the cluster knows node {id} with another data directory than \
+             {directory}: this one began empty or from a backup, or is out of date, so there are \
+             two histories. {newer}, and each side may have writes that the other lacks. Nothing \
+             was deleted"
+        ),
+        FenceReason::Contradicted => format!(
+            "the leader's log contradicts entries that are committed in {directory}: the volume of \
+             another member was rolled back. The leader is {witness}. {newer}, but this directory \
+             may be the only copy of acknowledged writes"
+        ),
+        FenceReason::Cloned => format!(
+            "{directory} is a clone: {witness} shows that another process of node {id} runs with \
+             the same data directory at the member's address, or that the cluster has removed the \
+             original. {newer}"
+        ),
+        FenceReason::ClusterLeft => format!(
+            "{witness} has declared the majority of this cluster lost, and continues alone as a \
+             new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds are \
+             not part of the new cluster"
+        ),
+        FenceReason::Replaced => format!(
+            "{witness} is in a cluster that was restored from a backup, and has replaced the one \
+             of {directory}. {newer}, and this directory may be the only copy of the writes after \
+             the backup"
+        ),
+        FenceReason::Unknown => format!(
+            "{} keeps this member from serving {directory}, and is damaged or of a later release",
+            config.data_dir.join(Fence::FILE).display()
+        ),
+    }
+}
+
+pub(super) fn is_outdated(fence: &Fence) -> bool {
+    fence.witness.as_ref().is_some_and(|witness| witness.newer == Newer::There)
+}
+
+fn newer(fence: &Fence) -> &'static str {
+    match fence.witness.as_ref().map(|witness| witness.newer) {
+        Some(Newer::Here) if fence.reason == FenceReason::ClusterLeft => {
+            "This directory has entries that the new cluster lacks"
+        }
+        // Release 0.2.0 recorded `Here` for a superseded directory without evidence.
+        Some(Newer::Here) if fence.reason != FenceReason::Superseded => {
+            "This side has the newer data"
+        }
+        Some(Newer::There) => "The other side has the newer data",
+        Some(Newer::Here | Newer::Unknown) => {
+            "It is not known which side has the newer data (`raft-node inspect` shows each \
+             directory's revision and keys)"
+        }
+        None => {
+            "An earlier release wrote this fence, perhaps because of another cluster (see \
+             \"Another cluster\" in docs/recovery.md). `raft-node inspect` shows which side has \
+             the newer data"
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! The next step of a start, from the settings, the directories and the answers. No I/O.
+//!
+//! The rules are tried in the order of this file. A rule that applies ends the decision with its
+//! step, by `?`. The driver carries the step out, adds the result to the [`Facts`], and decides
+//! again.
+
+mod force;
+mod import;
+mod pod;
+mod sponsors;
+mod step;
+#[cfg(test)]
+mod tests;
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use crate::config::{BootstrapPolicy, ForceNewCluster, NodeConfig};
+use crate::node::survey::Formation;
+use crate::raft::{Configuration, NodeId};
+use crate::storage::{self, Fence, FenceReason};
+use crate::testpoints::mutate;
+
+use super::cause::Cause;
+use super::directory::Log;
+use super::error::NewClusterError;
+use super::identity::{Bootstrap, Identity};
+use super::join::Applicant;
+use super::restore;
+use super::round::{Answer, Question};
+use super::stray::Stray;
+
+use step::{Rule, Rules};
+
+pub(crate) use import::check_copy;
+pub use step::{Decision, Facts, Record, Step};
+
+pub fn decide(config: &NodeConfig, facts: &Facts) -> Decision {
+    let mut rules = Rules { config, facts, held: &facts.held, warnings: Vec::new() };
+    let (Break(step) | Continue(step)) = match (&facts.identity, &facts.cluster, &facts.log) {
+        (None, ..) => rules.identify(),
+        (Some(identity), None, _) => rules.find_cluster(identity),
+        (Some(identity), Some(joined), None) => rules.open(identity, joined.clone()),
+        (Some(identity), Some(cluster), Some(log)) => rules.serve(identity, cluster, log),
+    };
+    Decision { step, warnings: rules.warnings }
+}
+
+impl Rules<'_> {
+    /// 1. Which member is this?
+    fn identify(&mut self) -> Rule<Step> {
+        let config = self.config;
+        if let Some(record) = self.import()? {
+            let identity = Identity::imported(config, record.own.id, record.outcome.clone());
+            return Continue(Step::Identify(self.recall(identity), Record::Import(record)));
+        }
+        if let Some(pod) = &config.pod {
+            return self.take_seat(pod);
+        }
+        // etcd's flags list a replica among the initial members.
+        let is_initial = |id| {
+            !config.role.joins_as_replica && config.peers.iter().any(|peer| id == peer.id.into())
+        };
+        let identity = match self.held.own.owner.map(|owner| owner.node_id) {
+            _ if !config.node_id_is_auto => Identity::configured(config),
+            // The log may lack the addresses of initial members, but has all once one was added.
+            Some(id) if is_initial(id) => Identity::initial(config, id),
+            Some(id) => Identity::added(config, id),
+            None if config.join.is_empty() => Identity::configured(config),
+            None => Identity::added(config, self.look_up_id()?),
+        };
+        Continue(Step::Identify(self.recall(identity), Record::Nothing))
+    }
+
+    /// 2. In which cluster does the member start?
+    fn find_cluster(&mut self, identity: &Identity) -> Rule<Step> {
+        let (config, own) = (self.config, &self.held.own);
+        self.check_stray_data(identity)?;
+        self.rebuild_if_lost(identity)?;
+        self.check_growth(identity)?;
+        // Without data it knows only the configured members, which may have been replaced.
+        let asks_again = !own.has_history
+            && !identity.others.is_empty()
+            && own.owner.is_none_or(|owner| owner.node_id == identity.node_id())
+            && !own.accepted_by().is_some_and(|cluster| self.is_to_force(identity, cluster));
+        if own.rejoined.is_some() && asks_again {
+            // The present members call this one only once it listens, so it does not wait.
+            self.ask_to_join(identity, &Applicant::Rejoined, &identity.others)?;
+        }
+        let cluster = match (own.rejoined, &identity.imported, own.owner) {
+            (Some(cluster_id), ..) => Bootstrap::joined(cluster_id, identity.peer_addresses()),
+            (None, Some(outcome), _) => Bootstrap::imported(outcome),
+            (None, None, _) if !identity.peers.is_empty() => self.initial_cluster(identity)?,
+            (None, None, Some(owner)) if !asks_again => {
+                Bootstrap::joined(owner.cluster_id, identity.peer_addresses())
+            }
+            (None, None, _) => {
+                let is_replica = config.role.joins_as_replica;
+                let applicant = if is_replica { Applicant::Replica } else { Applicant::Voter };
+                let cause = self.ask_to_join(identity, &applicant, &identity.join)?;
+                return Continue(Step::Wait(cause));
+            }
+        };
+        self.open(identity, cluster)
+    }
+
+    /// 3. Is the directory this member's?
+    fn open(&self, identity: &Identity, cluster: Bootstrap) -> Rule<Step> {
+        let expected =
+            storage::Identity { cluster_id: cluster.cluster_id, node_id: identity.node_id() };
+        Continue(match self.held.own.owner {
+            Some(found) if found != expected => Step::Refuse(Cause::Foreign { found, expected }),
+            _ if cluster.formation == Formation::Never => Step::Open(cluster),
+            _ => Step::Form(cluster),
+        })
+    }
+
+    /// 4. Is the replayed log the one to serve?
+    fn serve(&mut self, identity: &Identity, cluster: &Bootstrap, log: &Log) -> Rule<Step> {
+        let names_backup = self.config.restore.is_some();
+        match cluster.restore.filter(|_| log.is_blank) {
+            Some(fingerprint) if names_backup => return Continue(Step::Restore(fingerprint)),
+            Some(fingerprint) => return Continue(Step::Refuse(Cause::HalfRestored(fingerprint))),
+            None if names_backup && self.facts.backup.is_none() && self.held.own.is_used => {
+                self.warnings.push(format!(
+                    "RAFT_RESTORE has no effect: {} already has a member's data. To restore, move \
+                     that directory away on all members",
+                    self.config.data_dir.display()
+                ));
+            }
+            None => {}
+        }
+        self.force(identity, cluster, log)?;
+        self.check_set(identity, cluster, log)?;
+        Continue(Step::Serve)
+    }
+
+    /// May empty members form a cluster? The pods and the survey apply the result to the answers
+    /// that they get. `identity` is `None` in a pod that has no id yet.
+    fn formation(&self, identity: Option<&Identity>) -> Formation {
+        let config = self.config;
+        let expects_data = match identity {
+            None => config.awaits_import() || config.force_new_cluster.is_some(),
+            Some(identity) => {
+                let is_forced = config.force_new_cluster.and_then(ForceNewCluster::member);
+                identity.peers.is_empty() || identity.imported.is_some() || is_forced.is_some()
+            }
+        };
+        match config.bootstrap {
+            _ if expects_data => Formation::Never,
+            BootstrapPolicy::Majority => Formation::Majority,
+            BootstrapPolicy::All => Formation::All,
+            BootstrapPolicy::Never => Formation::Never,
+        }
+    }
+
+    fn may_begin_empty(&self, identity: &Identity) -> bool {
+        self.formation(Some(identity)) != Formation::Never && self.config.restore.is_none()
+    }
+
+    /// An operator who changes the program and keeps the volume must not get an empty store.
+    fn check_stray_data(&mut self, identity: &Identity) -> Rule {
+        let has_source = self.config.restore.is_some() || identity.imported.is_some();
+        let counts = |stray: &&Stray| {
+            !has_source && (stray.is_in_own_directory() || self.may_begin_empty(identity))
+        };
+        let Some(stray) = self.held.stray.as_ref().filter(counts) else { return Continue(()) };
+        if !self.held.own.is_used {
+            return Break(Step::Refuse(Cause::Stray(stray.clone())));
+        }
+        let file = stray.file().display();
+        self.warnings.push(format!("there are also data of etcd, which are not read: {file}"));
+        Continue(())
+    }
+
+    /// A directory is given up only if the cluster has all that it holds, and only once the cluster
+    /// has agreed.
+    fn rebuild_if_lost(&mut self, identity: &Identity) -> Rule {
+        let (own, directory) = (&self.held.own, self.config.data_dir.clone());
+        let fenced = |fence: &Fence| Cause::Fenced(identity.node_id(), fence.clone());
+        let fence = own.fence.as_ref();
+        mutate!(FenceForgotten => let fence = None);
+        let is_emptied = fence.is_some_and(|fence| fence.reason == FenceReason::Emptied);
+        let forced = self.config.force_new_cluster.filter(|_| own.accepted_by().is_none());
+        // The fence comes first: a damaged directory must not bypass it by being rebuilt.
+        let cause = match (fence, &own.damage, forced) {
+            (Some(fence), ..) if is_emptied && own.has_late_writes => {
+                let reason = FenceReason::Superseded;
+                return Break(Step::Fence(Fence { reason, ..fence.clone() }));
+            }
+            (Some(fence), ..) if fence.reason.is_rebuilt() => fenced(fence),
+            (Some(fence), ..) => return Break(Step::Refuse(fenced(fence))),
+            (None, Some(damage), _) => Cause::Damaged(damage.clone()),
+            (None, None, Some(ForceNewCluster::Unconfirmed)) => {
+                return Break(Step::Refuse(Cause::Force(NewClusterError::NoData { directory })));
+            }
+            (None, None, Some(_)) if !identity.peers.is_empty() => {
+                Cause::Force(NewClusterError::Emptied { directory })
+            }
+            (None, None, _) => return Continue(()),
+        };
+        // Recently seen addresses come first: the configured ones may be gone.
+        let contacts = fence.iter().flat_map(|fence| &fence.contacts);
+        let contacts: Vec<_> = contacts.filter_map(|text| text.parse().ok()).collect();
+        let configured = identity.others.iter().filter(|other| !contacts.contains(*other));
+        let addresses: Vec<_> = contacts.iter().chain(configured).cloned().collect();
+        if addresses.is_empty() || !self.facts.may_rebuild {
+            return Break(Step::Refuse(cause));
+        }
+        let is_damage = matches!(cause, Cause::Damaged(_));
+        self.warnings.push(format!(
+            "{}. The other members are asked to take this one back with an empty directory",
+            if is_damage { cause.describe(self.config) } else { cause.explain(self.config) }
+        ));
+        let applicant = Applicant::Lost { is_empty: is_emptied, contacts };
+        Break(Step::Wait(self.ask_to_join(identity, &applicant, &addresses)?))
+    }
+
+    /// Empty initial members wait only for each other, so they would form a cluster while the data
+    /// are on added members that are down. With `RAFT_BOOTSTRAP_SHARED`, an added member sees that.
+    fn check_growth(&mut self, identity: &Identity) -> Rule {
+        let config = self.config;
+        let is_added = identity.peers.is_empty() && identity.imported.is_none();
+        let is_shared = config.is_bootstrap_shared && config.pod.is_none();
+        if is_added && is_shared && config.bootstrap != BootstrapPolicy::Never {
+            // A stop of a member would protect no data, and could cost the quorum.
+            if self.held.own.accepted_by().is_none() {
+                return Break(Step::Refuse(Cause::Unawaited));
+            }
+            self.warnings.push(Cause::Unawaited.explain(config));
+        }
+        Continue(())
+    }
+
+    /// The cluster of an initial member, which may begin with a backup.
+    fn initial_cluster(&self, identity: &Identity) -> Rule<Bootstrap> {
+        let (config, own) = (self.config, &self.held.own);
+        if identity.is_launched && self.may_begin_empty(identity) && !own.has_history {
+            let answers = self.ask(Question::Etcd(identity.address.clone()), &identity.others)?;
+            if let Some((address, _)) = answers.into_iter().find(|(_, one)| **one == Answer::Yes) {
+                return Break(Step::Refuse(Cause::EtcdHasData(address.clone())));
+            }
+        }
+        let restore = match (own.owner, &config.restore, self.facts.backup) {
+            (None, Some(_), None) => return Break(Step::ReadBackup),
+            (None, Some(_), named) => named,
+            (None, None, _) if own.has_staged_backup => {
+                return Break(Step::Refuse(Cause::HalfReplayed));
+            }
+            _ => own.restored_from,
+        };
+        let cluster_id = match (own.owner, restore) {
+            // etcd ignores its list of initial members once it has data, so operators change it.
+            (Some(owner), _) if config.node_id_is_auto => owner.cluster_id,
+            (_, Some(fingerprint)) => restore::cluster_id(identity.plain_cluster_id, fingerprint),
+            (_, None) => identity.plain_cluster_id,
+        };
+        let peers = identity.peer_addresses();
+        let first = Configuration::of_voters(identity.peers.iter().map(|one| NodeId::from(one.id)));
+        let formation =
+            if own.has_history { Formation::Never } else { self.formation(Some(identity)) };
+        Continue(Bootstrap { cluster_id, first, peers, restore, formation })
+    }
+}

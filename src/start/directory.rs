@@ -1,0 +1,146 @@
+//! What the member's own data directory holds, before and after its log is replayed.
+
+use std::path::{Path, PathBuf};
+
+use crate::config::NodeConfig;
+use crate::node::replay::Replayed;
+use crate::raft::{Configuration, EntryId, NodeId};
+use crate::storage::{self, Disk, Fence, NewCluster, RealDisk};
+
+/// The backup that a restore from the archive makes. It stays until the directory has the data, so
+/// that an interrupted start can continue, and is empty during the replay.
+pub(super) const STAGED_BACKUP: &str = "restore-from-archive.db";
+
+/// The small files of a data directory. The default is a directory that does not exist.
+#[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent observations")]
+pub struct Directory {
+    /// The member and the cluster that formed it.
+    pub owner: Option<storage::Identity>,
+    /// The cluster that has accepted it in place of a lost directory.
+    pub rejoined: Option<u64>,
+    /// The present cluster of its data, if any file still names it.
+    pub cluster: Option<u64>,
+    pub fence: Option<Fence>,
+    pub damage: Option<Damage>,
+    /// Whether a member has ever opened it.
+    pub is_used: bool,
+    /// Whether its log goes beyond the initial entry of a new cluster.
+    pub has_history: bool,
+    /// Whether a client wrote between the verdict that fenced it and the stop.
+    pub has_late_writes: bool,
+    /// The fingerprint of the backup that it begins with.
+    pub restored_from: Option<u64>,
+    /// Whether a replay of the archive has begun.
+    pub has_staged_backup: bool,
+    /// In a pod: the member, once its own history has removed it.
+    pub removed: Option<NodeId>,
+    /// In a pod: the pod in which the member last had a leader.
+    pub served_in: u64,
+}
+
+/// The content of a [`storage::Error::Corrupt`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Damage {
+    pub path: PathBuf,
+    pub offset_bytes: u64,
+    pub what: String,
+}
+
+impl TryFrom<storage::Error> for Damage {
+    type Error = storage::Error;
+
+    fn try_from(error: storage::Error) -> Result<Self, storage::Error> {
+        let storage::Error::Corrupt { path, offset_bytes, what } = error else { return Err(error) };
+        Ok(Self { path, offset_bytes, what })
+    }
+}
+
+impl From<Damage> for storage::Error {
+    fn from(Damage { path, offset_bytes, what }: Damage) -> Self {
+        Self::Corrupt { path, offset_bytes, what }
+    }
+}
+
+impl Directory {
+    /// Like [`read`](Self::read), and does not create the directory.
+    pub(crate) fn at(path: &Path) -> Result<Self, storage::Error> {
+        if path.is_dir() { Self::read(&RealDisk::open(path)?) } else { Ok(Self::default()) }
+    }
+
+    /// Reads the directory without locking or changing it.
+    pub fn read<D: Disk>(disk: &D) -> Result<Self, storage::Error> {
+        fn or_note<T: Default>(
+            read: Result<T, storage::Error>,
+            errors: &mut Vec<storage::Error>,
+        ) -> T {
+            read.map_err(|error| errors.push(error)).unwrap_or_default()
+        }
+        let (fence, names, mut errors) = (Fence::read(disk)?, disk.list(), Vec::new());
+        let has = |file: &str| names.iter().flatten().any(|name| name == file);
+        let mut directory = Self {
+            rejoined: or_note(storage::rejoined(disk), &mut errors).map(|one| one.cluster_id),
+            owner: or_note(storage::identity(disk), &mut errors),
+            cluster: or_note(storage::cluster(disk), &mut errors),
+            restored_from: or_note(storage::restored_from(disk), &mut errors),
+            removed: NodeId::new(or_note(storage::REMOVED.read(disk), &mut errors)),
+            served_in: storage::SERVED_IN.read(disk).unwrap_or_default(),
+            is_used: has("identity") || has("instances"),
+            has_history: storage::has_data(disk),
+            has_staged_backup: has(STAGED_BACKUP),
+            fence,
+            ..Self::default()
+        };
+        for error in errors.into_iter().rev() {
+            directory.damage = Some(error.try_into()?);
+        }
+        Ok(directory)
+    }
+
+    /// The cluster that accepted this directory as a replacement, or else its original cluster.
+    pub(super) fn accepted_by(&self) -> Option<u64> {
+        self.rejoined.or(self.owner.map(|owner| owner.cluster_id))
+    }
+}
+
+/// The replayed log of a data directory.
+#[derive(Clone, Debug, Default)]
+pub struct Log {
+    /// Whether it has neither a vote, nor an entry, nor a snapshot.
+    pub is_blank: bool,
+    pub last: EntryId,
+    /// The revision of the store, without the entries that are not known to be committed.
+    pub revision: i64,
+    pub members: Configuration,
+    /// The cluster that the member has forced.
+    pub forced: Option<NewCluster>,
+    /// How many confirmations to force one were refused since then.
+    pub refusals: u64,
+}
+
+impl Log {
+    pub fn read<D: Disk>(
+        config: &NodeConfig,
+        disk: &D,
+        replayed: &Replayed<D>,
+    ) -> Result<Self, storage::Error> {
+        let mut log = Self {
+            is_blank: replayed.is_blank(),
+            last: replayed.wal.last(),
+            revision: replayed.machine.store().revision(),
+            members: replayed.restored.membership().clone(),
+            forced: storage::new_cluster(disk)?,
+            refusals: 0,
+        };
+        // A damaged count must not stop a start that does not depend on it.
+        if config.force_new_cluster.is_some() && !log.is_half_forced() {
+            log.refusals = storage::FORCE_REFUSALS.read(disk)?;
+        }
+        Ok(log)
+    }
+
+    /// Whether a forced cluster is recorded, and its first entry is not in the log.
+    pub(super) fn is_half_forced(&self) -> bool {
+        self.forced.as_ref().is_some_and(|new| self.last.index < new.first.index)
+    }
+}

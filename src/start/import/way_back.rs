@@ -1,0 +1,31 @@
+//! The settings that the way back needs, recorded at each start (ADR 49).
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::NodeConfig;
+
+pub(crate) const FILE: &str = "way-back";
+/// All that release 0.3.0 records: the file exists if the member ran with `--wal-dir`.
+pub(crate) const WAL_FLAG: &str = "etcd-wal-dir";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) version: u32,
+    pub(crate) is_https: bool,
+    /// etcd's directories as absolute paths.
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) wal_dir: Option<PathBuf>,
+    /// The log lacks the addresses of the initial members until the membership changes.
+    pub(crate) peers: Vec<(u64, String)>,
+}
+
+impl Record {
+    pub(crate) fn of(config: &NodeConfig) -> Self {
+        let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
+        let (data_dir, wal_dir) = (absolute(&config.etcd_data_dir), absolute(&config.etcd_wal_dir));
+        let peers = config.peers.iter().map(|one| (one.id.get(), one.addr.to_string())).collect();
+        Self { version: 1, is_https: config.peer_tls.is_some(), data_dir, wal_dir, peers }
+    }
+}

@@ -1,0 +1,245 @@
+//! What an operator does about a stop or a wait. A remedy is a value, so that the simulator can
+//! carry it out, and its text is rendered for the way in which the member is deployed.
+
+use crate::config::NodeConfig;
+use crate::net::tls::PeerIdentity;
+use crate::raft::NodeId;
+use crate::storage::Fence;
+
+use super::identity::is_launched;
+use super::import::marker_path;
+
+/// Alternatives, of which the first is the usual one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Remedy {
+    pub choices: Vec<Choice>,
+    /// The part of the manual that explains more.
+    manual: Option<&'static str>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// Its condition or its goal, as the start of a sentence. May be empty.
+    pub lead: &'static str,
+    pub actions: Vec<Action>,
+}
+
+/// One step of an operator. It concerns this member, unless it says otherwise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Keep the member's data elsewhere, so that it starts as on a new disk.
+    MoveDataAway,
+    /// The same for etcd's files, beside which the member's data stay.
+    MoveEtcdFilesAway,
+    /// The same for the member's data and the record of their import. etcd's files stay.
+    MoveImportAway,
+    /// The same for all in etcd's directory.
+    EmptyEtcdDirectory,
+    DeleteFence,
+    /// Never form a cluster, and ask these peer addresses.
+    JoinOnly(Vec<String>),
+    /// Have the members that began with another list of initial members join this one.
+    JoinNewMembers,
+    /// Be no initial member, and have this id, or else one that was never used.
+    TakeId(Option<NodeId>),
+    /// Add a member at this address with `etcdctl`.
+    AddMember,
+    /// Remove the members of etcd with these ids with `etcdctl`.
+    RemoveMembers(Vec<u64>),
+    Set(&'static str, String),
+    Unset(&'static str),
+    /// Set `RAFT_FORCE_NEW_CLUSTER` to this code, which the cause has named.
+    Confirm(String),
+    /// Undo a mistake in what this names.
+    Correct(&'static str),
+    /// Put the addresses of the members with data among those that this member asks.
+    NameMembersWithData,
+    StartAgain,
+    /// Start the members that are down.
+    StartOthers,
+    /// Stop what this names, for good.
+    Stop(&'static str),
+    /// Start etcd on the members that have its data.
+    RunEtcd,
+    /// Start raft-node on the members that run etcd.
+    Swap,
+    /// Take the way back at the member with this address, and start it as raft-node again.
+    Revert(String),
+    /// Follow the procedure for a lost majority.
+    Force,
+    RestoreBackup,
+    OnAllMembers(Vec<Action>),
+}
+
+/// How a member is deployed, which decides the words and the tools of its operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Deployment {
+    Variables,
+    EtcdFlags,
+    Pod,
+}
+
+impl Deployment {
+    pub(super) fn of(config: &NodeConfig) -> Self {
+        match config.pod {
+            Some(_) => Self::Pod,
+            None if is_launched(config) => Self::EtcdFlags,
+            None => Self::Variables,
+        }
+    }
+}
+
+impl Remedy {
+    pub(crate) fn of(lead: &'static str, actions: impl Into<Vec<Action>>) -> Self {
+        Self::default().or(lead, actions)
+    }
+
+    pub(super) fn or(mut self, lead: &'static str, actions: impl Into<Vec<Action>>) -> Self {
+        self.choices.push(Choice { lead, actions: actions.into() });
+        self
+    }
+
+    pub(super) fn see(self, manual: &'static str) -> Self {
+        Self { manual: Some(manual), ..self }
+    }
+
+    /// Sentences, without the last full stop.
+    pub fn render(&self, config: &NodeConfig) -> String {
+        let sentence = |Choice { lead, actions }: &Choice| match (*lead, series(actions, config)) {
+            ("", steps) => steps[..1].to_uppercase() + &steps[1..],
+            (lead, steps) => format!("{lead}, {steps}"),
+        };
+        let manual = self.manual.map(|manual| format!("See {manual}"));
+        self.choices.iter().map(sentence).chain(manual).collect::<Vec<_>>().join(". ")
+    }
+}
+
+fn series(actions: &[Action], config: &NodeConfig) -> String {
+    let mut steps: Vec<String> = actions.iter().map(|action| action.render(config)).collect();
+    if let [_, .., last] = &mut steps[..] {
+        last.insert_str(0, "and ");
+    }
+    steps.join(", ")
+}
+
+impl Action {
+    /// The steps after which the cluster at `contacts` rebuilds the member. An empty member that
+    /// was not told to join could form a cluster with others like it. Pods ask each other anyway.
+    pub(crate) fn rejoin(config: &NodeConfig, contacts: Vec<String>) -> Vec<Self> {
+        match Deployment::of(config) {
+            Deployment::Pod => vec![Self::MoveDataAway],
+            _ => vec![Self::MoveDataAway, Self::JoinOnly(contacts), Self::StartAgain],
+        }
+    }
+
+    fn render(&self, config: &NodeConfig) -> String {
+        let directory = config.data_dir.display();
+        let of_etcd = config.etcd_data_dir.clone().unwrap_or_default();
+        let (member, marker) = (of_etcd.join("member"), marker_path(&of_etcd));
+        let wal_dir =
+            config.etcd_wal_dir.as_ref().map(|path| format!(" and of {}", path.display()));
+        let (of_etcd, wal_dir) = (of_etcd.display(), wal_dir.unwrap_or_default());
+        if let Some(text) = self.render_for(Deployment::of(config), config) {
+            return text;
+        }
+        match self {
+            Self::MoveDataAway if !is_launched(config) => {
+                format!("move the contents of {directory} away while the member is stopped")
+            }
+            Self::MoveDataAway | Self::EmptyEtcdDirectory => {
+                format!("move the contents of {of_etcd}{wal_dir} away while the member is stopped")
+            }
+            Self::MoveEtcdFilesAway => format!("move {} and any --wal-dir away", member.display()),
+            Self::MoveImportAway => format!("move {directory} and any {} away", marker.display()),
+            Self::DeleteFence => format!("delete {}", config.data_dir.join(Fence::FILE).display()),
+            Self::JoinOnly(contacts) if contacts.is_empty() => "set RAFT_BOOTSTRAP=never".into(),
+            Self::JoinOnly(contacts) => {
+                format!("set RAFT_BOOTSTRAP=never and RAFT_JOIN={}", contacts.join(","))
+            }
+            Self::JoinNewMembers => format!(
+                "stop any new members that were started with another list, because they may have \
+                 formed a cluster of their own. Move their data away, and start them with \
+                 RAFT_JOIN={} instead of RAFT_PEERS",
+                config.peer_advertise
+            ),
+            Self::TakeId(id) => {
+                let is_named =
+                    config.peer_tls.as_ref().is_some_and(|tls| tls.identity == PeerIdentity::Id);
+                format!(
+                    "unset RAFT_PEERS and RAFT_REPLACES, set {}{}",
+                    id.map_or("a RAFT_NODE_ID that was never used".into(), |id| format!(
+                        "RAFT_NODE_ID={id}"
+                    )),
+                    if is_named { " with a peer certificate for that id" } else { "" }
+                )
+            }
+            Self::AddMember => format!(
+                "run `etcdctl member add {} --peer-urls={}{}`",
+                config.node_name,
+                url(config, config.peer_advertise.as_str()),
+                if config.role.joins_as_replica { " --learner" } else { "" }
+            ),
+            Self::RemoveMembers(ids) => {
+                let commands = ids.iter().map(|id| format!("`etcdctl member remove {id:x}`"));
+                format!("run {}", commands.collect::<Vec<_>>().join(" and "))
+            }
+            Self::Set(variable, value) => format!("set {variable}={value}"),
+            Self::Unset(variable) => format!("unset {variable}"),
+            Self::Confirm(_) => "set RAFT_FORCE_NEW_CLUSTER to that code".into(),
+            Self::Correct(text) | Self::Stop(text) => (*text).into(),
+            Self::NameMembersWithData => "add their peer addresses to RAFT_JOIN".into(),
+            Self::StartAgain => "start this member again".into(),
+            Self::StartOthers => "start the members that are down, with their own data".into(),
+            Self::RunEtcd => "run etcd instead of raft-node on the members with data".into(),
+            Self::Swap => "swap the members that run etcd".into(),
+            Self::Revert(address) => format!(
+                "stop the member at {address}, run `raft-node etcd --revert` with its flags, start \
+                 it as raft-node"
+            ),
+            Self::Force => {
+                "continue from a survivor (\"Loss of a majority\" in docs/recovery.md)".into()
+            }
+            Self::RestoreBackup => "restore a backup (RAFT_RESTORE, docs/backup.md)".into(),
+            Self::OnAllMembers(actions) => format!("{} on all members", series(actions, config)),
+        }
+    }
+
+    /// The text where it differs from that for variables.
+    fn render_for(&self, deployment: Deployment, config: &NodeConfig) -> Option<String> {
+        let pod = config.pod.as_ref().map(|pod| pod.address.name_of(pod.address.ordinal));
+        let pod = pod.unwrap_or_default();
+        Some(match (deployment, self) {
+            (Deployment::EtcdFlags, Self::JoinOnly(contacts)) => {
+                let urls = contacts.iter().map(|at| format!(" and the one at {}", url(config, at)));
+                format!(
+                    "set --initial-cluster-state=existing with an --initial-cluster that lists the \
+                     members, among them this one{}",
+                    urls.take(1).collect::<String>()
+                )
+            }
+            (Deployment::EtcdFlags, Self::NameMembersWithData) => {
+                "add them to --initial-cluster".into()
+            }
+            (Deployment::EtcdFlags, Self::Correct("correct RAFT_PEERS")) => {
+                "correct --initial-cluster".into()
+            }
+            (Deployment::EtcdFlags, Self::Unset("RAFT_FORCE_NEW_CLUSTER")) => {
+                "drop --force-new-cluster and RAFT_FORCE_NEW_CLUSTER".into()
+            }
+            (Deployment::Pod, Self::MoveDataAway | Self::EmptyEtcdDirectory) => format!(
+                "take a snapshot of the claim data-{pod}, and then run `kubectl delete pvc \
+                 data-{pod} --wait=false` and `kubectl delete pod {pod}`"
+            ),
+            (Deployment::Pod, Self::StartAgain) => format!("run `kubectl delete pod {pod}`"),
+            (Deployment::Pod, Self::StartOthers) => "start the pods that are down".into(),
+            (Deployment::Pod, Self::RestoreBackup) => {
+                "restore a backup into empty claims (\"Restore\" in deploy/helm/README.md)".into()
+            }
+            _ => return None,
+        })
+    }
+}
+
+fn url(config: &NodeConfig, address: &str) -> String {
+    format!("{}://{address}", if config.peer_tls.is_some() { "https" } else { "http" })
+}

@@ -1,0 +1,100 @@
+//! Finds etcd's files where the settings do not expect them, as after an operator has changed the
+//! program and kept the volume.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::config::NodeConfig;
+
+use super::import::{began_empty, note_in};
+
+const DATABASE: &str = "member/snap/db";
+
+/// A file of etcd's, or the note in place of retired ones. *Own* is `RAFT_DATA_DIR`, and *named* is
+/// `RAFT_ETCD_DATA_DIR`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stray {
+    DatabaseInOwn(PathBuf),
+    NoteInOwn(PathBuf),
+    /// Of a cluster that did not begin empty.
+    NoteInNamed(PathBuf),
+    DatabaseNearNamed(PathBuf),
+}
+
+impl Stray {
+    pub(super) fn is_in_own_directory(&self) -> bool {
+        matches!(self, Self::DatabaseInOwn(_) | Self::NoteInOwn(_))
+    }
+
+    pub(super) fn file(&self) -> &Path {
+        let (Self::DatabaseInOwn(file)
+        | Self::NoteInOwn(file)
+        | Self::NoteInNamed(file)
+        | Self::DatabaseNearNamed(file)) = self;
+        file
+    }
+}
+
+pub(super) fn find(config: &NodeConfig) -> Option<Stray> {
+    let own = &config.data_dir;
+    let in_own = database_in(own).map(Stray::DatabaseInOwn);
+    in_own.or_else(|| note_in(own).map(Stray::NoteInOwn)).or_else(|| {
+        let named = config.etcd_data_dir.as_deref()?;
+        // Some of etcd's images work in `/`, so a relative path meant another place there.
+        let in_root = Path::new("/").join(named).join(DATABASE);
+        let in_root = Some(in_root).filter(|path| named.is_relative() && path.is_file());
+        let note = note_in(named).filter(|_| !began_empty(named)).map(Stray::NoteInNamed);
+        note.or_else(|| database_in(named).or(in_root).map(Stray::DatabaseNearNamed))
+    })
+}
+
+/// etcd's database, if `directory` is etcd's data directory, a part of it, or its parent, as with
+/// etcd's default `NAME.etcd`.
+fn database_in(directory: &Path) -> Option<PathBuf> {
+    let children = fs::read_dir(directory).ok()?.filter_map(Result::ok);
+    let is_snap = directory.canonicalize().is_ok_and(|path| path.ends_with("member/snap"));
+    [DATABASE, "snap/db"]
+        .into_iter()
+        .chain(is_snap.then_some("db"))
+        .map(|path| directory.join(path))
+        .chain(children.map(|child| child.path().join(DATABASE)))
+        .find(|path| path.is_file() || is_closed_database(path))
+}
+
+/// etcd's directories have mode 0700, and the member may run as another user.
+fn is_closed_database(path: &Path) -> bool {
+    let is_of_etcd = |directory: &Path| {
+        let is_named = directory.ends_with("member")
+            || directory.extension().is_some_and(|extension| extension == "etcd");
+        is_named && directory.is_dir()
+    };
+    path.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+        && path.ancestors().skip(2).take(2).any(is_of_etcd)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_etcd_are_found_in_and_near_both_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let (volume, swapped) = (root.path().join("volume"), root.path().join("swapped"));
+        let data = volume.join("data");
+        fs::create_dir_all(data.join("member/snap")).unwrap();
+        fs::write(data.join(DATABASE), "").unwrap();
+        fs::create_dir_all(swapped.join("member")).unwrap();
+        fs::write(swapped.join("member/snap"), "").unwrap();
+        let is_found = |named: &Path, own: &Path| {
+            let directories = [("RAFT_ETCD_DATA_DIR", named), ("RAFT_DATA_DIR", own)];
+            find(&NodeConfig::from_pairs(directories).unwrap()).is_some()
+        };
+        let (own, sibling) = (root.path().join("own"), volume.join("other"));
+        for named in [volume.as_path(), data.strip_prefix("/").unwrap(), swapped.as_path()] {
+            assert!(is_found(named, &own), "{named:?}");
+        }
+        assert!(!is_found(&sibling, &own) && is_found(&sibling, &swapped));
+        fs::write(swapped.join("member/began-empty"), "").unwrap();
+        assert!(!is_found(&swapped, &own), "nothing was imported");
+    }
+}
