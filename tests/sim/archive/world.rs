@@ -336,7 +336,7 @@ impl World {
         let visit = &mut |change: &archive::Change<'_>| revisions.push(change.at.revision);
         let gaps =
             archive::changes(&archive, &catalog, window, limits, &mut |_, _| {}, visit).await;
-        (revisions, gaps.expect("a replay").len())
+        (revisions, gaps.expect("a replay").0.len())
     }
 
     /// Restores every revision that the newest history offers, and a time in each second.

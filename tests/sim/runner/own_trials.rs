@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
-use crate::starts::{outsiders, pods, scenarios, snapshots};
+use crate::starts::{declared_size, operator, outsiders, pods, scenarios, snapshots};
 use crate::{archive, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
@@ -28,6 +28,8 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::UnawaitedPodJoins, pods::pods_that_the_settings_lack_get_no_data),
     (Mutant::UnlistedPodLeaves, pods::pod_keeps_data_that_another_history_does_not_list),
     (Mutant::RemovedPodReturns, pods::removed_member_returns_only_in_a_new_pod),
+    (Mutant::RunningPodRemoved, declared_size::failed_scale_down_removes_no_running_member),
+    (Mutant::StaleSizeCounts, declared_size::stale_size_removes_no_new_member),
     (Mutant::FollowingCampaigns, scenarios::a_late_initial_member_follows),
     (Mutant::ContestIgnored, scenarios::members_that_joined_the_newer_history_yield_too),
     (Mutant::StartedForgotten, scenarios::an_emptied_member_is_rebuilt_by_peers_that_never_met_it),
@@ -71,6 +73,11 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::ReplicatingServes, outsiders::rolled_back_followers_are_rebuilt_in_turn),
     (Mutant::RolledBackVotes, outsiders::rolled_back_member_elects_no_older_log),
     (Mutant::StrandedWaits, outsiders::interrupted_rebuild_resumes_with_unknown_peers),
+    (Mutant::RevertedCopyDisplaces, operator::first_failure),
+    (Mutant::SuccessorUnheard, operator::first_failure),
+    (Mutant::RevisionsReused, operator::first_failure),
+    (Mutant::EmptyEtcdAllowed, operator::first_failure),
+    (Mutant::ForeignVolumeServed, operator::first_failure),
     (Mutant::UnknownSenderFollowed, hostile::non_member_changes_no_state),
     (Mutant::ClusterUnchecked, hostile::non_member_changes_no_state),
     (Mutant::TargetUnchecked, hostile::non_member_changes_no_state),

@@ -2,14 +2,21 @@
 //!
 //! The main simulator checks the invariants of one history after every step, so it cannot let two
 //! of them arise. This smaller one runs the production replica, log, directory ids and start-up
-//! decision, lets histories split, and checks what remains when they meet. It has no snapshots.
+//! decision, lets histories split, and checks what remains when they meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for
 //! each rule. [`random`] combines the faults of one cluster, and [`neighbours`] those of two.
-//! [`pods`] has the life of a `StatefulSet`.
+//! [`pods`] has the life of a `StatefulSet`. The [`operator`] does all of that at random, with
+//! [`etcd`] on the same volumes, and then obeys each remedy.
 
+mod answers;
+pub mod declared_size;
+mod env;
+mod etcd;
+mod ledger;
 mod neighbours;
 mod network;
+pub mod operator;
 pub mod outsiders;
 pub mod pods;
 mod process;
@@ -17,6 +24,7 @@ mod random;
 pub mod scenarios;
 pub mod snapshots;
 mod start;
+mod store;
 mod world;
 
 use libtest_mimic::{Failed, Trial};
@@ -77,10 +85,18 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         pods::pods_that_the_settings_lack_get_no_data,
         pods::removed_member_returns_only_in_a_new_pod,
         pods::empty_volumes_never_outvote_data,
+        declared_size::voters_follow_the_declared_size,
+        declared_size::stale_size_removes_no_new_member,
+        declared_size::failed_scale_down_removes_no_running_member,
+        declared_size::removed_pod_that_stays_joins_again,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
+        operator::obeying_the_remedies_ends_with_one_cluster,
     ];
-    let long = trials![neighbours::neighbouring_clusters_neither_split_nor_stop,];
+    let long = trials![
+        neighbours::neighbouring_clusters_neither_split_nor_stop,
+        operator::random_seeds_find_the_known_faults,
+    ];
     let trial = |(name, test)| Trial::test(format!("starts::{name}"), test);
     all.into_iter().map(trial).chain(long.into_iter().map(trial).map(harness::sweep::whole_only))
 }

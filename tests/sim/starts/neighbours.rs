@@ -168,8 +168,7 @@ fn force(world: &mut World, members: &[usize], forced: usize) -> Result<Vec<usiz
         world.kill(*at);
     }
     world.keep_writes(forced, &kept);
-    world.hosts[forced].env.forces = true;
-    world.start(forced);
+    world.force(forced);
     world.settle(&[forced])?;
     let left: Vec<usize> = members.iter().copied().filter(|at| *at != forced).collect();
     boot_old(world, &left)?;
@@ -212,7 +211,8 @@ fn check(world: &mut World, clusters: &[Vec<usize>; 2], touched: &[usize]) -> Re
     for (members, count) in clusters.iter().zip(counts) {
         world.settle(members)?;
         for at in members.iter().filter(|at| world.is_ready(**at)) {
-            let is_whole = world.writes(*at)[..count].iter().all(|one| world.process(*at).has(one));
+            let is_whole =
+                world.writes(*at)[..count].iter().all(|one| world.process(*at).has(*one));
             ensure(is_whole, &format!("host {at} lacks acknowledged writes"))?;
         }
     }

@@ -3,9 +3,11 @@
 use raft_node::node::Event;
 use raft_node::node::survey::{Finding, Report, Source, Survey};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
-use raft_node::raft::{Message, NodeId};
+use raft_node::raft::{Body, Message, NodeId};
 
 use super::process::{LATEST, TICK_MS};
+use super::start::Shown;
+use super::store::{self, SOUND};
 use super::world::World;
 
 impl World {
@@ -31,7 +33,7 @@ impl World {
                 let has_left =
                     target.forced.as_ref().is_some_and(|new| new.left.contains(&cluster_id));
                 let why = has_left.then_some(PeerRejection::ClusterLeft);
-                let is_plain = self.hosts[to].env.family() == Some(cluster_id);
+                let is_plain = self.process(to).role.plain == Some(cluster_id);
                 if let Some(why) = why.or(is_plain.then_some(PeerRejection::ClusterHasData)) {
                     self.process_mut(at).survey.on_rejection(peer, Some(why));
                 }
@@ -84,6 +86,22 @@ impl World {
         }
     }
 
+    /// The whole snapshot arrives at once, or not at all.
+    pub(super) fn send_snapshot(&mut self, from: usize, peer: NodeId) {
+        let (sender, to) = (self.process(from), self.connected(from, peer));
+        let (meta, content) = (sender.applied.clone(), store::save(&sender.machine));
+        let (id, term, upto) = (sender.settings.id, sender.replica.seen().term, meta.last.index);
+        if let Some(to) = to {
+            let mut file = self.process(to).snapshots.create(&meta).expect(SOUND);
+            file.write(&content).expect(SOUND);
+            file.finish_received().expect(SOUND);
+            let body = Body::InstallSnapshot { meta: Box::new(meta) };
+            self.in_flight.push((from, to, Message { from: id, to: peer, term, body }));
+        }
+        let sent = Event::SnapshotSent { to: peer, upto, ok: to.is_some() };
+        self.process_mut(from).replica.handle(sent);
+    }
+
     /// Closes the connections for whose two ends `breaks` holds.
     pub(super) fn disconnect(&mut self, breaks: impl Fn(usize, usize) -> bool) {
         let breaks = |a: usize, b: usize| breaks(a, b) || breaks(b, a);
@@ -112,11 +130,19 @@ impl World {
             let to = self.reach(at, &address);
             match to {
                 Some(to) if self.answers_surveys => {
-                    let theirs = self.receive(to, Source::Called, &own);
-                    self.receive(at, Source::Asked(&address), &theirs);
+                    let theirs = self.receive(to, at, Source::Called, &own);
+                    self.receive(at, to, Source::Asked(&address), &theirs);
                 }
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
-                None => self.process_mut(at).survey.on_silence(&address),
+                None => {
+                    let start = self.reach_start(at, &address, Shown::Offer);
+                    match start.and_then(|(to, start)| Some((to, start.witness()?.answer(&own)?))) {
+                        Some((to, theirs)) => {
+                            self.receive(at, to, Source::Asked(&address), &theirs);
+                        }
+                        None => self.process_mut(at).survey.on_silence(&address),
+                    }
+                }
             }
             let pause_ms = Survey::pause_ms(&log, &address, to.is_some());
             let next = (now + pause_ms / TICK_MS, log.committed.index);
@@ -124,12 +150,26 @@ impl World {
         }
     }
 
-    /// Gives `theirs` to a process, and returns its own report.
-    fn receive(&mut self, at: usize, from: Source, theirs: &Report) -> Report {
+    /// Gives the report of the host `sender` to a process, and returns its own report.
+    pub(super) fn receive(
+        &mut self,
+        at: usize,
+        sender: usize,
+        from: Source,
+        theirs: &Report,
+    ) -> Report {
         let now = self.now;
+        if theirs.has_history() {
+            self.hear(at, sender);
+        }
         let process = self.process_mut(at);
+        // A member that has yielded only passes on the report of another.
+        let counts = process.is_ready() && theirs.superseded_by.is_none();
         let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index), now);
         let finding = process.survey.on_report(&local, from, theirs);
+        if process.survey.verdict().is_some() {
+            process.witness.get_or_insert((sender, counts));
+        }
         if finding == Some(Finding::Recreated) {
             process.directories.forget(theirs.id).expect("a sound disk");
         }

@@ -82,7 +82,7 @@ pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
         let new = empty_a_replacement(&mut world, [&mut blue, &mut green], 0)?;
         world.settle(&blue)?;
         world.settle(&green)?;
-        ensure(world.process(new).has(&world.writes(new)[0]), "it lacks its cluster's data")
+        ensure(world.process(new).has(world.writes(new)[0]), "it lacks its cluster's data")
     })
 }
 
@@ -234,9 +234,9 @@ pub fn emptied_founder_of_a_restored_cluster_yields() -> Result<(), Failed> {
 /// Forces a cluster from a copy of `original`, cut off from all others.
 pub(super) fn forced_copy(world: &mut World, original: usize) -> usize {
     let copy = world.clone_host(original);
-    world.hosts[copy].env.forces = true;
     world.hosts[copy].is_copy = true;
     world.cut(&[copy], &(0..copy).collect::<Vec<_>>());
+    world.force(copy);
     world.run_ms(2000);
     copy
 }
@@ -283,8 +283,7 @@ pub fn forced_member_stops_those_it_left() -> Result<(), Failed> {
             world.kill(at);
         }
         let forced = if seed % 2 == 0 { 0 } else { world.clone_host(0) };
-        world.hosts[forced].env.forces = true;
-        world.start(forced);
+        world.force(forced);
         world.settle(&[forced])?;
         world.start(1);
         world.start(2);

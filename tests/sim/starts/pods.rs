@@ -1,89 +1,79 @@
-//! The life of a `StatefulSet`: its pods find their ids by `start::pod`, and then start like any
-//! other host. Host `n` is the pod with the ordinal `n + 1`.
+//! The life of a `StatefulSet`. Host `n` is the set's pod number `n`, counted from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use libtest_mimic::Failed;
-use raft_node::node::survey::{Formation, Report, Source};
-use raft_node::raft::{Change, NodeId};
-use raft_node::start::pod::{Answer, Decision, Facts, Seat, Volume, decide};
-use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, FenceReason};
+use raft_node::node::survey::Formation;
+use raft_node::raft::Change;
+use raft_node::storage::FenceReason;
 
+use super::declared_size::Declaration;
+use super::env::{Deployment, Env, id_of};
 use super::process::LATEST;
 use super::random::{assert_nothing_lost, assert_one_history, seeds, with_seeds};
 use super::scenarios::{SEEDS, ensure};
-use super::start::Env;
 use super::world::{Color, TOKEN, World};
 
 const PODS_MAX: usize = 5;
 const ROUND_MS: u64 = 100;
 /// Longer than any recovery takes.
-const PATIENCE_MS: u64 = 60_000;
-const SOUND: &str = "a sound disk";
+const PATIENCE_MS: u64 = 200_000;
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Phase {
-    #[default]
-    Absent,
-    Deciding,
-    Started,
-}
-
-#[derive(Default)]
-struct Pod {
-    phase: Phase,
-    uid: u64,
-    /// The record on its volume.
-    seat: Option<Seat>,
-}
-
-struct Set {
-    world: World,
-    pods: Vec<Pod>,
+pub(super) struct Set {
+    pub(super) world: World,
+    /// The lowest ordinal.
+    pub(super) first: u64,
+    /// Set once the members follow a declared size.
+    pub(super) declaration: Option<Declaration>,
     /// The size that the pods' settings list.
-    replicas: usize,
-    initial_replicas: u64,
+    pub(super) replicas: usize,
     /// Every member that is ready must have this many of the acknowledged writes.
     durable: usize,
 }
 
-fn address(ordinal: u64) -> String {
-    format!("pod-{ordinal}:5001")
-}
-
-fn ordinal_of(address: &str) -> Option<u64> {
-    address.strip_prefix("pod-")?.strip_suffix(":5001")?.parse().ok()
-}
-
-fn id(raw: u64) -> NodeId {
-    NodeId::new(raw).expect("positive")
+pub(super) fn address(ordinal: u64) -> String {
+    format!("kv-{ordinal}.kv.prod.svc:5001")
 }
 
 impl Set {
-    /// A release whose pods have started in a random order, and serve.
-    fn install(seed: u64, initial_replicas: u64, replicas: usize) -> Result<Self, Failed> {
+    /// A release whose pods have started in a random order, and serve. They count from 0 or 1.
+    pub(super) fn install(
+        seed: u64,
+        initial_replicas: u64,
+        replicas: usize,
+    ) -> Result<Self, Failed> {
         let mut world = World::new(seed, 0);
         world.formation = Formation::All;
-        for ordinal in 1..=PODS_MAX as u64 {
+        let first = world.rng.below(2);
+        for ordinal in first..first + PODS_MAX as u64 {
             let env = Env::new(TOKEN, &address(ordinal), BTreeMap::new(), Vec::new());
-            let at = world.add_host(Color::Blue, id(ordinal), env);
+            let env = Env { deployment: Deployment::Pod { initial_replicas, uid: 0 }, ..env };
+            let at = world.add_host(Color::Blue, id_of(&address(ordinal)), env);
             world.kill(at);
         }
-        let pods = (0..PODS_MAX).map(|_| Pod::default()).collect();
-        let mut set = Self { world, pods, replicas, initial_replicas, durable: 0 };
+        let mut set = Self { world, first, declaration: None, replicas, durable: 0 };
+        set.list(replicas);
         set.create_in_any_order()?;
         set.settle()?;
         Ok(set)
     }
 
-    fn create(&mut self, at: usize) {
-        (self.pods[at].phase, self.pods[at].uid) = (Phase::Deciding, self.world.rng.next() | 1);
+    pub(super) fn list(&mut self, replicas: usize) {
+        self.replicas = replicas;
+        for host in &mut self.world.hosts {
+            host.env.join = (self.first..).take(replicas).map(address).collect();
+        }
     }
 
-    fn delete(&mut self, at: usize) {
+    pub(super) fn create(&mut self, at: usize) {
+        if let Deployment::Pod { uid, .. } = &mut self.world.hosts[at].env.deployment {
+            *uid += 1;
+        }
+        self.world.start(at);
+    }
+
+    pub(super) fn delete(&mut self, at: usize) {
         self.world.kill(at);
-        self.pods[at].phase = Phase::Absent;
     }
 
     fn delete_all(&mut self) {
@@ -93,13 +83,12 @@ impl Set {
     fn lose_claim(&mut self, at: usize) {
         self.world.wipe(at);
         self.delete(at);
-        self.pods[at].seat = None;
     }
 
     /// Creates the missing pods, some together and some long after the others.
-    fn create_in_any_order(&mut self) -> Result<(), Failed> {
+    pub(super) fn create_in_any_order(&mut self) -> Result<(), Failed> {
         loop {
-            let absent = (0..self.replicas).filter(|at| self.pods[*at].phase == Phase::Absent);
+            let absent = (0..self.replicas).filter(|at| !self.world.hosts[*at].is_wanted);
             let absent: Vec<_> = absent.collect();
             if absent.is_empty() {
                 return Ok(());
@@ -111,7 +100,7 @@ impl Set {
         }
     }
 
-    /// Like `helm upgrade`: surplus members are removed while their pods run and still are listed.
+    /// Like `raft-node shrink`: members are removed while their pods run and still are listed.
     fn scale(&mut self, replicas: usize) -> Result<(), Failed> {
         for at in (replicas..self.replicas).rev() {
             let member = self.world.hosts[at].id;
@@ -122,13 +111,13 @@ impl Set {
         }
         self.run_ms(2000)?;
         (replicas..PODS_MAX).for_each(|at| self.delete(at));
-        self.replicas = replicas;
+        self.list(replicas);
         self.create_in_any_order()?;
         self.settle()
     }
 
     /// Waits until the voters are exactly the pods, and have acknowledged more writes.
-    fn settle(&mut self) -> Result<(), Failed> {
+    pub(super) fn settle(&mut self) -> Result<(), Failed> {
         let is_settled = |set: &Self, at: usize| {
             let ids = set.world.hosts[..set.replicas].iter().map(|host| host.id);
             set.world.is_ready(at) && {
@@ -149,7 +138,7 @@ impl Set {
         assert_one_history(&self.world)
     }
 
-    fn until(
+    pub(super) fn until(
         &mut self,
         what: &str,
         mut is_done: impl FnMut(&mut Self) -> bool,
@@ -165,86 +154,13 @@ impl Set {
     }
 
     /// Fails as soon as a member is ready without the data.
-    fn run_ms(&mut self, ms: u64) -> Result<(), Failed> {
+    pub(super) fn run_ms(&mut self, ms: u64) -> Result<(), Failed> {
         for _ in 0..ms / ROUND_MS {
-            (0..PODS_MAX).for_each(|at| self.step(at));
             self.world.run_ms(ROUND_MS);
+            self.follow_declaration();
             assert_nothing_lost(&self.world, self.durable)?;
         }
         Ok(())
-    }
-
-    /// The steps of a pod's process that a host lacks, and the restart after an exit.
-    fn step(&mut self, at: usize) {
-        let (Pod { phase, uid, .. }, host) = (&self.pods[at], &self.world.hosts[at]);
-        match (phase, &host.process) {
-            (Phase::Deciding, _) => self.place(at),
-            (Phase::Started, Some(process)) => {
-                let is_new = storage::SERVED_IN.read(&host.disk).expect(SOUND) != *uid;
-                if is_new && process.replica.seen().leader.is_some() {
-                    storage::SERVED_IN.write(&host.disk, *uid).expect(SOUND);
-                }
-            }
-            (Phase::Started, None) if !host.is_wanted && self.world.fence(at).is_none() => {
-                storage::REMOVED.write(&host.disk, host.id.get()).expect(SOUND);
-                self.pods[at].phase = Phase::Deciding;
-            }
-            (Phase::Started, None) if self.is_refused(at) && self.volume(at).is_empty() => {
-                self.world.kill(at);
-                self.pods[at].phase = Phase::Deciding;
-            }
-            (Phase::Absent, _) | (Phase::Started, None) => {}
-        }
-    }
-
-    /// Whether the cluster refuses the id with which the pod asks to join.
-    fn is_refused(&self, at: usize) -> bool {
-        let host = &self.world.hosts[at];
-        self.world.leader().is_some_and(|leader| {
-            let config = self.world.process(leader).replica.view(LATEST).config;
-            let is_taken = config.addresses.get(&host.id).is_some_and(|one| *one != host.listens);
-            is_taken || config.was_removed(host.id)
-        })
-    }
-
-    fn volume(&self, at: usize) -> Volume {
-        let Pod { seat, uid, .. } = self.pods[at];
-        Volume::read(&self.world.copy(at), seat, uid).expect(SOUND)
-    }
-
-    fn answer(&mut self, asker: usize, at: usize) -> Answer {
-        let (now, inquiry) = (self.world.now, Report::inquiry(id(1), address(asker as u64 + 1)));
-        let Some(process) = &mut self.world.hosts[at].process else {
-            let is_vacant = self.pods[at].phase == Phase::Deciding && self.volume(at).is_empty();
-            return if is_vacant { Answer::Empty } else { Answer::Silence };
-        };
-        let local = process.local(LATEST, now);
-        assert_eq!(process.survey.on_report(&local, Source::Called, &inquiry), None);
-        Answer::of(&process.survey.report(&local), ordinal_of)
-    }
-
-    fn place(&mut self, at: usize) {
-        let (ordinal, initial_replicas) = (at as u64 + 1, self.initial_replicas);
-        let awaited = 0..self.replicas.max(initial_replicas as usize);
-        let (is_awaited, others) = (awaited.contains(&at), awaited.filter(|other| *other != at));
-        let answers = &others.map(|other| (other as u64 + 1, self.answer(at, other))).collect();
-        let (volume, formation) = (self.volume(at), Formation::All);
-        let facts = Facts { ordinal, volume, initial_replicas, formation, is_awaited, answers };
-        let seat = match decide(facts) {
-            Decision::Wait(_) | Decision::Refuse => return,
-            Decision::Resume(seat) => seat,
-            Decision::Begin(seat) => {
-                let fresh = SimDisk::new(self.world.rng.next());
-                self.world.put_back(at, fresh);
-                seat
-            }
-        };
-        (self.pods[at].phase, self.pods[at].seat) = (Phase::Started, Some(seat));
-        let host = &mut self.world.hosts[at];
-        host.id = seat.id;
-        host.env.peers = (1..=seat.founders).map(|one| (id(one), address(one))).collect();
-        host.env.join = (1..=self.replicas as u64).map(address).collect();
-        self.world.start(at);
     }
 
     /// All pods stop, `lost` of them lose their claims, and the pods start in a random order.
@@ -301,11 +217,12 @@ pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed>
         set.delete_all();
         set.lose_claim(0);
         let durable = std::mem::take(&mut set.durable);
-        (set.replicas, set.world.is_writing) = (1, false);
+        set.world.is_writing = false;
+        set.list(1);
         set.create(0);
         set.until("an empty cluster", |set| set.world.is_ready(0))?;
         set.run_ms(1000)?;
-        set.replicas = 3;
+        set.list(3);
         set.create_in_any_order()?;
         set.until("the empty cluster's end", |set| !set.world.stops.is_empty())?;
         (set.durable, set.world.is_writing) = (durable, true);
@@ -319,7 +236,8 @@ pub fn pods_that_the_settings_lack_get_no_data() -> Result<(), Failed> {
         let mut set = Set::install(seed, 1, 1)?;
         (1..3).for_each(|at| set.create(at));
         set.run_ms(10_000)?;
-        ensure((1..3).all(|at| set.volume(at) == Volume::Empty), "pod 1 would not await a member")?;
+        let is_empty = |at| set.world.describe(at).own.owner.is_none();
+        ensure((1..3).all(is_empty), "pod 1 would not await a member")?;
         set.scale(3)
     })
 }
@@ -327,10 +245,10 @@ pub fn pods_that_the_settings_lack_get_no_data() -> Result<(), Failed> {
 pub fn removed_member_returns_only_in_a_new_pod() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
-        let first = set.world.hosts[2].id;
+        let before = set.world.hosts[2].id;
         set.scale(2)?;
         set.scale(3)?;
-        ensure(set.world.hosts[2].id > first, "an id is used twice")?;
+        ensure(set.world.hosts[2].id > before, "an id is used twice")?;
         // This time the pod is down, and learns of the removal from its former peers.
         set.delete(2);
         set.scale(2)?;

@@ -1,18 +1,22 @@
 //! One running member: the production parts, with a disk whose syncs take a fixed time.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
+use raft_node::kv::Machine;
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Local, Participation, Settings, Survey};
 use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
 use raft_node::raft::{
-    Body, DirectoryId, Entry, EntryId, HardState, Index, Message, NodeId, Payload, PersistSeq,
+    Body, Entry, Index, Message, NodeId, Payload, Persist, PersistSeq, SnapshotMeta,
 };
+use raft_node::start::import::Outcome;
+use raft_node::start::round::Token;
 use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, Identity, Options, PeerDirectories, Wal};
+use raft_node::storage::{PeerDirectories, SnapshotStore, Wal};
 
 use crate::member::process::CallId;
+
+use super::store::{self, SOUND, Write, Writes};
 
 /// The length of a tick, which is also the delay of every message.
 pub const TICK_MS: u64 = 10;
@@ -24,7 +28,10 @@ pub const LATEST: Index = Index(u64::MAX);
 #[derive(Default)]
 pub struct Output {
     pub messages: Vec<Message>,
-    pub acknowledged: Vec<Bytes>,
+    /// Writes, and their revisions.
+    pub acknowledged: Vec<(Write, i64)>,
+    /// The peers that need a snapshot.
+    pub lagging: Vec<NodeId>,
     /// Peers whose connections are to be closed.
     pub replaced: Vec<NodeId>,
     pub is_removed: bool,
@@ -36,50 +43,32 @@ pub struct Process {
     pub survey: Survey,
     pub participation: Participation,
     pub table: PeerTable,
-    /// The applied entries, from the first on, with their commands.
-    pub history: Vec<(EntryId, Option<Bytes>)>,
-    pub commands: BTreeSet<Bytes>,
+    pub machine: Machine,
+    /// The last applied entry, and the members as of that entry.
+    pub applied: SnapshotMeta,
+    /// The applied entries since the first snapshot.
+    pub history: BTreeMap<Index, Entry>,
+    pub commands: Writes,
     pub began: u64,
-    /// Its cluster began with the data of a backup.
-    pub has_backup: bool,
+    pub role: Role,
+    /// The host whose report has stopped this process, and whether the process served then.
+    pub witness: Option<(usize, bool)>,
     pub settings: Settings,
     /// When each address is surveyed next, and the entry to compare then.
     pub surveys: BTreeMap<String, (u64, Index)>,
+    pub snapshots: SnapshotStore<SimDisk>,
     wal: Wal<SimDisk>,
     syncs: VecDeque<(u64, PersistSeq)>,
 }
 
-/// Opens `disk` as production does.
-pub fn replay(
-    disk: &SimDisk,
-    identity: Identity,
-    options: Options,
-    first: &raft_node::raft::Configuration,
-) -> Replayed<SimDisk> {
-    let mut replayed =
-        replay::replay(disk, options, identity, first, 1 << 30).expect("a sound disk");
-    let rejoined = storage::rejoined(disk).expect("a sound disk");
-    replayed.restored.rejoined_in = rejoined.map(|rejoined| rejoined.term);
-    replayed
-}
-
-/// Production begins the forced cluster with a snapshot of this configuration. Processes here keep
-/// their whole log, so an entry stands for the snapshot.
-pub fn continue_alone(replayed: &mut Replayed<SimDisk>, id: NodeId, directory: DirectoryId) {
-    let first = replayed.next_alone();
-    let mut config = replayed.restored.membership().alone(id);
-    config.directories.insert(id, directory);
-    let entry = Entry { id: first, payload: Payload::Config(Box::new(config)) };
-    let hard_state = HardState { term: first.term, vote: None, commit: first.index };
-    replayed.wal.append(hard_state, None, &[entry]).expect("a sound disk");
-    replayed.wal.sync().expect("a sound disk");
-}
-
-fn summary(entry: &Entry) -> (EntryId, Option<Bytes>) {
-    match &entry.payload {
-        Payload::Command(proposal) => (entry.id, Some(proposal.data.clone())),
-        Payload::Noop | Payload::Config(_) => (entry.id, None),
-    }
+/// What a process keeps from its start.
+pub struct Role {
+    pub token: Option<Token>,
+    /// The hash of its pod's UID.
+    pub pod: Option<u64>,
+    /// The cluster that its settings form from empty directories.
+    pub plain: Option<u64>,
+    pub imported: Option<Outcome>,
 }
 
 impl Process {
@@ -88,25 +77,30 @@ impl Process {
         directories: PeerDirectories<SimDisk>,
         config: ReplicaConfig,
         settings: Settings,
+        role: Role,
         now: u64,
     ) -> Self {
-        let Replayed { restored, wal, applied, .. } = replayed;
-        let history: Vec<_> =
-            restored.entries.iter().take(applied.index.0 as usize).map(summary).collect();
-        let replica = Replica::new(config, restored, Index(0), 0).waiting();
+        let Replayed { restored, wal, applied, machine, snapshots, latest_snapshot, .. } = replayed;
+        let history = restored.entries.iter().take_while(|entry| entry.id.index <= applied.index);
+        let history = history.map(|entry| (entry.id.index, entry.clone())).collect();
+        let replica = Replica::new(config, restored, latest_snapshot, 0).waiting();
         Self {
             survey: Survey::new(settings.clone(), &replica.view(LATEST)),
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),
             syncs: VecDeque::new(),
-            commands: history.iter().filter_map(|(_, command)| command.clone()).collect(),
+            commands: store::writes_in(&machine),
+            applied: SnapshotMeta { last: applied, config: replayed.config },
             began: now,
-            has_backup: false,
+            witness: None,
             settings,
+            role,
             replica,
             directories,
+            machine,
             history,
+            snapshots,
             wal,
         }
     }
@@ -116,21 +110,23 @@ impl Process {
             now_ms: (now - self.began) * TICK_MS,
             log: self.replica.view(probe),
             met: self.directories.met().clone(),
-            is_store_unused: !self.has_backup && self.commands.is_empty(),
+            is_store_unused: self.machine.store().is_unused(),
         }
     }
 
     /// Whether the readiness probe would pass.
-    pub fn is_ready(&self) -> bool {
-        let (replica, raft) = (&self.replica, self.replica.raft());
-        replica.seen().leader.is_some()
-            && replica.caught_up()
-            && !replica.lacks_data()
-            && raft.membership().is_voter(raft.id())
+    pub fn serves(&self) -> bool {
+        let replica = &self.replica;
+        replica.seen().leader.is_some() && replica.caught_up() && !replica.lacks_data()
     }
 
-    pub fn has(&self, command: &Bytes) -> bool {
-        self.commands.contains(command)
+    /// Whether it serves, as a voter.
+    pub fn is_ready(&self) -> bool {
+        self.serves() && self.replica.raft().membership().is_voter(self.settings.id)
+    }
+
+    pub fn has(&self, write: Write) -> bool {
+        self.commands.contains(&write)
     }
 
     /// Passes on to the replica what has been decided so far.
@@ -169,31 +165,52 @@ impl Process {
                 out.messages.push(message);
             }
             Effect::Persist(batch) => {
-                self.wal.append(batch.hard_state, None, &batch.entries).expect("a sound disk");
-                self.wal.sync().expect("a sound disk");
+                self.persist(&batch);
                 // Group commit: a batch joins the sync that follows the one in progress.
                 let due = self.syncs.front().map_or(now, |(due, _)| *due) + sync_ticks;
                 self.syncs.push_back((due, batch.seq));
             }
             Effect::Apply(entries) => {
                 for (entry, reply) in entries {
-                    let (id, command) = summary(&entry);
-                    out.acknowledged.extend(reply.and(command.clone()));
-                    self.commands.extend(command.clone());
-                    self.history.push((id, command));
+                    let applied = store::apply(&mut self.machine, &entry);
+                    out.acknowledged.extend(reply.and(applied));
+                    self.commands.extend(applied.map(|(write, _)| write));
+                    if let Payload::Config(config) = &entry.payload {
+                        self.applied.config.clone_from(config);
+                    }
+                    self.applied.last = entry.id;
+                    self.history.insert(entry.id.index, entry);
                 }
-                let index = Index(self.history.len() as u64);
-                self.replica.handle(Event::Applied { index, data_bytes: 0, leases: Vec::new() });
+                self.report_applied();
+            }
+            Effect::Restore(meta) => {
+                let reader = self.snapshots.take_received().expect("it was received");
+                self.machine = replay::load(reader, || true).expect(SOUND).expect("it is whole");
+                (self.commands, self.applied) = (store::writes_in(&self.machine), meta);
+                self.report_applied();
             }
             Effect::Peers(table) => {
                 out.replaced.extend(self.directories.set_named(&table.configuration.directories));
                 self.table = table;
             }
             Effect::Removed => out.is_removed = true,
-            Effect::Restore(_) | Effect::SaveSnapshot | Effect::SendSnapshot { .. } => {
-                unreachable!("the whole log stays in memory")
-            }
+            Effect::SendSnapshot { to } => out.lagging.push(to),
+            Effect::RemoveReceived(last) => self.snapshots.remove_received(last).expect(SOUND),
             _ => {}
         }
+    }
+
+    fn persist(&mut self, batch: &Persist) {
+        let received = batch.snapshot.as_ref().map(|meta| self.snapshots.claim(meta).expect(SOUND));
+        self.wal.append(batch.hard_state, batch.snapshot.as_ref(), &batch.entries).expect(SOUND);
+        self.wal.sync().expect(SOUND);
+        if let Some(received) = received {
+            self.snapshots.adopt_received(received).expect(SOUND);
+        }
+    }
+
+    fn report_applied(&mut self) {
+        let index = self.applied.last.index;
+        self.replica.handle(Event::Applied { index, data_bytes: 0, leases: Vec::new() });
     }
 }

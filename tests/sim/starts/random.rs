@@ -50,7 +50,7 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
 /// Every member that is ready has the first `count` acknowledged writes.
 pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Failed> {
     for at in world.ready().into_iter().filter(|at| world.hosts[*at].color == Color::Blue) {
-        let lost = world.writes(0)[..count].iter().filter(|one| !world.process(at).has(one));
+        let lost = world.writes(0)[..count].iter().filter(|one| !world.process(at).has(**one));
         if let lost @ 1.. = lost.count() {
             return Err(format!("host {at} is ready without {lost} acknowledged writes").into());
         }
@@ -67,7 +67,9 @@ pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
         for other in others.filter(|other| {
             world.is_ready(*other) && world.hosts[*other].color == world.hosts[at].color
         }) {
-            if process.history.iter().zip(&world.process(other).history).any(|(a, b)| a != b) {
+            let theirs = &world.process(other).history;
+            if process.history.iter().any(|(at, own)| theirs.get(at).is_some_and(|one| one != own))
+            {
                 return Err(format!("hosts {at} and {other} are ready with two histories").into());
             }
         }

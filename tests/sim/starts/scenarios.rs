@@ -40,12 +40,12 @@ pub(super) fn roles(world: &World) -> Result<[usize; 3], Failed> {
 pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
-        let first = world.writes(0)[0].clone();
+        let first = world.writes(0)[0];
         world.wipe(0);
         for _ in 0..300 {
             world.run_ms(10);
             let mut founder = world.hosts[0].process.iter();
-            let serves_empty = founder.any(|one| !one.replica.lacks_data() && !one.has(&first));
+            let serves_empty = founder.any(|one| !one.replica.lacks_data() && !one.has(first));
             ensure(!serves_empty, "it serves a store without the cluster's data")?;
         }
         assert_recovers(&mut world, &members)

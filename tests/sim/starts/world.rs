@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use libtest_mimic::Failed;
-use raft_node::kv::{Command, Envelope, Origin, PutRequest};
 use raft_node::node::Event;
 use raft_node::node::survey::{Finding, Formation, Verdict};
-use raft_node::raft::{Attributes, Change, DirectoryId, Message, NodeId, Role};
+use raft_node::raft::{Attributes, Change, Message, NodeId, Role};
+use raft_node::start::NewClusterError;
+use raft_node::start::cause::Cause;
 use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, Fence, FenceReason};
+use raft_node::storage::{self, Fence, FenceReason, Options};
 
 use crate::hosts;
 use crate::member::process::CallId;
@@ -18,8 +19,11 @@ use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::simulator::Simulator;
 
+use super::env::Env;
+use super::ledger::Ledger;
 use super::process::{LATEST, Process, TICK_MS};
-use super::start::Env;
+use super::start::{Files, Starting};
+use super::store::{self, SOUND, Write, Writes};
 
 /// Longer than any recovery takes.
 const PATIENCE_TICKS: u64 = 6000;
@@ -33,21 +37,30 @@ pub enum Color {
     Green,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Host {
     pub color: Color,
     pub id: NodeId,
     /// Where it is reached. A clone listens elsewhere than its member's address.
     pub listens: String,
     pub disk: SimDisk,
+    pub files: Files,
+    pub starting: Option<Starting>,
     pub process: Option<Process>,
+    /// Why its last start waits or has ended.
+    pub notice: Option<Cause>,
     /// Whether the supervisor starts it.
     pub is_wanted: bool,
     pub env: Env,
-    /// A copy for a drill, to which no client writes.
+    pub runs_etcd: bool,
+    /// etcd has started here since its cluster last elected a leader.
+    pub(super) is_new_to_etcd: bool,
+    /// A copy of a volume, for a drill or by mistake.
     pub is_copy: bool,
     pub sync_ticks: u64,
-    /// The directory with which it asks to rejoin.
-    pub(super) next_directory: Option<DirectoryId>,
+    /// When it first heard of each lineage.
+    pub(super) heard: BTreeMap<Write, u64>,
+    pub(super) next_start: u64,
 }
 
 pub struct World {
@@ -59,10 +72,17 @@ pub struct World {
     /// The delay from a process's Raft connections to its first survey.
     pub first_survey_ticks: u64,
     pub is_writing: bool,
+    /// A client writes at one in this many turns.
+    pub write_odds: u64,
+    /// Whether the run is printed.
+    pub is_told: bool,
+    pub ledger: Ledger,
+    /// The content of backups, by number.
+    pub backups: BTreeMap<u64, Bytes>,
     /// Every fence that was written, and its host.
     pub stops: Vec<(usize, FenceReason)>,
     /// By color.
-    acknowledged: [Vec<Bytes>; 2],
+    pub(super) acknowledged: [Vec<Write>; 2],
     pub(super) findings: BTreeSet<(usize, Finding)>,
     pub(super) now: u64,
     /// Pairs of dialler and acceptor, oldest first.
@@ -70,14 +90,14 @@ pub struct World {
     pub(super) in_flight: Vec<(usize, usize, Message)>,
     cuts: BTreeSet<(usize, usize)>,
     pub(super) plan: Plan,
-    /// Numbers writes and directories.
+    /// Numbers the writes.
     pub(super) count: u64,
 }
 
 pub const TOKEN: u64 = 1;
 
 fn address(color: Color, id: NodeId) -> String {
-    format!("{color:?}{id}:5001")
+    format!("{color:?}{id}:5001").to_lowercase()
 }
 
 impl World {
@@ -90,6 +110,7 @@ impl World {
         (sizes.cache_bytes, sizes.requests, sizes.inflight_messages) = (1 << 30, 256, 64);
         (sizes.append_bytes, sizes.inflight_bytes) = (1 << 20, 1 << 20);
         (sizes.uncommitted_bytes, sizes.ready_bytes) = (1 << 20, 1 << 20);
+        (sizes.snapshot_log_bytes, sizes.options.segment_bytes) = (1 << 30, 16 << 10);
         let mut world = Self {
             hosts: Vec::new(),
             rng: Rng::new(seed, 0),
@@ -97,6 +118,10 @@ impl World {
             answers_surveys: true,
             first_survey_ticks: 0,
             is_writing: true,
+            write_odds: 1,
+            is_told: false,
+            ledger: Ledger::default(),
+            backups: BTreeMap::new(),
             stops: Vec::new(),
             acknowledged: Default::default(),
             findings: BTreeSet::new(),
@@ -133,11 +158,17 @@ impl World {
             listens: env.advertise.clone(),
             env,
             disk: SimDisk::new(self.rng.next()),
+            files: Files::default(),
+            starting: None,
             process: None,
+            notice: None,
+            runs_etcd: false,
+            is_new_to_etcd: false,
             is_copy: false,
             is_wanted: true,
             sync_ticks: 0,
-            next_directory: None,
+            heard: BTreeMap::new(),
+            next_start: 0,
         });
         self.hosts.len() - 1
     }
@@ -146,19 +177,22 @@ impl World {
     pub fn join(&mut self, via: &[usize], reused: Option<String>) -> usize {
         let Host { color, env: Env { token, .. }, .. } = self.hosts[via[0]];
         let ids = self.hosts.iter().filter(|host| host.color == color).map(|host| host.id.get());
-        let id = Simulator::id(ids.max().unwrap_or_default() as usize);
+        // An id that a name stands for is no number to count on from.
+        let last = ids.filter(|id| *id < 1 << 20).max().unwrap_or_default() as usize;
+        let is_named = self.hosts[via[0]].env.deployment == super::env::Deployment::Flags;
+        let id = Simulator::id(if is_named { self.hosts.len() } else { last });
         let join = via.iter().map(|at| self.hosts[*at].listens.clone()).collect();
         let advertise = reused.unwrap_or_else(|| address(color, id));
         self.add_host(color, id, Env::new(token, &advertise, BTreeMap::new(), join))
     }
 
     /// The writes that the members of the same color as `at` have acknowledged.
-    pub fn writes(&self, at: usize) -> &[Bytes] {
+    pub fn writes(&self, at: usize) -> &[Write] {
         &self.acknowledged[self.hosts[at].color as usize]
     }
 
     /// An operator gives up the writes of the cluster of `at`, except `kept`.
-    pub fn keep_writes(&mut self, at: usize, kept: &BTreeSet<Bytes>) {
+    pub fn keep_writes(&mut self, at: usize, kept: &Writes) {
         self.acknowledged[self.hosts[at].color as usize].retain(|write| kept.contains(write));
     }
 
@@ -202,19 +236,43 @@ impl World {
 
     /// Ends the process, and keeps it down.
     pub fn kill(&mut self, at: usize) {
-        self.hosts[at].is_wanted = false;
-        self.hosts[at].process = None;
+        let host = &mut self.hosts[at];
+        (host.is_wanted, host.starting, host.process) = (false, None, None);
         self.disconnect(|end, _| end == at);
     }
 
     pub fn start(&mut self, at: usize) {
-        self.hosts[at].is_wanted = true;
+        let host = &mut self.hosts[at];
+        (host.is_wanted, host.notice, host.next_start) = (true, None, 0);
+    }
+
+    /// Restarts the host with etcd, or with raft-node.
+    pub fn run_program(&mut self, at: usize, is_etcd: bool) {
+        self.kill(at);
+        (self.hosts[at].runs_etcd, self.hosts[at].is_new_to_etcd) = (is_etcd, is_etcd);
+        self.start(at);
+    }
+
+    /// Gets a confirmation from a stopped host, and forces a cluster with it.
+    pub fn force(&mut self, at: usize) {
+        self.hosts[at].env.force = Some("true".into());
+        self.kill(at);
+        self.try_start(at);
+        let Some(Cause::Force(NewClusterError::Unconfirmed { confirmed, .. })) =
+            self.hosts[at].notice
+        else {
+            panic!("host {at} gives no confirmation: {:?}", self.hosts[at].notice)
+        };
+        self.hosts[at].env.force = Some(confirmed.to_string());
+        self.start(at);
+        self.try_start(at);
+        self.hosts[at].env.force = None;
     }
 
     /// Restarts the host on `disk`.
     pub fn put_back(&mut self, at: usize, disk: SimDisk) {
         self.kill(at);
-        (self.hosts[at].disk, self.hosts[at].next_directory) = (disk, None);
+        self.hosts[at].disk = disk;
         self.start(at);
     }
 
@@ -222,6 +280,25 @@ impl World {
     pub fn wipe(&mut self, at: usize) {
         let disk = SimDisk::new(self.rng.next());
         self.put_back(at, disk);
+        self.hosts[at].files = Files::default();
+    }
+
+    /// Gives a stopped host an empty data directory. The rest of its volume stays.
+    pub(super) fn replace_directory(&mut self, at: usize) {
+        let host = &mut self.hosts[at];
+        host.disk = SimDisk::new(self.rng.next());
+        (host.files.record, host.files.known, host.files.is_damaged) = (None, None, false);
+    }
+
+    pub(super) fn options(&self) -> Options {
+        self.plan.sizes.options
+    }
+
+    #[allow(clippy::print_stdout, reason = "the story of one seed")]
+    pub(super) fn tell(&self, what: impl FnOnce() -> String) {
+        if self.is_told {
+            println!("{:6} ms  {}", self.now * TICK_MS, what());
+        }
     }
 
     pub fn cut(&mut self, one: &[usize], other: &[usize]) {
@@ -249,6 +326,10 @@ impl World {
 
     pub fn is_ready(&self, at: usize) -> bool {
         self.hosts[at].process.as_ref().is_some_and(Process::is_ready)
+    }
+
+    pub fn serves(&self, at: usize) -> bool {
+        self.hosts[at].process.as_ref().is_some_and(Process::serves)
     }
 
     pub fn ready(&self) -> Vec<usize> {
@@ -280,6 +361,9 @@ impl World {
     ) -> Result<(), Failed> {
         for _ in 0..PATIENCE_TICKS / RETRY_TICKS {
             self.run_ms(RETRY_TICKS * TICK_MS);
+            if let Some(violation) = self.ledger.violation.take() {
+                return Err(violation.into());
+            }
             if is_done(self) {
                 return Ok(());
             }
@@ -312,8 +396,8 @@ impl World {
             let is_turn = (self.now + at as u64).is_multiple_of(RETRY_TICKS);
             if self.hosts[at].process.is_some() {
                 self.step_process(at, is_turn);
-            } else if self.hosts[at].is_wanted && is_turn {
-                self.try_start(at);
+            } else if self.hosts[at].is_wanted && is_turn && self.hosts[at].next_start <= self.now {
+                if self.hosts[at].runs_etcd { self.step_etcd(at) } else { self.try_start(at) }
             }
         }
     }
@@ -326,24 +410,44 @@ impl World {
             self.use_member(at);
         }
         let output = self.process_mut(at).step(now, sync_ticks);
-        self.acknowledged[self.hosts[at].color as usize].extend(output.acknowledged);
+        self.retire_stale_files(at);
+        for write in output.acknowledged {
+            let is_connected =
+                |other: &usize| *other == at || self.connections.contains(&(at, *other));
+            let members: Vec<_> = (0..self.hosts.len()).filter(is_connected).collect();
+            self.acknowledge(at, &members, self.process(at).commands.first().copied(), write);
+        }
         for peer in output.replaced {
             let ids: Vec<NodeId> = self.hosts.iter().map(|host| host.id).collect();
             self.disconnect(|own, other| own == at && ids[other] == peer && peer != id);
         }
         self.dial(at);
         output.messages.into_iter().for_each(|message| self.send(at, message));
+        output.lagging.into_iter().for_each(|peer| self.send_snapshot(at, peer));
         match self.process(at).survey.verdict().cloned() {
             Some(Verdict::Fenced(fence)) => {
                 fence.write(&self.hosts[at].disk).expect("a sound disk");
+                self.tell(|| format!("{at} stops: {fence:?}"));
                 self.stops.push((at, fence.reason));
+                self.check_stop(at, fence.reason);
                 self.survey(at, true);
+                self.keep_etcd_out(at, fence.reason);
                 self.kill(at);
                 self.start(at);
             }
-            Some(Verdict::Removed) => self.kill(at),
-            None if output.is_removed => self.kill(at),
+            Some(Verdict::Removed) => self.end_removed(at),
+            None if output.is_removed => self.end_removed(at),
             None => {}
+        }
+    }
+
+    /// The exit code is 0, after which only a pod is started again.
+    fn end_removed(&mut self, at: usize) {
+        self.kill(at);
+        self.notify(at, Cause::Removed);
+        if self.hosts[at].env.is_pod() {
+            storage::REMOVED.write(&self.hosts[at].disk, self.hosts[at].id.get()).expect(SOUND);
+            self.start(at);
         }
     }
 
@@ -352,12 +456,14 @@ impl World {
         let (id, process) = (self.hosts[at].id, self.process(at));
         let (lineage, disk) = (process.survey.lineage(), &self.hosts[at].disk);
         let family = lineage.family.unwrap_or_default();
-        for (file, number) in [(storage::ORIGIN, lineage.origin_ms), (storage::FAMILY, family)] {
+        let pod = process.role.pod.filter(|_| process.replica.seen().leader.is_some());
+        let files = [(storage::ORIGIN, lineage.origin_ms), (storage::FAMILY, family)];
+        for (file, number) in files.into_iter().chain(pod.map(|uid| (storage::SERVED_IN, uid))) {
             if file.read(disk).expect("a sound disk") != number {
                 file.write(disk, number).expect("a sound disk");
             }
         }
-        if !process.is_ready() {
+        if !process.serves() {
             return;
         }
         if !process.replica.raft().membership().attributes.contains_key(&id) {
@@ -365,10 +471,12 @@ impl World {
                 Attributes { name: id.to_string(), client_addr: String::from("client:2379") };
             self.change(at, Change::Publish { id, attributes });
         }
-        if self.is_writing && !self.hosts[at].is_copy {
+        self.hear(at, at);
+        // Nobody writes to the copy in a drill. A copy in another namespace has clients.
+        let has_clients = !self.hosts[at].is_copy || self.ledger.is_kept;
+        if self.is_writing && has_clients && self.is_ready(at) && self.rng.one_in(self.write_odds) {
             self.count += 1;
-            let put = PutRequest { key: self.count.to_string().into(), ..PutRequest::default() };
-            let data = Envelope { origin: Origin::Member, command: Command::Put(put) }.encode();
+            let data = store::put(self.count).encode();
             self.process_mut(at).replica.handle(Event::Propose { data, reply: CallId(0) });
         }
     }

@@ -1,0 +1,298 @@
+//! A model of etcd on the same volumes, and the way back to it. Members that are a majority elect
+//! the longest log at once, and copy it.
+
+use bytes::Bytes;
+use raft_node::cli::revert::decision::{self as revert, Decision};
+use raft_node::kv::Machine;
+use raft_node::node::survey::Formation;
+use raft_node::raft::{EntryId, NodeId};
+use raft_node::start::import::{self, EtcdCopy, Member, Offer, Position, is_stale};
+use raft_node::storage::{self, FenceReason, PeerDirectories};
+
+use super::env::{Deployment, name};
+use super::store::{self, SOUND, Write, Writes};
+use super::world::World;
+
+#[derive(Clone, Default)]
+pub enum EtcdFiles {
+    #[default]
+    Absent,
+    Data(EtcdData),
+    /// In place of stale files. etcd does not start on it.
+    Note {
+        began_empty: bool,
+    },
+}
+
+impl EtcdFiles {
+    pub fn data(&self) -> Option<&EtcdData> {
+        if let Self::Data(data) = self { Some(data) } else { None }
+    }
+}
+
+#[derive(Clone)]
+pub struct EtcdData {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub members: Vec<Member>,
+    pub term: u64,
+    pub last: Position,
+    committed: Position,
+    /// The store is this snapshot, with the `later` writes.
+    snapshot: Bytes,
+    later: Vec<Write>,
+    revision: i64,
+    pub writes: Writes,
+}
+
+impl EtcdData {
+    fn new(cluster_id: u64, member_id: u64, members: Vec<Member>, machine: &Machine) -> Self {
+        let last = Position { term: 1, index: members.len() as u64 };
+        let (snapshot, writes) = (store::save(machine), store::writes_in(machine));
+        let (revision, later) = (machine.store().revision(), Vec::new());
+        Self {
+            cluster_id,
+            member_id,
+            members,
+            term: 1,
+            last,
+            committed: last,
+            snapshot,
+            later,
+            revision,
+            writes,
+        }
+    }
+
+    pub fn machine(&self) -> Machine {
+        store::load(&self.snapshot, &self.later)
+    }
+
+    pub fn voters(&self) -> Vec<Member> {
+        self.members.iter().filter(|member| !member.is_learner).cloned().collect()
+    }
+
+    pub fn copy(&self) -> EtcdCopy {
+        let Self { cluster_id, member_id, last, committed, .. } = *self;
+        let (members, voters) = (self.members.clone(), self.voters());
+        let is_candidate = voters.iter().any(|voter| voter.id == member_id);
+        let offer = Offer { cluster_id, member_id, last, is_candidate };
+        let has_data = last.term > 1 || !self.writes.is_empty();
+        EtcdCopy {
+            offer,
+            committed,
+            members,
+            voters,
+            has_data,
+            last_entry: last,
+            database_checksum: None,
+        }
+    }
+
+    fn append(&mut self) {
+        self.last = Position { term: self.term, index: self.last.index + 1 };
+        self.committed = self.last;
+    }
+}
+
+impl World {
+    fn running_etcd(&self, at: usize) -> Option<&EtcdData> {
+        let host = &self.hosts[at];
+        host.files.etcd.data().filter(|_| host.is_wanted && host.runs_etcd)
+    }
+
+    /// Whether an etcd at `address` has a member at `own` that has run.
+    pub(super) fn etcd_lists(&self, from: usize, address: &str, own: &str) -> bool {
+        let is_there = |to: &usize| self.hosts[*to].listens == address && !self.is_cut(from, *to);
+        let mut found =
+            (0..self.hosts.len()).filter(is_there).filter_map(|to| self.running_etcd(to));
+        found.any(|data| data.term > 1 && data.members.iter().any(|one| one.address() == own))
+    }
+
+    /// The hosts that are a majority of one etcd cluster with the host `at`, whose log is the best.
+    pub(super) fn etcd_quorum(&self, at: usize) -> Option<Vec<usize>> {
+        let own = self.running_etcd(at)?;
+        let peer = |to: usize| {
+            let is_member =
+                |data: &&EtcdData| own.members.iter().any(|one| one.id == data.member_id);
+            let data = self.running_etcd(to).filter(is_member);
+            data.filter(|data| data.cluster_id == own.cluster_id && !self.is_cut(at, to))
+        };
+        let peers: Vec<_> = (0..self.hosts.len()).filter_map(|to| Some((to, peer(to)?))).collect();
+        let voters = own.voters();
+        let present =
+            peers.iter().filter(|(_, data)| voters.iter().any(|one| one.id == data.member_id));
+        let best = present.clone().max_by_key(|(to, data)| (data.last, *to))?.0;
+        (best == at && 2 * present.count() > voters.len())
+            .then(|| peers.iter().map(|(to, _)| *to).collect())
+    }
+
+    pub(super) fn step_etcd(&mut self, at: usize) {
+        let env = &self.hosts[at].env;
+        if matches!(self.hosts[at].files.etcd, EtcdFiles::Absent)
+            && env.formation != Some(Formation::Never)
+        {
+            let listed = env.listed();
+            // etcd asks its peers whether it "has already been bootstrapped".
+            if !listed.values().any(|other| self.etcd_lists(at, other, &env.advertise)) {
+                let member =
+                    |(id, at): (&NodeId, &String)| Member::new(!id.get(), name(at), at, false);
+                let members: Vec<_> = listed.iter().map(member).collect();
+                let own =
+                    members.iter().find(|one| one.address() == env.advertise).expect("listed").id;
+                let cluster_id = members.iter().fold(env.token, |hash, one| hash ^ one.id);
+                let data = EtcdData::new(cluster_id, own, members, &Machine::new());
+                self.hosts[at].files.etcd = EtcdFiles::Data(data);
+            }
+        }
+        let Some(quorum) = self.etcd_quorum(at) else { return };
+        let mut data = self.running_etcd(at).expect("it leads").clone();
+        if quorum.iter().any(|other| std::mem::take(&mut self.hosts[*other].is_new_to_etcd)) {
+            let terms =
+                quorum.iter().filter_map(|other| self.running_etcd(*other)).map(|one| one.term);
+            data.term = terms.max().unwrap_or_default() + 1;
+            data.append();
+        }
+        if self.is_writing && self.rng.one_in(self.write_odds) {
+            self.count += 1;
+            data.append();
+            data.later.push(self.count);
+            data.writes.insert(self.count);
+            data.revision += 1;
+            self.acknowledge(
+                at,
+                &quorum,
+                data.writes.first().copied(),
+                (self.count, data.revision),
+            );
+        }
+        self.replicate(&quorum, &data);
+    }
+
+    fn replicate(&mut self, quorum: &[usize], data: &EtcdData) {
+        for other in quorum {
+            let EtcdData { member_id, writes, .. } =
+                self.running_etcd(*other).expect("it runs").clone();
+            // etcd itself has formed a second history after the loss of disks, and notices nothing.
+            if writes.first() != data.writes.first() {
+                self.ledger.lost.extend(writes);
+            }
+            self.hosts[*other].files.etcd = EtcdFiles::Data(EtcdData { member_id, ..data.clone() });
+            self.hear(*other, *other);
+        }
+    }
+
+    /// `etcdctl member remove`, which needs a quorum.
+    pub(super) fn remove_from_etcd(&mut self, id: u64) {
+        let led = (0..self.hosts.len()).find_map(|at| Some((at, self.etcd_quorum(at)?)));
+        let Some((at, quorum)) = led else { return };
+        let mut data = self.running_etcd(at).expect("it leads").clone();
+        data.members.retain(|member| member.id != id);
+        data.append();
+        self.replicate(&quorum, &data);
+    }
+
+    /// What `tasks::stale_files` does.
+    pub(super) fn retire_stale_files(&mut self, at: usize) {
+        let (host, process) = (&self.hosts[at], self.process(at));
+        if host.env.deployment != Deployment::Flags
+            || matches!(host.files.etcd, EtcdFiles::Note { .. })
+            || process.replica.lacks_data()
+        {
+            return;
+        }
+        let imported = process.role.imported.as_ref();
+        let began_empty =
+            imported.is_none() && process.role.plain == Some(process.settings.cluster_id);
+        if is_stale(
+            imported,
+            began_empty,
+            process.machine.store(),
+            process.replica.raft().membership(),
+        ) {
+            let files = &mut self.hosts[at].files;
+            let retired = std::mem::replace(&mut files.etcd, EtcdFiles::Note { began_empty });
+            self.ledger.kept.extend(retired.data().into_iter().flat_map(|data| &data.writes));
+            files.record.iter_mut().chain(&mut files.marker).for_each(|one| one.is_retired = true);
+        }
+    }
+
+    /// What `Start::on_fence` does.
+    pub(super) fn keep_etcd_out(&mut self, at: usize, reason: FenceReason) {
+        let host = &mut self.hosts[at];
+        let is_bare = matches!(host.files.etcd, EtcdFiles::Absent) && host.files.marker.is_none();
+        if host.env.deployment == Deployment::Flags && reason.is_rebuilt() && is_bare {
+            host.files.etcd = EtcdFiles::Note { began_empty: true };
+        }
+    }
+
+    /// `raft-node etcd --revert` at a stopped member. Returns whether etcd may be started.
+    pub(super) fn revert(&mut self, at: usize) -> bool {
+        let (held, files) = (self.describe(at), &self.hosts[at].files);
+        let decision = revert::decide(revert::Facts {
+            is_etcd_running: false,
+            import: import::decision::decide(held.import.facts),
+            has_etcds_data: files.etcd.data().is_some(),
+            has_own_data: held.own.owner.is_some(),
+            was_reverted: files.was_reverted,
+            names_backup: false,
+        });
+        let is_fit = decision == Decision::Revert && held.own.fence.is_none() && !files.is_damaged;
+        let Some(data) = is_fit.then(|| self.as_etcd(at)).flatten() else {
+            return decision == Decision::Done;
+        };
+        self.tell(|| format!("{at} is reverted at {:?}", data.last));
+        self.keep_data(at);
+        self.replace_directory(at);
+        let files = &mut self.hosts[at].files;
+        (files.etcd, files.marker, files.was_reverted) = (EtcdFiles::Data(data), None, true);
+        true
+    }
+
+    /// None if the member has not received its data, was removed, or is a replica.
+    fn as_etcd(&self, at: usize) -> Option<EtcdData> {
+        let disk = self.hosts[at].disk.fork();
+        let replayed = store::inspect(&disk, self.options())?;
+        let (own, config) =
+            (storage::identity(&disk).expect(SOUND)?.node_id, replayed.restored.membership());
+        let directories =
+            PeerDirectories::open(&disk, raft_node::raft::DirectoryId::new(0, 1)).expect(SOUND);
+        let named = config.directories.get(&own);
+        let is_rebuilt =
+            named.map_or(directories.rejoined().is_none(), |one| *one == directories.own());
+        if !is_rebuilt
+            || replayed.applied == EntryId::default()
+            || !config.is_member(own)
+            || config.is_replica(own)
+        {
+            return None;
+        }
+        let member = |id: NodeId| {
+            let listed =
+                self.hosts.iter().flat_map(|host| host.env.listed()).find(|(one, _)| *one == id);
+            let address =
+                config.addresses.get(&id).cloned().or(listed.map(|(_, address)| address))?;
+            let name = if config.attributes.contains_key(&id) { name(&address) } else { "" };
+            Some(Member::new(id.get(), name, &address, !config.voters.contains(&id)))
+        };
+        let members = config
+            .voters
+            .union(&config.learners)
+            .copied()
+            .filter(|id| !config.is_replica(*id))
+            .map(member)
+            .collect::<Option<_>>()?;
+        let position = |id: EntryId| Position { term: id.term.0, index: id.index.0 };
+        Some(EtcdData {
+            term: replayed.restored.hard_state.term.0,
+            last: position(replayed.wal.last()),
+            committed: position(replayed.applied),
+            ..EtcdData::new(
+                storage::cluster(&disk).expect(SOUND)?,
+                own.get(),
+                members,
+                &replayed.machine,
+            )
+        })
+    }
+}
