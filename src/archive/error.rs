@@ -113,7 +113,7 @@ fn encryption(key_id: u32) -> String {
 
 impl Error {
     /// Whether one object cannot be used, so that another with the same content may help.
-    pub(super) fn is_unreadable_object(&self) -> bool {
+    pub(crate) fn is_unreadable_object(&self) -> bool {
         use Error::{Damaged, Missing, Unencrypted, UnknownKey};
         matches!(self, Missing(_) | Damaged(..) | UnknownKey(..) | Unencrypted(_))
     }

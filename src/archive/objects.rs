@@ -39,7 +39,7 @@ impl Archive<ObjectStorage> {
                 .map_err(|why| format!("RAFT_ARCHIVE_KEY_FILE={}: {why}", path.display()))
         });
         let keys = keys.transpose()?.unwrap_or_default();
-        ObjectStorage::open(url, access.uses_metadata, usage).map(|bucket| Self::new(bucket, keys))
+        ObjectStorage::open(url, access, usage).map(|bucket| Self::new(bucket, keys))
     }
 
     /// Describes the transfer every few seconds while `progress` returns the same value, so that

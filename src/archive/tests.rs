@@ -11,7 +11,7 @@ const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archi
 
 async fn restored_fixture(limits: Limits) -> Result<Restored, Failure> {
     let key_file = Some(format!("{FIXTURE}/keys").into());
-    let access = ArchiveAccess { key_file, uses_metadata: false };
+    let access = ArchiveAccess { key_file, ..<_>::default() };
     let url = ArchiveUrl::Directory(FIXTURE.into());
     let archive = Archive::open(&url, &access, Usage::Restore).expect("opens");
     let catalogs = archive.catalogs().await?;

@@ -3,7 +3,6 @@
 
 use std::fmt::{Display, Write as _};
 use std::io;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
@@ -11,15 +10,17 @@ use bytesize::ByteSize;
 use rustix::fs::{Access, access};
 
 use crate::backup::data_dir::History;
-use crate::compat::{Action, DryRun};
+use crate::compat::{Action, DryRun, RevertFlags};
 use crate::config::NodeConfig;
 use crate::net::tls::Port;
 use crate::process::{exit, log};
 use crate::start::StartError;
 use crate::start::capacity::{loading_bytes, planned_bytes};
-use crate::start::import::revert::{self, Reverted};
-use crate::start::import::{Content, Preview, preview};
+use crate::start::cause::Cause;
 use crate::start::security::Security;
+
+use super::preview::{Content, Preview, preview};
+use super::revert::{self, Outcome, Reverted};
 
 #[derive(Default)]
 struct Report {
@@ -48,8 +49,8 @@ pub(crate) fn check(
             }
             report.verdict()
         }
-        Action::Revert(backup) => match &dry_run.config {
-            Ok(config) => report.revert(config, backup.as_deref()),
+        Action::Revert(flags) => match &dry_run.config {
+            Ok(config) => report.revert(config, flags),
             Err(faults) => report.not_reverted(faults),
         },
     };
@@ -96,7 +97,10 @@ impl Report {
         let directory = config.etcd_data_dir.as_ref().unwrap_or(&config.data_dir);
         let shown = directory.display();
         match preview {
-            Err(error) => self.refuse(&error),
+            Err(error) => match Cause::of(&error, config.node_id.into()) {
+                Some(cause) => self.refuse(&cause.explain(config)),
+                None => self.refuse(&error),
+            },
             Ok(Preview::NoData) => self.concerns.push(format!(
                 "{shown} has no data of etcd, so nothing would be imported. Run this where etcd \
                  runs, in its working directory"
@@ -188,11 +192,11 @@ impl Report {
     }
 
     /// Takes the way back, and returns the exit code.
-    fn revert(&mut self, config: &NodeConfig, backup: Option<&Path>) -> u8 {
-        match revert::revert(config, backup) {
-            Ok(Some(reverted)) => self.reverted(&reverted),
-            Ok(None) => {
-                self.section("Verdict: reverted already; nothing was changed", &[]);
+    fn revert(&mut self, config: &NodeConfig, flags: &RevertFlags) -> u8 {
+        match revert::revert(config, flags) {
+            Ok(Outcome::Now(reverted)) => self.reverted(&reverted),
+            Ok(Outcome::Already(notes)) => {
+                self.section("Verdict: reverted already; nothing was changed", &notes);
                 exit::CLEAN
             }
             Err(error @ revert::Error::Refused(_)) => self.not_reverted(&error),
@@ -210,7 +214,8 @@ impl Report {
     }
 
     fn reverted(&mut self, reverted: &Reverted) -> u8 {
-        let Reverted { cluster, member_id, footprint, undecided, kept, notes } = reverted;
+        let Reverted { cluster, member_id, footprint, undecided, last_revision, kept, notes } =
+            reverted;
         let lines = cluster.peers.iter().map(|peer| {
             let role = if peer.is_learner { "learner" } else { "voter" };
             let remark = if peer.id == *member_id { ", this member" } else { "" };
@@ -223,7 +228,10 @@ impl Report {
                 "revision {}; keys: {}, leases: {}, users: {}",
                 footprint.revision, footprint.keys, footprint.leases, footprint.users
             ),
-            format!("later entries in the log, which etcd applies once committed: {undecided}"),
+            format!(
+                "later entries in the log, which etcd applies once committed: {undecided}, up \
+                 to revision {last_revision}"
+            ),
         ];
         lines.extend(kept.iter().map(|path| format!("raft-node's data are in {}", path.display())));
         self.section("Data", &lines);

@@ -10,6 +10,7 @@ use clap_complete::Shell;
 use crate::process::exit;
 use crate::{compat, config};
 
+use super::client::Connection;
 use super::completions::completions;
 use super::kubernetes::{hold, shrink, smoke_test};
 use super::neighbour::{Uses, beside, stop};
@@ -45,12 +46,16 @@ enum Command {
         /// no leadership; "": it makes progress; or a gRPC service
         #[arg(default_value = "ready", value_name = "service", allow_hyphen_values = true)]
         service: OsString,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// Say what is wrong with the cluster, and what to do
     Doctor {
-        /// The client port of any member, without TLS [default: the member that runs here]
+        /// The client port of any member [default: the member that runs here]
         #[arg(value_name = "HOST:PORT")]
         address: Option<String>,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// Show what a data directory, a log segment, a snapshot or a backup contains
     Inspect(inspect::Arguments),
@@ -62,7 +67,7 @@ enum Command {
     Hold(hold::Arguments),
     /// Remove the members of surplus pods, before a scale-down
     Shrink(shrink::Arguments),
-    /// Write, read and delete a key, and run `doctor`
+    /// Write, read and delete a key, and run `doctor`; a mere warning is no failure
     SmokeTest(smoke_test::Arguments),
     /// Print the completions for a shell
     Completions {
@@ -84,10 +89,10 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     };
     match command {
         Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
-        Command::Health { service } => {
-            beside(Uses::ClientPort, |config| health::check(config, &service.to_string_lossy()))
+        Command::Health { service, connection } => {
+            health::run(&service.to_string_lossy(), &connection)
         }
-        Command::Doctor { address } => doctor::doctor(address.as_deref()),
+        Command::Doctor { address, connection } => doctor::doctor(address, connection),
         Command::Inspect(arguments) => inspect::run(&arguments),
         Command::Archive(arguments) => {
             beside(Uses::Archive, |config| archive::run(config, &arguments))
@@ -192,7 +197,7 @@ mod tests {
         for word in ["", "-x", "--version"] {
             let command = parsed(&format!("health {word}"));
             assert!(
-                matches!(command, Ok(Command::Health { service }) if service == word),
+                matches!(command, Ok(Command::Health { service, .. }) if service == word),
                 "{word}"
             );
         }

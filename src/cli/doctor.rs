@@ -9,35 +9,59 @@ use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::net::dial::{self, Dialer};
 use crate::process::{exit, log};
-use crate::start::fence;
-use crate::storage::{self, Fence, RealDisk};
+use crate::start::cause::Cause;
+use crate::start::description::Description;
+use crate::start::directory::Directory;
+use crate::start::refusal;
 
-use super::neighbour::{Uses, beside, own_dialer};
-use super::outcome::complain;
+use super::client::{Access, Connection, Failure, variable};
+use super::neighbour::{Uses, beside, has_own_settings, own_dialer};
+use super::outcome::{block_on, complain};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Runs the command. Without an address it asks the member [`beside`] it.
-pub(super) fn doctor(address: Option<&str>) -> ExitCode {
-    let Some(address) = address else {
-        return beside(Uses::ClientPort, |config| report(ask_own(config)));
-    };
-    match address.trim_start_matches("http://").trim_end_matches('/').parse() {
-        Ok(address) => examine(&Dialer::plain(), &address),
-        Err(_) => complain(exit::CONFIGURATION, ADDRESS_HINT),
+/// The advice that makes a command fail.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Failing {
+    Any,
+    Critical,
+}
+
+impl Failing {
+    fn covers(self, severity: Severity) -> bool {
+        matches!(self, Self::Any) || severity == Severity::Critical
     }
 }
 
-/// Prints the advice of the member at `address`.
-pub(super) fn examine(dialer: &Dialer, address: &HostPort) -> ExitCode {
-    report(ask(dialer, address))
+/// Runs the command. Unless the user names a cluster, it asks the member [`beside`] it.
+pub(super) fn doctor(address: Option<String>, mut connection: Connection) -> ExitCode {
+    connection.endpoints.extend(address);
+    let is_named = variable("ENDPOINTS").is_some() && !has_own_settings();
+    if connection.endpoints.is_empty() && !is_named {
+        return beside(Uses::ClientPort, |config| report(ask_own(config), Failing::Any));
+    }
+    match connection.access(None) {
+        Ok(access) => examine(&access, Failing::Any),
+        Err(why) => complain(exit::CONFIGURATION, &format!("{why}. {ADDRESS_HINT}")),
+    }
 }
 
-fn report(answer: Result<Diagnosis, String>) -> ExitCode {
+/// Prints the advice of the first member that answers.
+pub(super) fn examine(access: &Access, failing: Failing) -> ExitCode {
+    let asked = access.first(async |address| match ask(&access.dialer, address).await {
+        Ok(diagnosis) => diagnosis.map_err(|why| Failure { why, is_lasting: false }),
+        Err(cause) => Err(access.unanswered(address, &cause).await),
+    });
+    block_on(asked)
+        .map_or_else(|code| code, |answer| report(answer.map_err(|failure| failure.why), failing))
+}
+
+fn report(answer: Result<Diagnosis, String>, failing: Failing) -> ExitCode {
     match answer {
         Ok(diagnosis) => {
             log::print(&mut io::stdout(), &render(&diagnosis));
-            ExitCode::from(if diagnosis.advice.is_empty() { exit::CLEAN } else { exit::UNHEALTHY })
+            let fails = diagnosis.advice.iter().any(|advice| failing.covers(advice.severity));
+            ExitCode::from(if fails { exit::UNHEALTHY } else { exit::CLEAN })
         }
         Err(why) => complain(exit::UNHEALTHY, &why),
     }
@@ -45,44 +69,59 @@ fn report(answer: Result<Diagnosis, String>) -> ExitCode {
 
 const ADDRESS_HINT: &str = "Run `raft-node doctor` on a member's machine with that member's RAFT_* \
                             variables, which give its address (RAFT_CLIENT_LISTEN) and its TLS. \
-                            Without TLS, `raft-node doctor HOST:PORT` asks any member.";
+                            `raft-node doctor HOST:PORT` asks any member.";
 
-const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and only a quorum of the other \
-                            members can rebuild it. If a majority has lost its data, see \"Loss of \
-                            a majority\" in docs/recovery.md.";
+const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and does not run. If its cluster \
+                            has refused it, the last line of its log names the steps. Otherwise \
+                            start it: only a quorum of the other members can rebuild it.";
 
 fn ask_own(config: &NodeConfig) -> Result<Diagnosis, String> {
-    ask(&own_dialer(config), &config.client_loopback())
-        .map_err(|why| explain_fence(config).unwrap_or(why))
+    let address = config.client_loopback();
+    let asked = block_on(ask(&own_dialer(config), &address)).map_err(|_| "nothing was asked")?;
+    let asked = asked.unwrap_or_else(|cause| {
+        Err(format!(
+            "{address} does not answer: {cause}. If a member should be there, the end of its log \
+             says why it is not.\n{ADDRESS_HINT}"
+        ))
+    });
+    asked.map_err(|why| explain_fence(config).unwrap_or_else(|| with_refusal(config, &why)))
 }
 
 /// A fenced member has exited, so only its directory has the reason.
 fn explain_fence(config: &NodeConfig) -> Option<String> {
-    // Opening a data directory that does not exist would create it.
-    let disk = config.data_dir.is_dir().then(|| RealDisk::open(&config.data_dir))?.ok()?;
-    let found = Fence::read(&disk).ok()??;
-    let why = fence::explain(config, storage::identity(&disk).ok()??.node_id, &found);
-    if found.reason.is_rebuilt() {
+    let Directory { fence, owner, .. } = Directory::at(&config.data_dir).ok()?;
+    let is_rebuilt = fence.as_ref()?.reason.is_rebuilt();
+    let why = Cause::Fenced(owner?.node_id, fence?).explain(config);
+    if is_rebuilt {
         return Some(format!("{REBUILD_HINT}\n  {why}"));
     }
     Some(format!("CRITICAL  This member is fenced: {why}"))
 }
 
-fn ask(dialer: &Dialer, address: &HostPort) -> Result<Diagnosis, String> {
-    let fetch =
-        async { tokio::time::timeout(TIMEOUT, dialer.get(address, "/advice", TIMEOUT)).await? };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let body = runtime.and_then(|runtime| runtime.block_on(fetch)).map_err(|error| {
-        format!(
-            "{address} does not answer: {}. If a member should be there, the end of its log says \
-             why it is not.\n{ADDRESS_HINT}",
-            dial::describe(&error)
-        )
-    })?;
-    serde_json::from_slice(&body).map_err(|_| {
-        let start = body[..body.len().min(100)].escape_ascii();
+/// Adds to the reason `why` the member does not answer.
+fn with_refusal(config: &NodeConfig, why: &str) -> String {
+    match Description::read(config).ok().and_then(|held| refusal(config, held)) {
+        Some(cause) => format!(
+            "{why}\nCRITICAL  A member with these variables does not start: {}",
+            cause.explain(config)
+        ),
+        None => {
+            format!("{why}\nIf the member has exited, the last line of its log names the cause.")
+        }
+    }
+}
+
+/// The outer error is the cause for which `address` does not answer.
+async fn ask(dialer: &Dialer, address: &HostPort) -> Result<Result<Diagnosis, String>, String> {
+    let response = dialer.get(address, "/advice", TIMEOUT).await;
+    let body = response.map_err(|error| dial::describe(&error))?.into_body();
+    if body.starts_with(b"This port speaks TLS") {
+        return Err("it refuses plain text".to_owned());
+    }
+    Ok(serde_json::from_slice(&body).map_err(|_| {
+        let start = body[..body.len().min(100)].trim_ascii_end().escape_ascii();
         format!("{address} gives no advice, but \"{start}\". {ADDRESS_HINT}")
-    })
+    }))
 }
 
 fn render(Diagnosis { by, advice }: &Diagnosis) -> String {

@@ -1,41 +1,79 @@
-//! The command `raft-node health`: asks the member on this machine whether it is healthy.
+//! The command `raft-node health`: asks a member whether it is healthy.
 
-use std::io;
 use std::process::ExitCode;
 
-use crate::api::health_client;
-use crate::config::{Config, NodeConfig};
-use crate::process::{exit, log};
+use futures_util::future::join_all;
 
-use super::neighbour::own_dialer;
+use crate::api::health_client::{self, HealthCheckError};
+use crate::config::{Config, NodeConfig};
+use crate::net::address::HostPort;
+use crate::net::dial::describe;
+use crate::process::exit;
+
+use super::client::{Access, Connection, variable};
+use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};
+use super::outcome::{block_on, complain, say};
 
 /// Asks the node with this configuration whether `service` is healthy.
 pub fn health(config: &Config, service: &str) -> ExitCode {
-    check(&NodeConfig::with_defaults(config), service)
+    check_own(&NodeConfig::with_defaults(config), service)
 }
 
-pub(super) fn check(config: &NodeConfig, service: &str) -> ExitCode {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let answer = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
-        if config.client_listen.port() == 0 {
-            return Err("RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this".to_owned());
-        }
-        let (dialer, itself) = (own_dialer(config), config.client_loopback());
-        let asked = health_client::health(&dialer, &itself, service);
-        runtime.block_on(asked).map_err(|error| error.to_string())
-    });
-    match answer {
-        Ok(true) => {
-            log::print(&mut io::stdout(), "SERVING");
-            ExitCode::from(exit::CLEAN)
-        }
-        Ok(false) => {
-            log::print(&mut io::stdout(), "NOT_SERVING");
-            ExitCode::from(exit::UNHEALTHY)
-        }
-        Err(why) => {
-            log::print(&mut io::stderr(), &why);
-            ExitCode::from(exit::UNHEALTHY)
-        }
+/// A probe must tell the truth about its own member, so that member wins over etcdctl's variable.
+pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
+    let is_named = variable("ENDPOINTS").is_some() && !has_own_settings() && !runs_here();
+    if connection.endpoints.is_empty() && !is_named {
+        return beside(Uses::ClientPort, |config| check_own(config, service));
     }
+    match connection.access(None) {
+        Ok(access) => check_all(&access, service),
+        Err(why) => complain(exit::CONFIGURATION, &why),
+    }
+}
+
+fn check_own(config: &NodeConfig, service: &str) -> ExitCode {
+    if config.client_listen.port() == 0 {
+        let why = "RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this";
+        return complain(exit::UNHEALTHY, why);
+    }
+    let (dialer, itself) = (own_dialer(config), config.client_loopback());
+    match block_on(health_client::health(&dialer, &itself, service)) {
+        Ok(answer) => ExitCode::from(report("", answer.map_err(|error| error.to_string()))),
+        Err(code) => code,
+    }
+}
+
+/// Succeeds only if every endpoint is healthy, as `etcdctl endpoint health` does.
+fn check_all(access: &Access, service: &str) -> ExitCode {
+    let check = async |address: &HostPort| {
+        let cause = match health_client::health(&access.dialer, address, service).await {
+            Ok(is_serving) => return report(&format!("{address} "), Ok(is_serving)),
+            Err(HealthCheckError::Unreachable { source, .. }) => source.to_string(),
+            Err(HealthCheckError::Refused { status, addr }) => {
+                match std::error::Error::source(&status) {
+                    Some(cause) => describe(cause),
+                    None => {
+                        return report(
+                            "",
+                            Err(HealthCheckError::Refused { status, addr }.to_string()),
+                        );
+                    }
+                }
+            }
+        };
+        report("", Err(access.unanswered(address, &cause).await.why))
+    };
+    match block_on(join_all(access.addresses.iter().map(check))) {
+        Ok(codes) => ExitCode::from(codes.into_iter().max().unwrap_or(exit::UNHEALTHY)),
+        Err(code) => code,
+    }
+}
+
+fn report(label: &str, answer: Result<bool, String>) -> u8 {
+    match &answer {
+        Ok(true) => say(&format!("{label}SERVING")),
+        Ok(false) => say(&format!("{label}NOT_SERVING")),
+        Err(why) => _ = complain(exit::UNHEALTHY, why),
+    }
+    answer.ok().filter(|is_serving| *is_serving).map_or(exit::UNHEALTHY, |_| exit::CLEAN)
 }

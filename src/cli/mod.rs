@@ -2,6 +2,7 @@
 
 mod archive;
 mod check;
+pub mod client;
 mod command_line;
 mod completions;
 mod doctor;
@@ -10,6 +11,8 @@ mod inspect;
 mod kubernetes;
 mod neighbour;
 mod outcome;
+mod preview;
+pub mod revert;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

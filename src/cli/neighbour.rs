@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::compat::{self, Launch};
-use crate::config::{ArchiveUrl, NodeConfig, PREFIX};
+use crate::config::{ArchiveUrl, ForeignVariables, NodeConfig, PREFIX};
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
 use crate::process::exit;
@@ -51,15 +51,20 @@ impl Uses {
 /// environment.
 pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) -> ExitCode {
     let own: Variables = std::env::vars_os().collect();
-    let configured = NodeConfig::for_command(&own, &uses.variables());
-    // Without any variable, a data directory at the default path shows which member is meant.
-    let is_default = !own.iter().any(|(name, _)| is_ours(name))
-        && configured.as_ref().is_ok_and(|config| config.data_dir.exists());
-    let found = (!is_default).then(|| Neighbour::find(&own).ok()?.config(&own)).flatten();
-    match found.map_or(configured, Ok) {
+    let found = Neighbour::find(&own).ok().and_then(|member| member.config(&own));
+    match found.map_or_else(|| NodeConfig::for_command(&own, &uses.variables()), Ok) {
         Ok(config) => command(&config),
         Err(faults) => complain(exit::CONFIGURATION, &faults.to_string()),
     }
+}
+
+/// Whether the command has any `RAFT_*` variable.
+pub(super) fn has_own_settings() -> bool {
+    std::env::vars_os().any(|(name, _)| is_ours(&name))
+}
+
+pub(super) fn runs_here() -> bool {
+    Neighbour::find(&std::env::vars_os().collect()).is_ok()
 }
 
 /// The command `raft-node stop`. An image without a shell has no `kill`.
@@ -99,7 +104,8 @@ struct Neighbour {
 
 impl Neighbour {
     /// The only member that runs this executable in this network namespace, and that has all
-    /// `RAFT_*` variables of the command, with the same values.
+    /// `RAFT_*` variables of the command, with the same values. Among several, the only one in the
+    /// command's working directory.
     fn find(own: &Variables) -> Result<Self, String> {
         let place = place_of(Path::new("/proc/self"));
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -109,6 +115,9 @@ impl Neighbour {
         let mut members: Vec<Self> = same.filter_map(Self::read).collect();
         let ours = || own.iter().filter(|(name, _)| is_ours(name));
         members.retain(|member| ours().all(|pair| member.variables.contains(pair)));
+        if members.iter().filter(|member| member.shares_working_directory()).count() == 1 {
+            members.retain(Self::shares_working_directory);
+        }
         match members.len() {
             0 => {
                 Err("no member runs here with this executable, user and RAFT_* variables"
@@ -117,6 +126,11 @@ impl Neighbour {
             1 => Ok(members.remove(0)),
             count => Err(format!("{count} members run here: choose one by its RAFT_NODE_ID")),
         }
+    }
+
+    fn shares_working_directory(&self) -> bool {
+        let theirs = fs::read_link(self.directory.join("cwd"));
+        theirs.is_ok_and(|theirs| std::env::current_dir().is_ok_and(|here| here == theirs))
     }
 
     /// `None` if the process is no member.
@@ -145,17 +159,20 @@ impl Neighbour {
     /// A relative path begins at the member's working directory, unless the command has that
     /// variable among its `own`.
     fn config(self, own: &Variables) -> Option<NodeConfig> {
+        let variables = self.variables.iter().cloned();
         let mut full = match &self.flags {
-            None => NodeConfig::for_this_process(self.variables.into_iter()).ok()?,
-            Some(flags) => match compat::launch(flags, self.variables).ok()? {
+            None => NodeConfig::for_this_process(variables).ok()?,
+            Some(flags) => match compat::launch(flags, variables).ok()? {
                 Launch::Run(config) => *config,
                 _ => return None,
             },
         };
-        let base = fs::read_link(self.directory.join("cwd")).ok()?;
-        if std::env::current_dir().is_ok_and(|here| here == base) {
+        full.archive_access.environment =
+            Some(ForeignVariables(bucket_variables(&self.variables, own)));
+        if self.shares_working_directory() {
             return Some(full);
         }
+        let base = fs::read_link(self.directory.join("cwd")).ok()?;
         let archive = full.archiving.as_mut().and_then(|archiving| match &mut archiving.url {
             ArchiveUrl::Directory(path) => Some(path),
             ArchiveUrl::Bucket { .. } => None,
@@ -173,10 +190,54 @@ impl Neighbour {
     }
 }
 
+/// The member's bucket needs the member's endpoint and credentials. The command's `own` variables
+/// may be meant for another bucket, so they count only beside an own `RAFT_ARCHIVE_URL`.
+fn bucket_variables(of_member: &Variables, own: &Variables) -> Variables {
+    let has = |wanted: &str| own.iter().any(|(name, _)| name == wanted);
+    if !has("RAFT_ARCHIVE_URL") {
+        return of_member.clone();
+    }
+    // A session token belongs to its keys.
+    let is_replaced = |name: &OsString| name == "AWS_SESSION_TOKEN" && has("AWS_ACCESS_KEY_ID");
+    of_member.iter().filter(|(name, _)| !is_replaced(name)).chain(own).cloned().collect()
+}
+
 /// The executable and the network namespace of a process. An upgrade may have replaced the file.
 fn place_of(directory: &Path) -> Option<(Vec<u8>, PathBuf)> {
     let executable = fs::read_link(directory.join("exe")).ok()?;
     let executable = executable.as_os_str().as_bytes();
     let executable = executable.strip_suffix(b" (deleted)").unwrap_or(executable);
     Some((executable.to_vec(), fs::read_link(directory.join("ns/net")).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn bucket_of_the_member_is_reached_as_the_member_reaches_it() {
+        let variables = |list: &str| -> Variables {
+            let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
+            pairs.map(|(name, value)| (name.into(), value.into())).collect()
+        };
+        let member =
+            "RAFT_ARCHIVE_URL=u AWS_ENDPOINT=minio AWS_ACCESS_KEY_ID=m AWS_SESSION_TOKEN=t";
+        for (own, expected) in [
+            ("AWS_ACCESS_KEY_ID=own AWS_ENDPOINT=other", member),
+            ("RAFT_ARCHIVE_URL=u", member),
+            (
+                "RAFT_ARCHIVE_URL=u AWS_ACCESS_KEY_ID=own",
+                "RAFT_ARCHIVE_URL=u AWS_ENDPOINT=minio AWS_ACCESS_KEY_ID=own",
+            ),
+        ] {
+            let found = bucket_variables(&variables(member), &variables(own));
+            assert_eq!(
+                BTreeMap::from_iter(found),
+                BTreeMap::from_iter(variables(expected)),
+                "{own}"
+            );
+        }
+    }
 }

@@ -130,10 +130,23 @@ fn revert_takes_an_optional_backup_and_no_other_command() {
             other => panic!("{line}: {other:?}"),
         }
     };
-    let with_backup = || Some(Action::Revert(Some("now.db".into())));
-    assert_eq!(action("--revert --name=a"), Some(Action::Revert(None)));
-    assert_eq!(action("--name=a --revert now.db"), with_backup());
-    assert_eq!(action("--revert=now.db --initial-cluster-state=existing"), with_backup());
+    for (line, backup, is_https) in [
+        ("--revert --name=a", None, None),
+        ("--name=a --revert now.db", Some("now.db"), None),
+        ("--revert=now.db --initial-cluster-state=existing", Some("now.db"), None),
+        ("--revert --initial-advertise-peer-urls=https://a:1", None, Some(true)),
+        ("--revert --name=a --initial-cluster=a=https://a:1,b=https://b:1", None, Some(true)),
+        // The flags of the first start may be stale.
+        (
+            "--revert --initial-advertise-peer-urls=https://a:1 --listen-peer-urls=http://0.0.0.0:1",
+            None,
+            Some(false),
+        ),
+    ] {
+        let flags =
+            super::RevertFlags { backup: backup.map(Into::into), is_https, native_dir: None };
+        assert_eq!(action(line), Some(Action::Revert(flags)), "{line}");
+    }
     for line in ["--revert --check", "--check --revert", "--revert=", "--revert --revert=a"] {
         assert_eq!(action(line), None, "{line}");
     }

@@ -16,8 +16,13 @@ const OWN_DIRECTORY: &str = "raft-node";
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const FORCE_NEW_CLUSTER: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-/// `is_revert`: the members are in the data or in a backup, even if the directory is empty.
-pub(super) fn translate(translation: &mut Translation, environment: &Environment, is_revert: bool) {
+/// `is_revert`: the members are in the data or in a backup, even if the directory is empty. Returns
+/// whether the peers use TLS, if any flag says so.
+pub(super) fn translate(
+    translation: &mut Translation,
+    environment: &Environment,
+    is_revert: bool,
+) -> Option<bool> {
     let name = name(translation);
     let token = translation.text("initial-cluster-token");
     translation.set("RAFT_NODE_NAME", &name);
@@ -28,13 +33,16 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
     let was_discovered = discovery(translation, has_data);
 
     let listen = translation.urls("listen-peer-urls");
+    let names_listen = listen.is_some();
     let listen = listen.unwrap_or_else(|| vec![Url::http("localhost", PEER_PORT)]);
     let mut others = initial_cluster(translation, has_data);
     let position = others.iter().position(|(member, _)| *member == name);
     let is_unlisted = position.is_none() && !others.is_empty();
     let entry = position.map(|position| others.remove(position).1);
+    let names_own = entry.is_some() || translation.has("initial-advertise-peer-urls");
     let mut own = own_url(translation, entry, &listen, has_data);
     let is_https = ports::translate_peers(translation, &listen, &own);
+    let named = names_listen.then_some(is_https).or(names_own.then_some(own.is_https));
     if has_data {
         own.is_https = is_https;
         others = without_stale_parts(others, &own);
@@ -67,6 +75,7 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
     if translation.is_on("force-new-cluster") && !environment.contains_key(FORCE_NEW_CLUSTER) {
         translation.set(FORCE_NEW_CLUSTER, "true");
     }
+    named
 }
 
 fn name(translation: &mut Translation) -> String {

@@ -70,8 +70,19 @@ pub enum Launch {
 pub(crate) enum Action {
     /// Reports on the start that the settings would make.
     Report,
-    /// Gives the directory back to etcd, with the data of this backup or else the member's own.
-    Revert(Option<PathBuf>),
+    /// Gives the directory back to etcd.
+    Revert(RevertFlags),
+}
+
+/// What the way back needs beyond the translated settings.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct RevertFlags {
+    /// None for the member's own data.
+    pub(crate) backup: Option<PathBuf>,
+    /// None if no flag has a peer URL.
+    pub(crate) is_https: Option<bool>,
+    /// The command's `RAFT_DATA_DIR`, which the translation replaces.
+    pub(crate) native_dir: Option<PathBuf>,
 }
 
 /// The settings of a command that starts no member.
@@ -114,12 +125,15 @@ fn launch_in(
     let mut translation = input::collect(flags, &environment)?;
     bitnami::translate(&mut translation, &environment, root);
     let is_revert = matches!(command, Command::Revert(_));
-    members::translate(&mut translation, &environment, is_revert);
+    let is_https = members::translate(&mut translation, &environment, is_revert);
+    let native_dir = environment.get("RAFT_DATA_DIR").map(PathBuf::from);
     ports::translate_clients(&mut translation);
     let config = translation.finish().and_then(|()| configure(&translation, environment));
     let action = match &command {
         Command::Check => Some(Action::Report),
-        Command::Revert(backup) => Some(Action::Revert(backup.clone())),
+        Command::Revert(backup) => {
+            Some(Action::Revert(RevertFlags { backup: backup.clone(), is_https, native_dir }))
+        }
         _ => None,
     };
     if let Some(action) = action {

@@ -53,8 +53,9 @@ def free_ports(count):
 class Cluster:
     """Ports and processes by member, from 1 on."""
 
-    def __init__(self, binary):
+    def __init__(self, binary, archive=None):
         self.binary = binary
+        self.settings = {**TIMING, **({"RAFT_ARCHIVE_URL": archive} if archive else {})}
         self.system = "etcd" if os.path.basename(binary) == "etcd" else "raft-node"
         ports = free_ports(2 * len(MEMBERS))
         self.ports = dict(zip(MEMBERS, ports))
@@ -83,7 +84,7 @@ class Cluster:
             f"--client-port={self.ports[member]}",
             f"--peer-ports={','.join(map(str, self.peers.values()))}",
             f"--index={member - 1}",
-            *(f"--set={name}={value}" for name, value in TIMING.items()),
+            *(f"--set={name}={value}" for name, value in self.settings.items()),
         ]
         with open(self.log(member), "ab") as log:
             self.processes[member] = subprocess.Popen(

@@ -1,15 +1,17 @@
 """Kubernetes keeps all its objects here: its API server, controllers and scheduler run a
 deployment, while each leader of the cluster dies in turn. No kubelet takes part, so pods are
-placed, and never run.
+placed, and never run. Then a deleted namespace returns by the recipe in docs/archive.md.
 
     walk_kubernetes.py BINARY DIRECTORY      # with kube-apiserver and the like
 """
 
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 from cluster import MEMBERS, Cluster, eventually, free_ports
 
@@ -55,6 +57,8 @@ class Kubernetes:
     def __init__(self, root, cluster):
         self.root = root
         self.processes = {}
+        # A later controller manager would wait for the lease of the first.
+        self.has_restarted = False
         (port,) = free_ports(1)
         self.write("tokens", f"{TOKEN},admin,admin,system:masters\n")
         account = {"cluster": "here", "user": "admin"}
@@ -85,14 +89,19 @@ class Kubernetes:
         )
         eventually("an API server", lambda: self.ctl("get", "--raw", "/readyz") == "ok")
         config = f"--kubeconfig={self.config}"
+        self.start_controllers()
+        self.start("kube-scheduler", config, "--secure-port=0")
+
+    def start_controllers(self):
         self.start(
             "kube-controller-manager",
-            config,
+            f"--kubeconfig={self.config}",
             "--controllers=*,-node-lifecycle-controller",
-            f"--service-account-private-key-file={key}",
+            f"--service-account-private-key-file={self.root}/key",
+            "--leader-elect=false" if self.has_restarted else "--leader-elect=true",
             "--secure-port=0",
         )
-        self.start("kube-scheduler", config, "--secure-port=0")
+        self.has_restarted = True
 
     def write(self, name, text):
         path = os.path.join(self.root, name)
@@ -135,7 +144,71 @@ class Kubernetes:
                     print(f"--- {program}\n{log.read()[-3000:]}")
 
 
-with tempfile.TemporaryDirectory() as root, Cluster(binary) as cluster:
+def stateful_shop():
+    """A volume that outlives its claim, and objects of many kinds, most of which have owners."""
+    size = {"storage": "1Gi"}
+    storage = {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
+    volume = {**storage, "capacity": size, "hostPath": {"path": "/data"}}
+    claim = {"metadata": {"name": "data"}, "spec": {**storage, "resources": {"requests": size}}}
+    database = deployment(1)
+    labels = {"app": "db"}
+    database["spec"].update(selector={"matchLabels": labels}, volumeClaimTemplates=[claim])
+    database["spec"]["template"]["metadata"]["labels"] = labels
+    database["spec"]["persistentVolumeClaimRetentionPolicy"] = {"whenDeleted": "Delete"}
+    database.update(kind="StatefulSet", metadata={"name": "db", "namespace": "shop"})
+    service = {"selector": labels, "ports": [{"port": 80}]}
+    core = [("PersistentVolume", {"spec": volume}), ("Service", {"spec": service}), ("Secret", {})]
+    named = {"apiVersion": "v1", "metadata": {"name": "db", "namespace": "shop"}}
+    items = [{**named, "kind": kind, **rest} for kind, rest in core] + [database]
+    return {"apiVersion": "v1", "kind": "List", "items": items}
+
+
+def namespace_returns(kubernetes, environment, delete):
+    def uids():
+        kinds = "all,pvc,secrets,serviceaccounts,controllerrevisions,endpointslices"
+        found = kubernetes.ctl("get", kinds, "--namespace=shop", "--output=json")
+        return {item["metadata"]["uid"] for item in json.loads(found)["items"]}
+
+    def phase(*what):
+        return kubernetes.ctl("get", *what, "--namespace=shop", "--output=jsonpath={.status.phase}")
+
+    def typed(command):
+        done = subprocess.run(
+            ["bash", "-c", command], input="yes\n", env=environment, capture_output=True, text=True
+        )
+        assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    kubernetes.ctl("create", "--filename=-", given=stateful_shop())
+    eventually("a bound claim", lambda: phase("pvc", "data-db-0") == "Bound")
+    eventually("the database's pod", lambda: "db-0" in kubernetes.placed())
+    before = uids()
+    delete()
+    eventually("a released volume", lambda: phase("pv", "db") == "Released")
+    kubernetes.ctl("create", "secret", "generic", "shop", "--namespace=default")
+    later = "raft-node archive log --prefix /registry/secrets/default/shop"
+    eventually("the archive", lambda: typed(later))
+
+    page = (Path(__file__).parents[2] / "docs" / "archive.md").read_text()
+    find, undo = re.findall(r"\$ (raft-node archive .*/registry/.*)", page)
+    kubernetes.processes["kube-controller-manager"].terminate()
+    kubernetes.processes["kube-controller-manager"].wait()
+    (revision,) = re.findall(r"revision (\d+)", typed(find))
+    typed(undo.replace("88130", revision))
+    kubernetes.start_controllers()
+    eventually("a bound volume", lambda: phase("pv", "db") == "Bound")
+    # The garbage collector has looked at all objects once it has removed an orphan.
+    owner = {"apiVersion": "v1", "kind": "Secret", "name": "gone", "uid": "0"}
+    metadata = {"name": "orphan", "namespace": "default", "ownerReferences": [owner]}
+    orphan = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
+    kubernetes.ctl("create", "--filename=-", given=orphan)
+    kubernetes.ctl("wait", "--for=delete", "configmap/orphan", "--timeout=120s")
+    assert len(before) >= 12 and uids() == before, f"lost: {before - uids()}"
+    assert (phase("pvc", "data-db-0"), phase("namespace", "shop")) == ("Bound", "Active")
+    kubernetes.ctl("get", "secret", "shop", "--namespace=default")
+
+
+with tempfile.TemporaryDirectory() as root, Cluster(binary, f"{root}/archive") as cluster:
     kubernetes = Kubernetes(root, cluster)
     failed = True
     try:
@@ -153,8 +226,19 @@ with tempfile.TemporaryDirectory() as root, Cluster(binary) as cluster:
             )
             eventually(f"{replicas} pods", lambda: len(kubernetes.placed()) == replicas)
         # Everything in it goes by the garbage collector, which follows all kinds of objects.
-        kubernetes.ctl("delete", "namespace", "shop", "--timeout=60s")
-        assert kubernetes.placed() == []
+        def delete():
+            kubernetes.ctl("delete", "namespace", "shop", "--timeout=120s")
+            assert kubernetes.placed() == []
+
+        if cluster.system == "etcd":
+            delete()
+        else:
+            operator = {
+                "PATH": f"{os.path.dirname(binary)}:{os.environ['PATH']}",
+                "RAFT_ARCHIVE_URL": f"{root}/archive",
+                "ETCDCTL_ENDPOINTS": ",".join(f"127.0.0.1:{n}" for n in cluster.ports.values()),
+            }
+            namespace_returns(kubernetes, operator, delete)
         failed = False
     finally:
         kubernetes.stop(logs=failed)

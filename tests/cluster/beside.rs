@@ -64,3 +64,19 @@ async fn relative_archive_begins_at_the_directory_of_whoever_names_it() {
     let output = list.env(URL.0, URL.1).output().expect("it runs");
     assert_eq!(output.status.code(), Some(1), "the caller's archive is empty: {output:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_member_wins_over_the_default_directory() {
+    let (mut cluster, home) = (Cluster::prepare(Options::single()).await, directory());
+    std::fs::create_dir_all(home.path().join("data/node1")).expect("a leftover");
+    cluster.member(1).start_after(&format!("cd '{}'", home.path().display()));
+    cluster.settled().await;
+    let data_dir = cluster.member(1).data_dir.display().to_string();
+    for (command, expected) in [("health", "SERVING"), ("inspect", &data_dir)] {
+        let mut beside = cluster.member(1).command();
+        // A probe stays with its own member.
+        beside.env_clear().env("ETCDCTL_ENDPOINTS", "127.0.0.1:9").current_dir(home.path());
+        let output = beside.arg(command).output().expect("it runs");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}

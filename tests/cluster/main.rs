@@ -6,6 +6,7 @@ mod addresses;
 mod api;
 mod balancer;
 mod beside;
+mod commands;
 mod compaction;
 mod environment;
 mod faults;
@@ -16,6 +17,7 @@ mod launcher;
 #[cfg(target_os = "linux")]
 mod launcher_ports;
 mod leases;
+mod manual;
 mod membership;
 mod newcomers;
 mod page;

@@ -15,7 +15,7 @@ mod tls;
 
 use harness::compose::{Test, run_suite};
 
-const TESTS: [(&str, Test); 12] = [
+const TESTS: [(&str, Test); 13] = [
     ("stop_of_the_leader", |c| Box::pin(faults::STOP.of_the_leader(c))),
     ("pause_of_the_leader", |c| Box::pin(faults::PAUSE.of_the_leader(c))),
     ("pause_of_a_follower", |c| Box::pin(faults::PAUSE.of_a_follower(c))),
@@ -27,6 +27,7 @@ const TESTS: [(&str, Test); 12] = [
     ("a_member_moves_to_another_address", |c| Box::pin(address::changed(c))),
     ("the_readme_grows_shrinks_and_replaces", |c| Box::pin(manual::grow_shrink_replace(c))),
     ("runbooks_backup_and_recovery_work_as_written", |c| Box::pin(procedures::as_written(c))),
+    ("the_archive_restores_as_written", |c| Box::pin(async { procedures::archive_as_written(c) })),
     ("the_manual_starts_a_cluster_with_tls", |c| Box::pin(tls::started_by_the_manual(c))),
     ("the_lab_runs_as_one_container", |c| Box::pin(lab::in_one_container(c))),
 ];

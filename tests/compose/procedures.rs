@@ -71,6 +71,28 @@ pub async fn as_written(containers: &mut Containers) {
     assert!(unseen.is_empty(), "the pages no longer have {unseen:?}");
 }
 
+/// The two blocks of the archive's page, which share one shell.
+pub fn archive_as_written(containers: &mut Containers) {
+    containers.clear().expect("nothing in the way");
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path();
+    std::fs::write(directory.join("docker-compose.yml"), include_str!("../../docker-compose.yml"))
+        .expect("a file");
+    link_scripts(directory);
+    let page = include_str!("../../docs/archive.md");
+    let both: Vec<_> = blocks(page, "console").filter(|block| block.contains("$ docker")).collect();
+    let [start, restore] = both[..] else { panic!("{both:?}") };
+    // The test deletes the volume, so it must not be somebody's own.
+    let unused = "$ if docker volume inspect raft_archive; then exit 1; fi\n";
+    let writes = "$ for n in $(seq 2 45); do etcdctl put greeting $n; done\n\
+                  $ until docker exec node1 raft-node archive list | grep 'to revision 45'; do \
+                  ((SECONDS < 100)); sleep 1; done\n";
+    let end = "$ trap 'docker compose down --volumes; docker volume rm raft_archive' EXIT\n";
+    let read = "$ etcdctl get greeting --print-value-only | sed s/^/restored=/\n";
+    let printed = run(&[unused, end, start, writes, restore, read].concat(), directory);
+    assert!(printed.contains("restored=42"), "{printed}");
+}
+
 /// Makes the repository's `deploy` available to commands in `directory`.
 pub fn link_scripts(directory: &Path) {
     let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");

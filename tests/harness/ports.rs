@@ -12,6 +12,7 @@ use tokio::net::TcpSocket;
 const BLOCK_PORTS: u16 = 1000;
 const FIRST_PORT: u16 = 10_000;
 const BLOCKS: u16 = 22;
+const BLOCKED_BY_BROWSERS: u16 = 10_080;
 
 /// The ports that this process has not handed out yet, and the lock files of its blocks.
 static CLAIMED: Mutex<(Range<u16>, Vec<File>)> = Mutex::new((0..0, Vec::new()));
@@ -20,7 +21,7 @@ static CLAIMED: Mutex<(Range<u16>, Vec<File>)> = Mutex::new((0..0, Vec::new()));
 pub fn free_port() -> u16 {
     let (unused, locks) = &mut *CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        if let Some(port) = unused.find(|port| is_free(*port)) {
+        if let Some(port) = unused.find(|port| *port != BLOCKED_BY_BROWSERS && is_free(*port)) {
             return port;
         }
         // The tests that run at once may need more than the usual soft limit of 1,024.

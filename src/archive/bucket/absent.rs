@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use crate::archive::error::Error;
-use crate::config::ArchiveUrl;
+use crate::config::{ArchiveAccess, ArchiveUrl};
 
 use super::{Bucket, Usage};
 
 pub(crate) enum ObjectStorage {}
 
 impl ObjectStorage {
-    pub(crate) fn open(_: &ArchiveUrl, _: bool, _: Usage<'_>) -> Result<Self, String> {
+    pub(crate) fn open(_: &ArchiveUrl, _: &ArchiveAccess, _: Usage<'_>) -> Result<Self, String> {
         Err("this binary has no archive: build it with the cargo feature `archive`".to_owned())
     }
 

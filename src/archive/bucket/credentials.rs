@@ -64,25 +64,43 @@ fn aws(
     let has_keys = |set: &Variables| AWS_KEYS[..2].iter().any(|name| set.contains_key(*name));
     let has_role =
         set.contains_key("AWS_WEB_IDENTITY_TOKEN_FILE") && set.contains_key("AWS_ROLE_ARN");
-    if has_keys(set) || has_role {
+    let needs_keys = !has_keys(set) && !has_role;
+    if !needs_keys && !set.contains_key("AWS_PROFILE") {
         return Ok(true);
     }
-    let text = match set.get("AWS_SHARED_CREDENTIALS_FILE") {
-        Some(path) => read(path)
-            .ok_or_else(|| format!("AWS_SHARED_CREDENTIALS_FILE={path:?} cannot be read"))?,
-        None => read(&format!("{home}/.aws/credentials")).unwrap_or_default(),
+    let file = |variable: &str, default: &str| match set.get(variable) {
+        Some(path) => read(path).ok_or_else(|| format!("{variable}={path:?} cannot be read")),
+        None => Ok(read(&format!("{home}/.aws/{default}")).unwrap_or_default()),
     };
-    let heading = format!("[{}]", set.get("AWS_PROFILE").map_or("default", String::as_str));
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let section = lines.skip_while(|line| *line != heading).skip(1);
-    for line in section.take_while(|line| !line.starts_with('[')) {
-        let Some((name, value)) = line.split_once('=') else { continue };
-        let name = name.trim().to_ascii_uppercase();
-        if AWS_KEYS.contains(&name.as_str()) {
-            set.insert(name, value.trim().to_owned());
+    let credentials = file("AWS_SHARED_CREDENTIALS_FILE", "credentials");
+    let credentials = if needs_keys { credentials? } else { credentials.unwrap_or_default() };
+    let config = file("AWS_CONFIG_FILE", "config").unwrap_or_default();
+    let profile = set.get("AWS_PROFILE").map_or("default", String::as_str);
+    let mut found = section(&config, profile);
+    found.extend(section(&config, &format!("profile {profile}")));
+    found.extend(section(&credentials, profile));
+    for (entry, variables) in [
+        ("REGION", &["AWS_REGION", "AWS_DEFAULT_REGION"][..]),
+        ("ENDPOINT_URL", &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"]),
+    ] {
+        if !variables.iter().any(|name| set.contains_key(*name)) {
+            set.extend(found.remove(entry).map(|value| (variables[0].to_owned(), value)));
         }
     }
-    Ok(has_keys(set))
+    set.extend(found.into_iter().filter(|(name, _)| needs_keys && AWS_KEYS.contains(&&**name)));
+    Ok(has_keys(set) || has_role)
+}
+
+/// The entries of one profile in a file of AWS, by their names in upper case.
+fn section(text: &str, name: &str) -> Variables {
+    let heading = format!("[{name}]");
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = lines.skip_while(|line| *line != heading).skip(1);
+    let entries =
+        lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
+    entries
+        .map(|(name, value)| (name.trim().to_ascii_uppercase(), value.trim().to_owned()))
+        .collect()
 }
 
 fn google(set: &mut Variables, home: &str, read: impl Fn(&str) -> Option<String>) -> bool {
@@ -155,11 +173,17 @@ mod tests {
     const KEYS: &str = "AWS_ACCESS_KEY_ID=a,AWS_SECRET_ACCESS_KEY=b";
     const FILE: &str = "[default]\r\naws_access_key_id = one\r\naws_secret_access_key=s=\r\n\
                         [other]\naws_access_key_id = two\naws_secret_access_key = t\n";
+    const CONFIG: &str = "[default]\nregion = r1\n[profile other]\nregion=r2\n\
+                          endpoint_url = http://minio:9000\n";
 
     fn of(provider: Cloud, pairs: &str, uses_metadata: bool) -> Result<Variables, String> {
         let pairs = pairs.split(',').filter_map(|pair| pair.split_once('='));
         let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
-        let read = |path: &str| (path == "/h/.aws/credentials").then(|| FILE.to_owned());
+        let read = |path: &str| match path {
+            "/h/.aws/credentials" => Some(FILE.to_owned()),
+            "/h/.aws/config" => Some(CONFIG.to_owned()),
+            _ => None,
+        };
         settings(provider, &environment, read, uses_metadata)
     }
 
@@ -194,6 +218,24 @@ mod tests {
         ] {
             let set = of(Cloud::S3, pairs, false).expect(pairs);
             assert_eq!([&set[AWS_KEYS[0]], &set[AWS_KEYS[1]]], expected);
+        }
+    }
+
+    #[test]
+    fn profile_gives_its_region_and_endpoint() {
+        let minio = Some("http://minio:9000");
+        for (pairs, expected) in [
+            ("HOME=/h", [Some("r1"), None]),
+            ("HOME=/h,AWS_PROFILE=other", [Some("r2"), minio]),
+            ("HOME=/h,AWS_PROFILE=other,AWS_REGION=own", [Some("own"), minio]),
+            ("HOME=/h,AWS_PROFILE=other,AWS_DEFAULT_REGION=own,AWS_ENDPOINT=http://a", [None; 2]),
+            (&format!("HOME=/h,AWS_PROFILE=other,{KEYS}"), [Some("r2"), minio]),
+            (&format!("HOME=/h,{KEYS}"), [None; 2]),
+        ] {
+            let set = of(Cloud::S3, pairs, false).expect(pairs);
+            let found =
+                ["AWS_REGION", "AWS_ENDPOINT_URL"].map(|name| Some(set.get(name)?.as_str()));
+            assert_eq!(found, expected, "{pairs}");
         }
     }
 

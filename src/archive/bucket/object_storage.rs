@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::archive::error::Error;
-use crate::config::ArchiveUrl;
+use crate::config::{ArchiveAccess, ArchiveUrl};
 
 use super::cloud::{self, CloudBucket, Target};
 use super::directory::Directory;
@@ -15,10 +15,10 @@ pub(crate) enum ObjectStorage {
 }
 
 impl ObjectStorage {
-    /// Checks the settings in this process's environment. Sends no request.
+    /// Checks the settings. Sends no request.
     pub(crate) fn open(
         url: &ArchiveUrl,
-        uses_metadata: bool,
+        access: &ArchiveAccess,
         usage: Usage<'_>,
     ) -> Result<Self, String> {
         match url.clone() {
@@ -31,7 +31,11 @@ impl ObjectStorage {
                 directory.map(Self::Directory).map_err(|error| error.to_string())
             }
             ArchiveUrl::Bucket { provider, bucket, prefix } => {
-                let environment = std::env::vars_os()
+                let ArchiveAccess { environment, uses_metadata, .. } = access.clone();
+                let environment =
+                    environment.map_or_else(|| std::env::vars_os().collect(), |of| of.0);
+                let environment = environment
+                    .into_iter()
                     .filter_map(|(name, value)| {
                         name.into_string().ok().zip(value.into_string().ok())
                     })

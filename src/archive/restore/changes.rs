@@ -13,9 +13,9 @@ use crate::archive::error::Failure;
 use crate::archive::format::name::Label;
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
-use crate::kv::{EventKind, Origin, Store};
+use crate::kv::{EventKind, KeyValue, Origin, Store};
 
-use super::replay::{Applied, Limits, Replay};
+use super::replay::{Applied, Limits, Replay, Restored};
 use super::target::Target;
 
 /// The changes to list. Both ends are included.
@@ -48,6 +48,8 @@ pub struct Change<'a> {
     pub user: Option<Arc<str>>,
     /// The cause.
     pub cause: Cause,
+    /// Whether the command has the shape of an undo's write.
+    pub(crate) is_undo: bool,
     store: &'a Store,
 }
 
@@ -57,23 +59,22 @@ pub(crate) struct KeyChange {
     /// None for a deletion.
     pub(crate) value: Option<Bytes>,
     /// None if the key was created.
-    pub(crate) previous: Option<Bytes>,
+    pub(crate) previous: Option<KeyValue>,
 }
 
 impl Change<'_> {
-    /// The changed keys that begin with `prefix`.
-    pub(crate) fn keys(&self, prefix: &[u8]) -> impl Iterator<Item = KeyChange> {
-        let events = self.store.events(self.at.revision);
-        events.filter(move |event| event.kv.key.starts_with(prefix)).map(|event| KeyChange {
+    /// The changed keys.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = KeyChange> {
+        self.store.events(self.at.revision).map(|event| KeyChange {
             key: event.kv.key,
             value: (event.kind == EventKind::Put).then_some(event.kv.value),
-            previous: event.prev_kv.map(|previous| previous.value),
+            previous: event.prev_kv,
         })
     }
 }
 
 impl Window {
-    fn is_before(self, moment: Moment) -> bool {
+    pub(crate) fn is_before(self, moment: Moment) -> bool {
         self.until.is_some_and(|until| until.compare(moment).is_lt())
     }
 
@@ -96,7 +97,7 @@ impl Window {
 }
 
 /// Visits the changes within `window`, oldest first. Returns the gaps in the window, each by the
-/// points before and after it: their changes are not known.
+/// points before and after it: their changes are not known. Also returns the last replayed state.
 pub async fn changes<B: Bucket>(
     archive: &Archive<B>,
     catalog: &Catalog,
@@ -104,7 +105,7 @@ pub async fn changes<B: Bucket>(
     limits: Limits,
     progress: &mut dyn FnMut(u64, u64),
     visit: &mut dyn FnMut(&Change<'_>),
-) -> Result<Vec<(Moment, Moment)>, Failure> {
+) -> Result<(Vec<(Moment, Moment)>, Option<Restored>), Failure> {
     let (after, last) = window.indexes(catalog);
     let observe = &mut |applied: Applied<'_>| {
         let change = describe(applied);
@@ -112,7 +113,7 @@ pub async fn changes<B: Bucket>(
             visit(&change);
         }
     };
-    let (mut gaps, mut reached) = (Vec::new(), None::<Label>);
+    let (mut gaps, mut reached, mut state) = (Vec::new(), None::<Label>, None);
     let mut note_gap = |from: Option<Label>, to: Label| {
         let from =
             from.filter(|from| from.end.revision < to.end.revision).map(|from| from.moment());
@@ -130,16 +131,18 @@ pub async fn changes<B: Bucket>(
             let (target, bytes) = (Target::Entry { revision: reach.end.revision, index }, (0, 0));
             let (progress, observe) = (&mut *progress, &mut *observe);
             let mut replay = Replay { archive, catalog, target, limits, progress, observe, bytes };
-            replay.run(&bases, next.map(|base| base.label.moment())).await?;
+            // Two stores might not fit the memory.
+            drop(state.take());
+            state = Some(replay.run(&bases, next.map(|base| base.label.moment())).await?);
         }
     }
     if let Some(end) = catalog.end() {
         note_gap(reached, end);
     }
-    Ok(gaps)
+    Ok((gaps, state))
 }
 
-fn describe(Applied { record, origin, revocation, store }: Applied<'_>) -> Change<'_> {
+fn describe(Applied { record, origin, revocation, is_undo, store }: Applied<'_>) -> Change<'_> {
     let cause = revocation.map_or(Cause::Write, |request| match request.expired_in {
         Some(_) => Cause::Expiry(request.id.0),
         None => Cause::Revocation(request.id.0),
@@ -149,5 +152,5 @@ fn describe(Applied { record, origin, revocation, store }: Applied<'_>) -> Chang
         Origin::Member => None,
     };
     let at = Moment { revision: record.revision, time_ms: record.applied_ms };
-    Change { at, uncertainty_ms: record.uncertainty_ms, user, cause, store }
+    Change { at, uncertainty_ms: record.uncertainty_ms, user, cause, is_undo, store }
 }

@@ -16,7 +16,7 @@ use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
 use crate::kv::{
     Command, Envelope, KeyValue, LeaseRevokeRequest, LogPosition, Machine, Origin, RangeRequest,
-    SnapshotError, SnapshotLoader, Store,
+    RequestOp, SnapshotError, SnapshotLoader, Store,
 };
 
 use super::clock;
@@ -74,7 +74,15 @@ pub(super) struct Applied<'a> {
     pub(super) record: &'a ArchivedEntry,
     pub(super) origin: Origin,
     pub(super) revocation: Option<LeaseRevokeRequest>,
+    pub(super) is_undo: bool,
     pub(super) store: &'a Store,
+}
+
+/// An undo writes one unconditional transaction of guarded ones, which other clients hardly do.
+fn is_undo(command: &Command) -> bool {
+    let is_guarded = |op: &RequestOp| matches!(op, RequestOp::Txn(txn) if txn.compare.len() == 1);
+    let Command::Txn(txn) = command else { return false };
+    txn.compare.is_empty() && txn.success.iter().all(is_guarded)
 }
 
 /// Replays the history of `catalog` up to `target`. `progress` gets the bytes read and to be read.
@@ -270,11 +278,12 @@ impl<B: Bucket> Replay<'_, B> {
                     Command::LeaseRevoke(request) => Some(request),
                     _ => None,
                 };
+                let is_undo = is_undo(&command.command);
                 // A refusal is an outcome like any other.
                 let _ = state.machine.apply(at, command);
                 let store = state.machine.store();
                 if store.revision() == end.revision && end.revision > state.end.revision {
-                    (self.observe)(Applied { record, origin, revocation, store });
+                    (self.observe)(Applied { record, origin, revocation, is_undo, store });
                 }
                 (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
             }

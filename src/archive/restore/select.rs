@@ -24,6 +24,14 @@ impl<'a> Span<'a> {
         Some(Self { catalog, range })
     }
 
+    fn has_base(self) -> bool {
+        !self.catalog.bases.is_empty()
+    }
+
+    fn has_changes(self) -> bool {
+        self.range.from.revision < self.range.to.revision
+    }
+
     /// Whether two clusters wrote the two histories at the same time, as far as anything shows.
     fn overlaps(self, other: Self) -> bool {
         let (one, two) = (self.catalog, other.catalog);
@@ -54,7 +62,18 @@ pub fn select<'a>(
     target: Target,
     named: Option<&str>,
 ) -> Result<&'a Catalog, Failure> {
-    let all: Vec<Span<'_>> = catalogs.iter().filter_map(Span::of).collect();
+    let mut all: Vec<Span<'_>> = catalogs.iter().filter_map(Span::of).collect();
+    // A leader that is deposed during its first upload leaves a history without data, and the next
+    // leader takes the same number.
+    let whole: Vec<_> = all.iter().filter(|span| span.has_base()).copied().collect();
+    let has_twin = |stub: &Span<'_>| {
+        let (own, end) = (stub.catalog.history, stub.range.to.revision);
+        whole.iter().any(|Span { catalog: Catalog { history, .. }, range }| {
+            (history.number, history.cluster_id) == (own.number, own.cluster_id)
+                && range.to.revision >= end
+        })
+    };
+    all.retain(|span| span.has_base() || span.has_changes() || !has_twin(span));
     let newest = *all.iter().max_by_key(|span| span.range.to.time_ms).ok_or(Error::Empty)?;
     let mut meant = all.clone();
     meant.retain(|&Span { catalog: Catalog { history, .. }, range }| match (named, target) {
@@ -65,12 +84,18 @@ pub fn select<'a>(
         }
         (None, _) => target.is_within(&range),
     });
+    // A history without a base and without a change has no state that another one lacks.
+    if target != Target::Latest && meant.iter().any(|span| span.has_base()) {
+        meant.retain(|span| span.has_base() || span.has_changes());
+    }
     let revision = match (named, target) {
         (None, Target::Revision(revision) | Target::Entry { revision, .. }) => Some(revision),
         _ => None,
     };
     // A cluster that was restored without a bump begins at the target.
-    meant.dedup_by(|later, _| Some(later.range.from.revision) == revision);
+    meant.dedup_by(|later, earlier| {
+        earlier.has_base() && Some(later.range.from.revision) == revision
+    });
     let (why, choices) = match meant[..] {
         [only] if named.is_some() => return Ok(only.catalog),
         [only] => {
@@ -109,4 +134,48 @@ pub(crate) fn bump(catalogs: &[Catalog], revision: i64) -> u64 {
     let highest = catalogs.iter().filter_map(Catalog::end).map(|label| label.end.revision).max();
     let behind = highest.unwrap_or(revision).abs_diff(revision);
     (behind + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::format::name::{Kind, Label, Writer};
+    use crate::archive::format::segment::Point;
+
+    /// A history from revision 5 to `last`, which is written at the time `number`.
+    fn history(number: u32, founder: u32, has_base: bool, last: i64) -> Catalog {
+        let name = |kind, revision: i64, count| {
+            let (end, writer) =
+                (Point { index: revision.cast_unsigned(), term: 1, revision }, Writer(founder));
+            let label = Label { end, time_ms: number.into(), writer, count, kind };
+            Name { label, key_id: 0, checksum: 0, size_bytes: 0 }
+        };
+        let mut segments = vec![name(Kind::Segment, 5, 0)];
+        segments.extend(
+            (last > 5).then(|| name(Kind::Segment, last, (last - 5).unsigned_abs() as u32)),
+        );
+        let states = has_base.then(|| name(Kind::Base, 5, 0)).into_iter().collect();
+        Catalog::new(History { number, cluster_id: 7, founder: Writer(founder) }, segments, states)
+    }
+
+    #[test]
+    fn only_an_empty_history_without_a_base_is_passed_over() {
+        let (stub, damaged) = (|number| history(number, 1, false, 5), history(1, 1, false, 9));
+        // The founder of the chosen history. That of the whole history is 2.
+        for (other, number, target, named, expected) in [
+            (stub(1), 1, Target::Revision(5), None, Some(2)),
+            (stub(1), 1, Target::Revision(5), Some("1"), Some(2)),
+            (stub(1), 1, Target::Latest, None, Some(2)),
+            (stub(1), 2, Target::Revision(5), None, Some(2)),
+            (damaged.clone(), 2, Target::Revision(5), None, None),
+            (damaged, 2, Target::Revision(7), None, None),
+            // A new cluster whose base is still to come is no reason to restore the old one.
+            (stub(2), 1, Target::Latest, None, None),
+        ] {
+            let mut catalogs = [other, history(number, 2, true, 8)];
+            catalogs.sort_by_key(|catalog| catalog.history);
+            let chosen = select(&catalogs, target, named).ok().map(|one| one.history.founder.0);
+            assert_eq!(chosen, expected, "{catalogs:?} {target}");
+        }
+    }
 }

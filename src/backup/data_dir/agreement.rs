@@ -15,15 +15,15 @@ use super::members::Member;
 
 /// A member's copy of etcd's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Offer {
+pub struct Offer {
     /// etcd's id of the cluster.
-    pub(crate) cluster_id: u64,
+    pub cluster_id: u64,
     /// etcd's id of the member.
-    pub(crate) member_id: u64,
-    pub(crate) last: Position,
+    pub member_id: u64,
+    pub last: Position,
     /// The member is a voter, and knows that its membership is committed. So the best of the other
     /// members waits for its offer.
-    pub(crate) is_candidate: bool,
+    pub is_candidate: bool,
 }
 
 /// Which member imports its copy.
@@ -69,23 +69,23 @@ pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offe
 
 /// The cluster that an import has formed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     /// etcd's id of the cluster, which it keeps.
-    pub(crate) cluster_id: u64,
+    pub cluster_id: u64,
     /// The end of the log that was imported.
-    pub(crate) last: Position,
-    pub(crate) members: Vec<Successor>,
+    pub last: Position,
+    pub members: Vec<Successor>,
     /// Identifies the imported store. Earlier releases do not record it.
-    pub(crate) store_checksum: Option<u32>,
+    pub store_checksum: Option<u32>,
 }
 
 /// The member that replaces an etcd member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Successor {
-    pub(crate) etcd_id: u64,
-    pub(crate) id: NonZeroU64,
-    pub(crate) address: String,
-    pub(crate) is_learner: bool,
+pub struct Successor {
+    pub etcd_id: u64,
+    pub id: NonZeroU64,
+    pub address: String,
+    pub is_learner: bool,
 }
 
 #[cfg(test)]

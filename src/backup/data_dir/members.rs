@@ -9,11 +9,11 @@ use super::messages::{ConfChange, ConfState, Entry, Payload};
 /// A member, as etcd writes it in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Member {
-    pub(crate) id: u64,
+pub struct Member {
+    pub id: u64,
     /// Empty if it was added and has never run.
-    pub(crate) name: String,
-    pub(crate) is_learner: bool,
+    pub name: String,
+    pub is_learner: bool,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
     /// In a change that adds a member: it is a learner already, and becomes a voter.
@@ -25,10 +25,21 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// For the simulator's model of etcd.
+    #[cfg(feature = "sim")]
+    pub fn new(id: u64, name: &str, address: &str, is_learner: bool) -> Self {
+        let peer_urls = Some(vec![format!("http://{address}")]);
+        Self { id, name: name.to_owned(), is_learner, peer_urls, ..Self::default() }
+    }
+
     /// Its first peer URL, without the scheme.
-    pub(crate) fn address(&self) -> &str {
+    pub fn address(&self) -> &str {
         let url = self.urls().first().map_or("", String::as_str);
         url.split_once("://").map_or(url, |(_, address)| address)
+    }
+
+    pub(crate) fn is_https(&self) -> bool {
+        self.urls().first().is_some_and(|url| url.starts_with("https:"))
     }
 
     /// Whether its first peer URL is a Unix socket.

@@ -47,16 +47,17 @@ use roster::Roster;
 use snapshot::Snapshot;
 use wal::Segments;
 
-pub(crate) use agreement::{Offer, Outcome, Successor, Turn, is_outvoted};
+pub use agreement::{Offer, Outcome, Successor};
+pub(crate) use agreement::{Turn, is_outvoted};
 pub(crate) use database::History;
-pub(crate) use members::Member;
+pub use members::Member;
 pub(crate) use write::NewDirectory;
 
 /// The id of an entry of etcd's log. Ordered as Raft compares logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Position {
-    pub(crate) term: u64,
-    pub(crate) index: u64,
+pub struct Position {
+    pub term: u64,
+    pub index: u64,
 }
 
 /// Why a directory cannot be imported.
@@ -239,6 +240,11 @@ impl DataDir {
     /// The latest term that the member has seen.
     pub(crate) fn term(&self) -> u64 {
         self.log.state.term.max(self.log.last().term)
+    }
+
+    /// The vote in that term; 0 for none.
+    pub(crate) fn vote(&self) -> u64 {
+        if self.log.state.term == self.term() { self.log.state.vote } else { 0 }
     }
 
     pub(crate) fn database_bytes(&self) -> u64 {

@@ -52,6 +52,13 @@ impl NewDirectory {
         Self { cluster, member_id, committed, term, vote, tail, database }
     }
 
+    /// The last entry of the log.
+    pub(crate) fn last(&self) -> Position {
+        let position =
+            |entry: &super::messages::Entry| Position { term: entry.term, index: entry.index };
+        self.tail.entries.last().map_or(self.committed, position)
+    }
+
     /// Creates the files, durably, and with etcd's modes.
     pub(crate) fn write(&mut self, store: &Store, paths: &Paths) -> io::Result<()> {
         for folder in [&paths.snap, &paths.wal] {

@@ -1,6 +1,6 @@
 //! `fill` and `hash`: writes many keys, and compares the data of all members.
 
-use crate::grpc::{self, CallError, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, CallError, Endpoint, Link};
 use crate::output;
 use bytes::{Bytes, BytesMut};
 use clap::Args;
@@ -33,7 +33,8 @@ const KEY_DIGITS: usize = 10;
 #[derive(Args)]
 pub struct FillArgs {
     /// Client endpoints of the members
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// Number of keys
     #[arg(long, default_value_t = 1_000_000)]
@@ -53,7 +54,8 @@ pub struct FillArgs {
 #[derive(Args)]
 pub struct HashArgs {
     /// Client endpoints of the members
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// Revision to compare at; 0: the cluster's latest
     #[arg(long, default_value_t = 0)]

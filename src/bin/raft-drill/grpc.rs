@@ -1,7 +1,6 @@
 //! A minimal client for unary gRPC calls over HTTP/2.
 //!
 //! The load generator shares the machine with the servers, so its own cost per request limits what
-//! The load generator shares the machine with the servers, so its own cost per request limits what
 //! it can measure. Compared with tonic's client, this one saves a queue, a task switch and a header
 //! map per call: the head of the request is cloned, and the body is one prepared frame. It also
 //! tests the protocol independently of tonic.
@@ -17,7 +16,7 @@ use raft_node::net::tls::Dialling;
 use std::fmt;
 use std::pin::Pin;
 use std::str::FromStr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -68,14 +67,20 @@ pub struct Endpoint(HostPort);
 /// The default client address of a single node, and of the first node of the compose file.
 pub const ENDPOINT: &str = "127.0.0.1:2379";
 
+/// The default of `--endpoints`.
+pub fn default_endpoints() -> &'static str {
+    static LIST: OnceLock<Option<String>> = OnceLock::new();
+    LIST.get_or_init(|| raft_node::cli::client::variable("ENDPOINTS"))
+        .as_deref()
+        .unwrap_or(ENDPOINT)
+}
+
 impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text.starts_with("https://") {
-            return Err(format!("`{text}`: give HOST:PORT, and --cacert for TLS"));
-        }
-        let rest = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+        let rest = text.strip_prefix("http://").or(text.strip_prefix("https://"));
+        let rest = rest.unwrap_or(text).trim_end_matches('/');
         let wrong = |_| format!("`{text}` is not HOST:PORT, for example {ENDPOINT}");
         rest.parse().map(Self).map_err(wrong)
     }
@@ -119,15 +124,38 @@ pub struct Link {
     current: Arc<watch::Sender<Option<SendRequest<Bytes>>>>,
     redial: Arc<Notify>,
     task: JoinHandle<()>,
+    token: Mutex<Option<http::HeaderValue>>,
 }
 
 impl Link {
     /// Starts connecting.
     pub fn open(endpoint: Endpoint) -> Self {
+        Self::open_with(endpoint, TLS.get().cloned())
+    }
+
+    /// As [`Link::open`], with TLS settings of its own.
+    pub fn open_with(endpoint: Endpoint, tls: Option<Dialling>) -> Self {
         let current = Arc::new(watch::Sender::new(None));
         let redial = Arc::new(Notify::new());
-        let task = tokio::spawn(keep_up(endpoint.clone(), current.clone(), redial.clone()));
-        Self { endpoint, current, redial, task }
+        let task = tokio::spawn(keep_up(endpoint.clone(), tls, current.clone(), redial.clone()));
+        Self { endpoint, current, redial, task, token: Mutex::new(None) }
+    }
+
+    /// Sends the token of a login with all further calls.
+    pub fn set_token(&self, token: &str) {
+        *self.token() = token.parse().ok();
+    }
+
+    fn token(&self) -> MutexGuard<'_, Option<http::HeaderValue>> {
+        self.token.lock().expect("nothing panics with this lock")
+    }
+
+    fn head(&self, path: &'static str) -> http::Request<()> {
+        let mut head = head(path);
+        if let Some(token) = &*self.token() {
+            head.headers_mut().insert("token", token.clone());
+        }
+        head
     }
 
     /// The member's address.
@@ -152,7 +180,7 @@ impl Link {
     /// Sends one prepared frame and returns the frame that answers it, without its head.
     pub async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes, CallError> {
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
-        exchange(sender, path, frame).await
+        exchange(sender, self.head(path), frame).await
     }
 
     /// As [`Link::call`], but no longer than `deadline`.
@@ -177,7 +205,7 @@ impl Link {
         let broken = |_: h2::Error| CallError::Broken;
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
         let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
-        let (answer, mut requests) = sender.send_request(head(path), false).map_err(broken)?;
+        let (answer, mut requests) = sender.send_request(self.head(path), false).map_err(broken)?;
         requests.send_data(frames, false).map_err(broken)?;
         let answers = answer.await.map_err(broken)?.into_body();
         Ok(Stream { requests, answers, buffer: BytesMut::new() })
@@ -245,11 +273,12 @@ pub fn encode_frame(message: &impl Message) -> Bytes {
 
 async fn keep_up(
     endpoint: Endpoint,
+    tls: Option<Dialling>,
     current: Arc<watch::Sender<Option<SendRequest<Bytes>>>>,
     redial: Arc<Notify>,
 ) {
     loop {
-        let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial(&endpoint)).await;
+        let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial(&endpoint, tls.as_ref())).await;
         if let Ok(Some((sender, connection))) = dialled {
             current.send_replace(Some(sender));
             tokio::select! {
@@ -294,10 +323,13 @@ fn note_refusal(error: &std::io::Error) {
 /// Reads and writes an open connection until it ends.
 type Connection = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-async fn dial(endpoint: &Endpoint) -> Option<(SendRequest<Bytes>, Connection)> {
+async fn dial(
+    endpoint: &Endpoint,
+    tls: Option<&Dialling>,
+) -> Option<(SendRequest<Bytes>, Connection)> {
     let stream = TcpStream::connect(endpoint.0.as_str()).await.ok()?;
     stream.set_nodelay(true).ok()?;
-    match TLS.get() {
+    match tls {
         None => greet(stream).await,
         Some(tls) => {
             let secured = tls.secure(endpoint.0.host(), None, stream).await;
@@ -321,12 +353,12 @@ async fn greet(
 
 async fn exchange(
     sender: SendRequest<Bytes>,
-    path: &'static str,
+    head: http::Request<()>,
     frame: Bytes,
 ) -> Result<Bytes, CallError> {
     let broken = |_: h2::Error| CallError::Broken;
     let mut sender = sender.ready().await.map_err(|_| CallError::NotConnected)?;
-    let (answer, mut body) = sender.send_request(head(path), false).map_err(broken)?;
+    let (answer, mut body) = sender.send_request(head, false).map_err(broken)?;
     body.send_data(frame, true).map_err(broken)?;
     let (head, mut stream) = answer.await.map_err(broken)?.into_parts();
     let mut first = Bytes::new();
@@ -407,7 +439,7 @@ mod tests {
         let plain: Endpoint = "127.0.0.1:2379".parse().unwrap();
         let url: Endpoint = "http://127.0.0.1:2379/".parse().unwrap();
         assert_eq!(plain, url);
-        assert!("https://127.0.0.1:2379".parse::<Endpoint>().unwrap_err().contains("TLS"));
+        assert_eq!("https://127.0.0.1:2379".parse(), Ok(plain));
         for wrong in ["", "node1", ":2379", "node1:port", "http://node1/x:1"] {
             assert!(wrong.parse::<Endpoint>().is_err(), "{wrong}");
         }

@@ -1,7 +1,7 @@
 //! `lease`: keep-alives per second, or the time until many leases that expire together are gone.
 
 use crate::bulk;
-use crate::grpc::{self, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, Endpoint, Link};
 use crate::measured::Measuring;
 use bytes::BytesMut;
 use clap::Args;
@@ -29,7 +29,8 @@ const EXPIRY_MAX: Duration = Duration::from_mins(5);
 #[derive(Args)]
 pub struct LeaseArgs {
     /// Client endpoints of the members; the first is used
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// Number of leases
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]

@@ -7,7 +7,7 @@
 //! servers on the same machine, so its own CPU time is part of the report.
 
 use crate::bulk::{self, Noise};
-use crate::grpc::{self, CallError, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, CallError, Endpoint, Link};
 use crate::lag::LagMeter;
 use crate::measured::{Measuring, cpu_seconds};
 use crate::output;
@@ -69,7 +69,8 @@ pub struct LoadArgs {
     #[arg(value_enum)]
     kind: Kind,
     /// Client endpoints of the members
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// Number of concurrent requests
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]

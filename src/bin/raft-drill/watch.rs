@@ -5,7 +5,7 @@
 //! put.
 
 use crate::bulk::{self, CONNECT_DEADLINE};
-use crate::grpc::{self, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, Endpoint, Link};
 use crate::measured::Measuring;
 use bytes::{Buf as _, Bytes, BytesMut};
 use clap::Args;
@@ -30,7 +30,8 @@ const PATIENCE: Duration = Duration::from_mins(2);
 #[derive(Args)]
 pub struct WatchArgs {
     /// Client endpoints of the members; the first is watched and written to
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// Number of watches
     #[arg(long, default_value_t = 100)]

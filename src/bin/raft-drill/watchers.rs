@@ -3,7 +3,7 @@
 //! Events are not decoded, so that this takes little CPU time from the members.
 
 use crate::bulk;
-use crate::grpc::{self, CallError, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, CallError, Endpoint, Link};
 use crate::output;
 use bytes::Bytes;
 use clap::Args;
@@ -17,7 +17,8 @@ use std::time::Duration;
 #[derive(Args)]
 pub struct WatchersArgs {
     /// Client endpoints of the members
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// How many streams, with one watch each
     #[arg(long, default_value_t = 1)]

@@ -4,16 +4,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chrono::{DateTime, TimeZone};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, value_parser};
 
 use crate::archive::{Target, Window};
+use crate::cli::client::Connection;
+use crate::config::parse_duration;
 
-use super::command::{Command, Connection, Consent, Detail, LogOptions, Scope, UndoOptions};
-use super::text::unescaped;
+use super::command::{Aim, Command, Consent, Detail, LogOptions, Scope, UndoOptions};
+use super::filter::Filter;
 
 const TARGET: &str = "TIME|REVISION";
 const NOTES: &str = "\
-TIME is like 2026-12-27T14:02:00Z, \"2026-12-27 14:02\" (local) or \"10m ago\".
+TIME is like 1h (ago), yesterday, 2026-12-27, \"2026-12-27 14:02\" (local) or 2026-12-27T14:02:00Z.
 RAFT_ARCHIVE_URL names the archive.";
 
 #[derive(Debug, Args)]
@@ -43,7 +45,7 @@ enum Action {
     /// List who changed which keys, and when
     #[command(after_help = NOTES)]
     Log(Log),
-    /// Put one prefix back in the running cluster, as a client
+    /// Take back changes in the running cluster, as a client
     #[command(after_help = NOTES)]
     Undo(Box<Undo>),
     /// Replay the archive into a backup of the whole store
@@ -60,24 +62,38 @@ enum Action {
     /// Replay the archive, and compare its hash
     Verify {
         /// Fail if the last upload is older
-        #[arg(long, default_value = "7d", value_parser = humantime::parse_duration)]
+        #[arg(long, default_value = "7d", value_parser = parse_duration)]
         max_age: Duration,
         #[command(flatten)]
         choice: Choice,
     },
 }
 
+// The flags that select changes, for `log` and `undo` alike.
 #[derive(Debug, Args)]
-struct Log {
-    /// Only the keys with this prefix; `\xff` stands for a byte
+struct Selection {
+    /// Only the keys with this prefix, or with one of several; `\xff` stands for a byte
     #[arg(long, allow_hyphen_values = true)]
-    prefix: Option<String>,
+    prefix: Vec<String>,
+    /// Only the keys that match this pattern, or one of several; `*` stands for any bytes
+    #[arg(long = "match", value_name = "PATTERN", allow_hyphen_values = true)]
+    patterns: Vec<String>,
+    /// Only the change with this revision
+    #[arg(long, conflicts_with_all = ["since", "until"])]
+    #[arg(value_parser = value_parser!(i64).range(1..))]
+    revision: Option<i64>,
     /// The first change
     #[arg(long, value_name = TARGET)]
     since: Option<String>,
     /// The last change
     #[arg(long, value_name = TARGET)]
     until: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct Log {
+    #[command(flatten)]
+    selection: Selection,
     /// List each key of a change
     #[arg(long)]
     keys: bool,
@@ -94,12 +110,14 @@ struct Log {
 #[derive(Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "one for each switch")]
 struct Undo {
-    /// The keys to put back; `\xff` stands for a byte
-    #[arg(long, allow_hyphen_values = true)]
-    prefix: String,
-    /// The state to return to
-    #[arg(long, value_name = TARGET)]
-    to: String,
+    #[command(flatten)]
+    selection: Selection,
+    /// Instead, return the keys to this state, and so take back all later changes
+    #[arg(long, value_name = TARGET, conflicts_with_all = ["revision", "since", "until"])]
+    to: Option<String>,
+    /// Also return the keys that have changed since
+    #[arg(long, conflicts_with = "to")]
+    overwrite: bool,
     /// Write without a question
     #[arg(long)]
     yes: bool,
@@ -153,6 +171,11 @@ impl Arguments {
                     "{raw:?} has no zone, so it is local time (UTC{offset}): {target}"
                 ));
             }
+            if matches!(target, Target::Time(ms) if ms.cast_signed() > now.timestamp_millis()) {
+                let why = format!("{flag} {raw:?} is in the future: add a date, or `yesterday`");
+                // A window may end in the future. Elsewhere, the archive refuses such a time.
+                remark(&format!("warning: {why}"));
+            }
             Ok::<_, String>(target)
         };
         let history = self.history()?;
@@ -162,7 +185,7 @@ impl Arguments {
                 let name = file.to_string_lossy();
                 let to = match to.as_ref().or(early_to.as_ref()) {
                     Some(raw) => target("--to", raw)?,
-                    None if Target::parse(&name, now).is_err() => Target::Latest,
+                    None if is_dated(&name) || Target::parse(&name, now).is_err() => Target::Latest,
                     None => Err(format!("{name:?} is a target, and no file: put --to before it"))?,
                 };
                 Command::Restore { to, history, file }
@@ -172,14 +195,39 @@ impl Arguments {
             (Action::List, _) => Command::List,
             (Action::Verify { max_age, .. }, _) => Command::Verify { history, age_max: *max_age },
             (Action::Log(log), _) => {
-                let since = log.since.as_ref().map(|raw| target("--since", raw)).transpose()?;
-                let until = log.until.as_ref().map(|raw| target("--until", raw)).transpose()?;
-                Command::Log(log.options(history, Window { since, until })?)
+                Command::Log(log.options(history, log.selection.window(&mut target)?)?)
             }
             (Action::Undo(undo), _) => {
-                Command::Undo(undo.options(history, target("--to", &undo.to)?)?)
+                let aim = match &undo.to {
+                    Some(raw) => Aim::State(target("--to", raw)?),
+                    None => Aim::Changes(undo.selection.window(&mut target)?),
+                };
+                Command::Undo(undo.options(history, aim)?)
             }
         })
+    }
+}
+
+/// Whether `name` is a date or a stamp, such as backups are named after.
+fn is_dated(name: &str) -> bool {
+    let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
+    name.len() >= "2026-12-27".len() && !name.contains([':', ' ']) && !is_number
+}
+
+impl Selection {
+    fn filter(&self) -> Result<Filter, String> {
+        Filter::parse(&self.prefix, &self.patterns)
+    }
+
+    fn window(
+        &self,
+        target: &mut impl FnMut(&str, &str) -> Result<Target, String>,
+    ) -> Result<Window, String> {
+        let mut end = |flag, raw: &Option<String>| match raw {
+            Some(raw) => target(flag, raw).map(Some),
+            None => Ok(self.revision.map(Target::Revision)),
+        };
+        Ok(Window { since: end("--since", &self.since)?, until: end("--until", &self.until)? })
     }
 }
 
@@ -194,8 +242,8 @@ impl Log {
             (true, false) => Detail::Keys,
             (false, false) => Detail::Summary,
         };
-        let prefix = prefix(self.prefix.as_deref().unwrap_or_default())?;
-        Ok(LogOptions { history, prefix, window, detail, is_json: self.json })
+        let filter = self.selection.filter()?;
+        Ok(LogOptions { history, filter, window, detail, is_json: self.json })
     }
 }
 
@@ -203,13 +251,28 @@ impl Undo {
     fn options<'a>(
         &'a self,
         history: Option<&'a str>,
-        to: Target,
+        aim: Aim,
     ) -> Result<UndoOptions<'a>, String> {
+        let filter = self.selection.filter()?;
+        match aim {
+            Aim::State(_) if filter.is_empty() => {
+                Err("--to needs --prefix or --match. For all keys, give --prefix ''")?;
+            }
+            Aim::Changes(Window { since: None, .. }) => {
+                Err("name the changes with --revision or --since. `raft-node archive log` lists \
+                 them, and ends with the command")?;
+            }
+            _ => {}
+        }
         Ok(UndoOptions {
             history,
-            prefix: prefix(&self.prefix)?,
-            to,
-            scope: Scope { keeps_new: self.keep_new, includes_leased: self.include_leased },
+            filter,
+            aim,
+            scope: Scope {
+                keeps_new: self.keep_new,
+                includes_leased: self.include_leased,
+                overwrites: self.overwrite,
+            },
             consent: match (self.yes, self.dry_run) {
                 (_, true) => Consent::DryRun,
                 (true, false) => Consent::Given,
@@ -220,15 +283,6 @@ impl Undo {
             connection: &self.connection,
         })
     }
-}
-
-fn prefix(text: &str) -> Result<Vec<u8>, String> {
-    // `docker exec` and `kubectl exec` pass this character in place of bytes that are not UTF-8.
-    if text.contains(char::REPLACEMENT_CHARACTER) {
-        let why = r"--prefix: write a byte that is not UTF-8 like \xff, and U+FFFD as \xef\xbf\xbd";
-        return Err(why.to_owned());
-    }
-    Ok(unescaped(text))
 }
 
 #[cfg(test)]
@@ -257,6 +311,9 @@ mod tests {
             assert!(matches!(parsed(line), Ok(Command::Verify { history: Some("h"), .. })));
         }
         assert!(matches!(parsed("restore -"), Ok(Command::Restore { file, .. }) if file == "-"));
+        for line in ["restore 2026-12-27", "verify --max-age 1H", "undo --revision 5"] {
+            assert!(parsed(line).is_ok(), "{line}");
+        }
         for wrong in [
             "--to 1 restore --to 2 f",
             "--to 5 verify",
@@ -276,6 +333,12 @@ mod tests {
             "undo --prefix /a\u{fffd} --to 5",
             "undo --to 5",
             "undo --prefix /a",
+            "undo --prefix /a --until 5",
+            "undo --prefix /a --to 5 --since 3",
+            "undo --prefix /a --to 5 --overwrite",
+            "undo --revision 5 --until 6",
+            "restore yesterday",
+            "verify --max-age 10M",
             "undo --prefix /a --to 5 --yes=false",
         ] {
             assert!(parsed(wrong).is_err(), "{wrong}");
@@ -289,7 +352,10 @@ mod tests {
         {
             let line = format!(r"undo --prefix /a\xff --to 5{flags}");
             let Ok(Command::Undo(options)) = parsed(&line) else { panic!("{line}") };
-            assert_eq!((options.consent, &options.prefix[..]), (expected, &b"/a\xff"[..]));
+            assert_eq!(
+                (options.consent, options.filter.cover()),
+                (expected, vec![b"/a\xff".to_vec()])
+            );
         }
     }
 }

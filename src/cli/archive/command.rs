@@ -4,6 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::archive::{Target, Window};
+use crate::cli::client::Connection;
+
+use super::filter::Filter;
 
 #[derive(Debug)]
 pub(super) enum Command<'a> {
@@ -17,7 +20,7 @@ pub(super) enum Command<'a> {
 #[derive(Debug)]
 pub(super) struct LogOptions<'a> {
     pub(super) history: Option<&'a str>,
-    pub(super) prefix: Vec<u8>,
+    pub(super) filter: Filter,
     pub(super) window: Window,
     pub(super) detail: Detail,
     pub(super) is_json: bool,
@@ -34,8 +37,8 @@ pub(super) enum Detail {
 #[derive(Debug)]
 pub(super) struct UndoOptions<'a> {
     pub(super) history: Option<&'a str>,
-    pub(super) prefix: Vec<u8>,
-    pub(super) to: Target,
+    pub(super) filter: Filter,
+    pub(super) aim: Aim,
     pub(super) scope: Scope,
     pub(super) consent: Consent,
     pub(super) lists_all_keys: bool,
@@ -44,11 +47,21 @@ pub(super) struct UndoOptions<'a> {
     pub(super) connection: &'a Connection,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Aim {
+    /// Take back these changes, and keep later work.
+    Changes(Window),
+    /// Return to this state.
+    State(Target),
+}
+
 /// Which differences an undo takes back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Scope {
     pub(super) keeps_new: bool,
     pub(super) includes_leased: bool,
+    /// Whether keys that have changed since are returned too.
+    pub(super) overwrites: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,28 +69,4 @@ pub(super) enum Consent {
     Ask,
     Given,
     DryRun,
-}
-
-// The flags that etcdctl has too.
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Connection (etcdctl's ETCDCTL_* variables work too)")]
-pub(super) struct Connection {
-    /// The members [default: the member that runs here]
-    #[arg(long, value_name = "HOST:PORT,...")]
-    pub(super) endpoints: Option<String>,
-    /// Log in as this user
-    #[arg(long, value_name = "NAME[:PASSWORD]", allow_hyphen_values = true)]
-    pub(super) user: Option<String>,
-    /// The user's password
-    #[arg(long, allow_hyphen_values = true)]
-    pub(super) password: Option<String>,
-    /// Verify members with the CAs in this file
-    #[arg(long, value_name = "FILE")]
-    pub(super) cacert: Option<String>,
-    /// The client certificate
-    #[arg(long, value_name = "FILE")]
-    pub(super) cert: Option<String>,
-    /// The certificate's key
-    #[arg(long, value_name = "FILE")]
-    pub(super) key: Option<String>,
 }

@@ -24,7 +24,8 @@ pub(super) struct Listed<'a> {
 
 impl<'a> Listed<'a> {
     pub(super) async fn open(config: &'a NodeConfig) -> Result<Self, Refusal> {
-        let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have";
+        let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have. If \
+                     several run here, you may also change to the working directory of one";
         let url = &config.archiving.as_ref().ok_or_else(|| Refusal::wrong(unset))?.url;
         let archive = Archive::open(url, &config.archive_access, Usage::Restore);
         let archive = archive.map_err(Refusal::wrong)?;
@@ -68,6 +69,12 @@ impl<'a> Listed<'a> {
             remark(&format!("warning: {warning}; {target} was reached without this object"));
         }
         Ok((catalog, restored))
+    }
+
+    /// Lists the archive again.
+    pub(super) async fn refresh(&mut self) -> Result<(), Refusal> {
+        self.catalogs = self.archive.catalogs().await.map_err(Failure::from)?;
+        Ok(())
     }
 
     pub(super) fn describe(&self, catalog: &Catalog) -> String {

@@ -1,70 +1,68 @@
-//! The command `log`: one line for each revision that changed keys below a prefix.
+//! The command `log`: one line for each revision that changed selected keys.
 
-use std::cell::Cell;
 use std::io::{self, BufWriter, ErrorKind, Write};
 
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use crate::archive::{self, Catalog, Cause, Change, Error, Failure, KeyChange, Target, Utc};
+use crate::archive::{Cause, Change, KeyChange, Utc};
 use crate::process::exit;
 
 use super::command::{Detail, LogOptions};
 use super::listed::Listed;
+use super::selection::revision_flags;
 use super::text::{Refusal, escaped, keys, remark, word};
 
 pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result<(), Refusal> {
-    let catalog = choose(&listed.catalogs, options)?;
-    let ranges = catalog.ranges();
-    let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
-        return Err(Failure::from(Error::NoBase(catalog.history.to_string())).into());
-    };
-    let history = listed.describe(catalog);
-    remark(&format!("{history} has the changes after {} up to {}", first.from, last.to));
-    let (mut out, mut written, mut lines) = (BufWriter::new(io::stdout()), Ok(()), 0_u64);
-    let (read, unwritable) = (Cell::new(0), Notify::new());
-    let mut visit = |change: &Change<'_>| {
-        let Some(summary) = Summary::of(change.keys(&options.prefix), options.prefix.len()) else {
-            return;
-        };
-        lines += 1;
+    let LogOptions { filter, window, history, .. } = options;
+    let (catalog, _) = listed.history_of(*window, *history)?;
+    let (mut out, mut written, mut revisions) = (BufWriter::new(io::stdout()), Ok(()), None);
+    let (shared, unwritable) = (filter.shared_bytes(), Notify::new());
+    let visit = |change: &Change<'_>, changed: Vec<KeyChange>| {
+        let revision = change.at.revision;
+        revisions = Some((revisions.map_or(revision, |(first, _)| first), revision));
         if written.is_ok() {
             let write = if options.is_json { write_json } else { write_text };
-            written = write(&mut out, change, &summary, options).and_then(|()| out.flush());
+            let summary = Summary::of(&changed, shared);
+            written =
+                write(&mut out, change, &summary, changed, options).and_then(|()| out.flush());
         } else {
             unwritable.notify_one();
         }
     };
-    let (archive, progress) = (&listed.archive, &mut |bytes, _| read.set(bytes));
-    let replay =
-        archive::changes(archive, catalog, options.window, listed.limits, progress, &mut visit);
-    let gaps = tokio::select! {
-        gaps = replay => gaps?,
-        () = unwritable.notified() => Vec::new(),
-        never = archive.report_waits(|| read.get(), remark) => match never {},
+    let (gaps, hints) = tokio::select! {
+        selection = listed.select(catalog, (*window, filter), visit) => {
+            selection.map(|selection| (selection.gaps, selection.hints))?
+        }
+        () = unwritable.notified() => <_>::default(),
     };
     match written {
         // As after `| head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
         Err(error) => return Err(Refusal(exit::DISK, format!("cannot write the list: {error}"))),
-        Ok(()) if lines == 0 => remark("no archived change matches"),
+        Ok(()) if revisions.is_none() => remark("no archived change matches"),
         Ok(()) => {}
     }
-    let gap = |(from, to): &_| format!("GAP: the changes after {from} up to {to} are not known");
-    let gaps: Vec<String> = gaps.iter().map(gap).collect();
-    if gaps.is_empty() { Ok(()) } else { Err(Refusal(exit::DISK, gaps.join("\n"))) }
-}
-
-/// The history that has the window's end, or else the newest.
-fn choose<'a>(catalogs: &'a [Catalog], options: &LogOptions<'_>) -> Result<&'a Catalog, Failure> {
-    let select = |target| archive::select(catalogs, target, options.history);
-    match options.window.until.map(select) {
-        None | Some(Err(Failure { error: Error::Outside(_), .. })) => select(Target::Latest),
-        Some(chosen) => chosen,
+    for hint in hints {
+        remark(&hint);
     }
+    if !gaps.is_empty() {
+        let gap =
+            |(from, to): &_| format!("GAP: the changes after {from} up to {to} are not known");
+        return Err(Refusal(exit::DISK, gaps.iter().map(gap).collect::<Vec<_>>().join("\n")));
+    }
+    if let Some((first, last)) = revisions.filter(|_| !options.is_json) {
+        let flags = [filter.flags(), revision_flags(first, last), listed.history_flag(catalog)];
+        let what = if first == last {
+            "this change"
+        } else {
+            "all these changes (for one of them, give its --revision instead)"
+        };
+        remark(&format!("To take back {what}:\n  raft-node archive undo{}", flags.concat()));
+    }
+    Ok(())
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
 struct Summary {
     puts: usize,
     deletions: usize,
@@ -73,21 +71,18 @@ struct Summary {
 }
 
 impl Summary {
-    /// None without a key. All keys share their first `shared` bytes.
-    fn of(changed: impl Iterator<Item = KeyChange>, shared: usize) -> Option<Self> {
-        let mut summary = None;
-        for KeyChange { key, value, .. } in changed {
-            let Self { puts, deletions, place } =
-                summary.get_or_insert_with(|| Self { place: key.to_vec(), ..Self::default() });
-            *(if value.is_some() { puts } else { deletions }) += 1;
-            place.truncate(place.iter().zip(&key).take_while(|(one, two)| one == two).count());
+    /// All keys share their first `shared` bytes.
+    fn of(changed: &[KeyChange], shared: usize) -> Self {
+        let mut place = changed.first().map(|first| first.key.to_vec()).unwrap_or_default();
+        for KeyChange { key, .. } in changed {
+            place.truncate(place.iter().zip(key).take_while(|(one, two)| one == two).count());
         }
-        let mut summary = summary?;
-        let folder = summary.place.iter().rposition(|byte| *byte == b'/');
-        if let Some(folder) = folder.filter(|_| summary.puts + summary.deletions > 1) {
-            summary.place.truncate(shared.max(folder + 1));
+        let folder = place.iter().rposition(|byte| *byte == b'/');
+        if let Some(folder) = folder.filter(|_| changed.len() > 1) {
+            place.truncate(shared.max(folder + 1));
         }
-        Some(summary)
+        let puts = changed.iter().filter(|one| one.value.is_some()).count();
+        Self { puts, deletions: changed.len() - puts, place }
     }
 
     fn kind(&self) -> &'static str {
@@ -122,6 +117,7 @@ fn write_text(
     out: &mut dyn Write,
     change: &Change<'_>,
     summary: &Summary,
+    changed: Vec<KeyChange>,
     options: &LogOptions<'_>,
 ) -> io::Result<()> {
     let user = change.user.as_ref().map_or("-".to_owned(), |user| word(user.as_bytes()));
@@ -139,9 +135,9 @@ fn write_text(
     if options.detail == Detail::Summary {
         return Ok(());
     }
-    for KeyChange { key, value, previous } in change.keys(&options.prefix) {
+    for KeyChange { key, value, previous } in changed {
         writeln!(out, "  {} {}", if value.is_some() { "put" } else { "deleted" }, word(&key))?;
-        for (sign, value) in [('-', previous), ('+', value)] {
+        for (sign, value) in [('-', previous.map(|kv| kv.value)), ('+', value)] {
             if let Some(value) = value.filter(|_| options.detail == Detail::Values) {
                 writeln!(out, "    {sign} {}", escaped(&value))?;
             }
@@ -158,6 +154,7 @@ fn write_json(
     out: &mut dyn Write,
     change: &Change<'_>,
     summary: &Summary,
+    changed: Vec<KeyChange>,
     options: &LogOptions<'_>,
 ) -> io::Result<()> {
     let (cause, lease) = match change.cause {
@@ -170,7 +167,7 @@ fn write_json(
         let mut shown = json!({"kind": kind, "key": escaped(&key)});
         if options.detail == Detail::Values {
             shown["value"] = value.map(|value| escaped(&value)).into();
-            shown["previous_value"] = previous.map(|value| escaped(&value)).into();
+            shown["previous_value"] = previous.map(|kv| escaped(&kv.value)).into();
         }
         shown
     };
@@ -184,7 +181,7 @@ fn write_json(
         "lease": lease,
         "puts": summary.puts,
         "deletions": summary.deletions,
-        "keys": change.keys(&options.prefix).map(key).collect::<Value>(),
+        "keys": changed.into_iter().map(key).collect::<Value>(),
     });
     writeln!(out, "{line}")
 }
@@ -207,7 +204,7 @@ mod tests {
                 value: word.starts_with('+').then(|| "v".into()),
                 previous: None,
             };
-            let summary = Summary::of(changed.split(' ').map(change), shared).expect("keys");
+            let summary = Summary::of(&changed.split(' ').map(change).collect::<Vec<_>>(), shared);
             assert_eq!(summary.text(), expected);
         }
     }

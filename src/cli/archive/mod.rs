@@ -3,9 +3,11 @@
 
 mod arguments;
 mod command;
+mod filter;
 mod listed;
 mod log;
 mod restore;
+mod selection;
 mod text;
 mod undo;
 

@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::io;
 
 use crate::archive::{Error, Failure};
+use crate::cli::client;
 use crate::cli::outcome::deliver;
 use crate::process::{exit, log};
 
@@ -36,6 +37,12 @@ impl From<Failure> for Refusal {
             }
             _ => Self(exit::DISK, why),
         }
+    }
+}
+
+impl From<client::Failure> for Refusal {
+    fn from(failure: client::Failure) -> Self {
+        Self::needs_attention(failure.why)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The command `raft-node hold`, a preStop hook: it keeps the member of a deleted pod running while
-//! the quorum needs that member. An update replaces a pod even while another is down (ADR 39).
+//! the quorum needs that member. An update replaces a pod even while another is down (ADR 39), and
+//! a scale-down deletes pods that are still voters (ADR 54).
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -7,17 +8,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use futures_util::future::join_all;
+use http::Method;
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::cli::neighbour::{Uses, beside, log_of_member, own_dialer};
 use crate::cli::outcome::{block_on, complain};
-use crate::config::{LogFormat, NodeConfig, PodAddress};
+use crate::config::{LogFormat, NodeConfig, PodAddress, reachable};
 use crate::net::address::HostPort;
+use crate::net::dial::Dialer;
 use crate::process::exit;
+use crate::start::pod::declaration::{declared_last, mark_deleted, resolve};
+use crate::start::pod::size::DNS_CACHE_MAX;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -32,7 +36,9 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than an election.
 const PATIENCE_MIN: Duration = Duration::from_secs(5);
-const RESPONSE_BYTES_MAX: u64 = 4 << 20;
+/// Longer than the members take to follow a declared size. They may never do so, as after an
+/// upgrade that has failed.
+const SHRINK_WAIT: Duration = DNS_CACHE_MAX.saturating_mul(2);
 /// Every cluster's DNS has this name.
 const KNOWN_NAME: &str = "kubernetes.default.svc";
 
@@ -54,12 +60,25 @@ enum Fate {
     Unknown,
 }
 
+/// What the declared size means for this pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Size {
+    /// Members are about to be removed, which takes a quorum of the present ones.
+    Shrinks,
+    /// The same, but the removal takes longer than [`SHRINK_WAIT`].
+    ShrinksLate,
+    /// This is the last pod, so a declaration that is still on its way would remove its member.
+    MayShrink,
+    Stays,
+}
+
 #[derive(Clone, Debug)]
 struct Facts {
     /// Whether this member is a voter, and ready.
     is_ready: bool,
     /// If the DNS is down, a Service without addresses proves nothing.
     has_dns: bool,
+    size: Size,
     others: Vec<Voter>,
 }
 
@@ -68,21 +87,25 @@ enum Decision {
     Stop,
     /// The quorum needs the member. This many other voters would remain.
     Stay(usize),
-    /// The quorum is lost, or all pods are deleted. The member stops if that lasts.
+    AwaitRemoval,
+    /// The quorum is lost, or would be anyway. The member stops if that lasts.
     Linger,
 }
 
-fn decide(Facts { is_ready, has_dns, others }: &Facts) -> Decision {
+fn decide(Facts { is_ready, has_dns, size, others }: &Facts) -> Decision {
     let voters = others.len() + 1;
     let remain = others.iter().filter(|one| one.is_settled && one.fate != Fate::Unknown).count();
-    let is_wanted = !has_dns || others.iter().any(|one| one.fate == Fate::Stays);
-    // With fewer than three voters, every stop takes the quorum.
-    if voters < 3 || remain > voters / 2 {
-        Decision::Stop
-    } else if *is_ready && is_wanted {
-        Decision::Stay(remain)
-    } else {
-        Decision::Linger
+    let is_wanted =
+        !has_dns || *size == Size::ShrinksLate || others.iter().any(|one| one.fate == Fate::Stays);
+    match (size, voters) {
+        (Size::Shrinks, _) => Decision::AwaitRemoval,
+        (Size::MayShrink, 2) => Decision::Linger,
+        (Size::ShrinksLate, 2) if *is_ready => Decision::Stay(remain),
+        // With fewer than three voters, every stop takes the quorum.
+        (_, ..3) => Decision::Stop,
+        _ if remain > voters / 2 => Decision::Stop,
+        _ if *is_ready && is_wanted => Decision::Stay(remain),
+        _ => Decision::Linger,
     }
 }
 
@@ -123,17 +146,27 @@ impl Hook<'_> {
     async fn run(&self) {
         // The DNS also caches for this long that no pod is ready.
         let patience = self.settling.max(PATIENCE_MIN);
-        let (mut needed_at, mut logged) = (Instant::now(), None);
+        if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
+            self.log(&format!("a scale-down cannot remove this member while it runs: {error}"));
+        }
+        let began = Instant::now();
+        let (mut needed_at, mut logged) = (began, None);
         loop {
-            let facts = self.facts().await;
+            let facts = self.facts(began.elapsed() > SHRINK_WAIT).await;
             match decide(&facts) {
                 Decision::Stay(remain) => {
                     needed_at = Instant::now();
                     let voters = facts.others.len() + 1;
                     if logged.replace((remain, voters)) != Some((remain, voters)) {
-                        self.log(remain, voters);
+                        self.log(&format!(
+                            "this pod stays for the quorum: {remain} of {voters} voters would \
+                             remain, ready and older than {} s. `raft-node stop` stops it all the \
+                             same",
+                            self.settling.as_secs()
+                        ));
                     }
                 }
+                Decision::AwaitRemoval => {}
                 Decision::Linger if needed_at.elapsed() <= patience => {}
                 Decision::Linger | Decision::Stop => return,
             }
@@ -141,21 +174,36 @@ impl Hook<'_> {
         }
     }
 
-    async fn facts(&self) -> Facts {
+    async fn facts(&self, is_late: bool) -> Facts {
         let own = PodAddress::parse(self.config.peer_advertise.as_str());
         let (addresses, staying) = (self.other_voters().await, resolve(self.service).await);
         let others = addresses.iter().map(|other| self.voter(other, own.as_ref(), &staying));
         let others = join_all(others).await;
         let has_dns = !staying.is_empty() || !resolve(KNOWN_NAME).await.is_empty();
-        Facts { is_ready: self.get(self.probes.ip(), "/readyz").await.is_some(), has_dns, others }
+        let size = self.size(&addresses, is_late).await;
+        let is_ready = self.get(self.probes.ip(), "/readyz").await.is_some();
+        Facts { is_ready, has_dns, size, others }
+    }
+
+    async fn size(&self, others: &[HostPort], is_late: bool) -> Size {
+        let Some(pod) = &self.config.pod else { return Size::Stays };
+        let others = others.iter().filter_map(|other| pod.address.ordinal_of(other.as_str()));
+        let ordinals: Vec<u64> = others.chain([pod.address.ordinal]).collect();
+        let highest = ordinals.iter().copied().max();
+        match declared_last(pod, ordinals).await {
+            declared @ Some(_) if declared < highest && is_late => Size::ShrinksLate,
+            declared @ Some(_) if declared < highest => Size::Shrinks,
+            _ if highest == Some(pod.address.ordinal) => Size::MayShrink,
+            _ => Size::Stays,
+        }
     }
 
     /// Their peer addresses. If this member does not say, each configured member counts as a voter.
     async fn other_voters(&self) -> Vec<HostPort> {
         let Self { config, .. } = self;
         let (dialer, own) = (own_dialer(config), config.client_loopback());
-        let body = timeout(TIMEOUT, dialer.get(&own, "/status", TIMEOUT)).await;
-        match body.ok().and_then(|body| serde_json::from_slice(&body.ok()?).ok()) {
+        let response = dialer.get(&own, "/status", TIMEOUT).await;
+        match response.ok().and_then(|response| serde_json::from_slice(response.body()).ok()) {
             // The quorum needs no learner.
             Some(Status { members }) if members.iter().any(|one| one.this && one.learner) => {
                 Vec::new()
@@ -193,31 +241,21 @@ impl Hook<'_> {
         Some(SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(started) >= self.settling)
     }
 
-    /// The whole response, if its status is 200.
+    /// The body of the response, if its status is 200.
     async fn get(&self, ip: IpAddr, path: &str) -> Option<String> {
-        let fetch = async {
-            // The address of a pod that is gone drops packets, and must not delay the others long.
-            let connected =
-                timeout(PATIENCE_MIN, TcpStream::connect((ip, self.probes.port()))).await;
-            let mut stream = connected.ok()?.ok()?;
-            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
-            let mut response = String::new();
-            stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.ok()?;
-            (response.split(' ').nth(1) == Some("200")).then_some(response)
-        };
-        timeout(TIMEOUT, fetch).await.ok()?
+        let address = reachable(SocketAddr::new(ip, self.probes.port()));
+        // The address of a pod that is gone drops packets, and must not delay the others long.
+        let (dialer, request) = (Dialer::plain(), (Method::GET, path, Bytes::new()));
+        let response = timeout(TIMEOUT, dialer.fetch(&address, request, PATIENCE_MIN)).await;
+        let response = response.ok()?.ok().filter(|response| response.status().is_success())?;
+        String::from_utf8(response.into_body().into()).ok()
     }
 
     /// Kubernetes discards the output of a hook, so this goes to the member's log.
-    fn log(&self, remain: usize, voters: usize) {
-        let message = format!(
-            "this pod stays for the quorum: {remain} of {voters} voters would remain, ready and \
-             older than {} s. `raft-node stop` stops it all the same",
-            self.settling.as_secs()
-        );
+    fn log(&self, message: &str) {
         let line = match self.config.log_format {
             LogFormat::Json => serde_json::json!({"level": "WARN", "message": message}).to_string(),
-            LogFormat::Text => message,
+            LogFormat::Text => message.to_owned(),
         };
         let log = log_of_member().and_then(|path| OpenOptions::new().append(true).open(path).ok());
         // The pod has to stay even if the log is closed.
@@ -225,14 +263,9 @@ impl Hook<'_> {
     }
 }
 
-async fn resolve(host: &str) -> Vec<IpAddr> {
-    let found = timeout(TIMEOUT, lookup_host((host, 0))).await.ok().and_then(Result::ok);
-    found.into_iter().flatten().map(|address| address.ip()).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use super::Decision::{Linger, Stay, Stop};
+    use super::Decision::{AwaitRemoval, Linger, Stay, Stop};
     use super::Fate::{Stays, StopsLater, Unknown};
     use super::*;
 
@@ -255,7 +288,25 @@ mod tests {
             (true, true, &[], Stop),
         ] {
             let others = others.iter().map(|&(is_settled, fate)| Voter { is_settled, fate });
-            let facts = Facts { is_ready, has_dns, others: others.collect() };
+            let facts = Facts { is_ready, has_dns, size: Size::Stays, others: others.collect() };
+            assert_eq!(decide(&facts), expected, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn pod_stays_for_a_scale_down() {
+        for (size, others, expected) in [
+            (Size::Shrinks, &[Stays, Stays][..], AwaitRemoval),
+            (Size::ShrinksLate, &[Stays, Stays], Stop),
+            // The pod that is to stay is not ready.
+            (Size::ShrinksLate, &[Unknown, Unknown], Stay(0)),
+            (Size::ShrinksLate, &[Stays], Stay(1)),
+            (Size::MayShrink, &[], Stop),
+            (Size::MayShrink, &[Stays], Linger),
+            (Size::MayShrink, &[Stays, Stays], Stop),
+        ] {
+            let others = others.iter().map(|&fate| Voter { is_settled: true, fate }).collect();
+            let facts = Facts { is_ready: true, has_dns: true, size, others };
             assert_eq!(decide(&facts), expected, "{facts:?}");
         }
     }

@@ -1,23 +1,24 @@
 //! The command `raft-node shrink`: removes the members of surplus pods while those pods still run,
-//! so that a quorum remains at every step. The chart runs it before every upgrade and rollback.
+//! so that a quorum remains at every step. Chart 0.3.0 runs it before an upgrade and a rollback.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use tokio::net::lookup_host;
 
+use crate::cli::client::Failure;
 use crate::cli::outcome::{block_on, complain, say};
 use crate::config::PodAddress;
 use crate::process::exit;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::etcdserverpb::{Member, MemberListRequest, MemberRemoveRequest};
+use crate::proto::etcdserverpb::{Member, MemberRemoveRequest};
 
-use super::remote::{Failure, Remote, RemoteArguments};
+use super::remote::Remote;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    remote: RemoteArguments,
+    remote: Remote,
     /// The peer address of the highest pod that stays. `RAFT_JOIN` lists the present pods
     #[arg(value_parser = |raw: &str| PodAddress::parse(raw).ok_or(POD_ADDRESS))]
     last_pod: PodAddress,
@@ -33,13 +34,13 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(Arguments { remote, last_pod, check }: &Arguments) -> ExitCode {
-    match remote.remote() {
-        Ok(remote) => block_on(shrink(&remote, last_pod, *check)).unwrap_or_else(|code| code),
+    match remote.address() {
+        Ok(_) => block_on(shrink(remote, last_pod, *check)).unwrap_or_else(|code| code),
         Err(why) => complain(exit::CONFIGURATION, why),
     }
 }
 
-async fn shrink(remote: &Remote<'_>, last: &PodAddress, only_checks: bool) -> ExitCode {
+async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCode {
     let (name, mut is_shrinking) = (last.name_of(last.ordinal), has_later_pod(last).await);
     let mut progress = Instant::now();
     loop {
@@ -81,15 +82,15 @@ async fn has_later_pod(last: &PodAddress) -> bool {
 /// Removes one member, and returns whether there was one. Each step has its own connection, since
 /// the Service may have chosen the member that is removed.
 async fn step(
-    remote: &Remote<'_>,
+    remote: &Remote,
     last: &PodAddress,
     only_checks: bool,
     is_shrinking: &mut bool,
 ) -> Result<bool, Failure> {
-    let session = remote.connect().await?;
-    let mut cluster = ClusterClient::new(session.channel.clone());
-    let listed = cluster.member_list(session.request(MemberListRequest { linearizable: true }));
-    let members = listed.await.map_err(Failure::of("list the members"))?.into_inner().members;
+    let access = remote.access()?;
+    let mut client = access.connect().await?;
+    let listed = client.members().await;
+    let members = client.check("list the members", listed).await?.members;
     let Some((ordinal, id)) = surplus(&members, last) else { return Ok(false) };
     *is_shrinking = true;
     let name = last.name_of(ordinal);
@@ -99,8 +100,9 @@ async fn step(
              number of pods that you want"
         )));
     }
-    let removed = cluster.member_remove(session.request(MemberRemoveRequest { id }));
-    removed.await.map_err(Failure::of(&format!("remove {name}")))?;
+    let call = async |channel, request| ClusterClient::new(channel).member_remove(request).await;
+    let removed = client.call(MemberRemoveRequest { id }, call).await;
+    client.check(&format!("remove {name}"), removed).await?;
     say(&format!("removed {name}"));
     Ok(true)
 }

@@ -1,4 +1,4 @@
-//! Outgoing gRPC connections: this process opens all of them here.
+//! Outgoing connections: this process opens all of them here.
 //!
 //! A name is looked up at each dial, since a restarted container can have another address; `names`
 //! does it for connections of every kind. The caller sets the options of the protocol (windows,
@@ -6,6 +6,7 @@
 
 mod error;
 mod gauge;
+mod http1;
 mod names;
 
 use std::convert::Infallible;
@@ -18,13 +19,12 @@ use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::ConnectError;
 use tonic::transport::{Channel, Endpoint};
+use tower::Service;
 use tower::util::BoxService;
-use tower::{Service, ServiceExt};
 
 use crate::net::address::HostPort;
 use crate::net::tls::Dialling;
@@ -130,22 +130,6 @@ impl Dialer {
         Ok(found.into_iter().map(|found| found.ip()).collect())
     }
 
-    /// The first line of the response's body for a `GET` in HTTP/1.0, whatever its status. The
-    /// caller limits the time for the response.
-    pub(crate) async fn get(
-        &self,
-        addr: &HostPort,
-        path: &str,
-        patience: Duration,
-    ) -> io::Result<Vec<u8>> {
-        let uri = self.endpoint(addr, patience).uri().clone();
-        let request = format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n");
-        match &self.tls {
-            None => fetch(self.in_plain(patience), uri, &request).await,
-            Some(tls) => fetch(self.over_tls(tls, patience), uri, &request).await,
-        }
-    }
-
     fn in_plain(&self, patience: Duration) -> Connector<TcpStream> {
         let gauge = self.gauge.clone();
         connector(self.names.clone(), patience, move |uri, found| {
@@ -186,21 +170,6 @@ where
             reached.await.map(TokioIo::new).map_err(|error| ConnectError(error.into()))
         }
     }))
-}
-
-/// Sends `request`, and returns the line after the head of the response. etcd's peer port keeps the
-/// connection open, so there is no end to wait for.
-async fn fetch<S>(connector: Connector<S>, uri: Uri, request: &str) -> io::Result<Vec<u8>>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    const RESPONSE_BYTES_MAX: u64 = 64 << 10;
-    let mut stream = connector.oneshot(uri).await.map_err(io::Error::other)?.into_inner();
-    stream.write_all(request.as_bytes()).await?;
-    stream.flush().await?;
-    let mut lines = BufReader::new(stream.take(RESPONSE_BYTES_MAX)).lines();
-    while lines.next_line().await?.is_some_and(|line| !line.is_empty()) {}
-    Ok(lines.next_line().await?.unwrap_or_default().into_bytes())
 }
 
 /// Connects to the port of `uri` at one of the addresses `found`, racing IPv4 and IPv6.

@@ -39,6 +39,14 @@ impl Dialling {
         Self::Fixed(Arc::new(config))
     }
 
+    /// For a probe of any HTTP server. It accepts any certificate, as a kubelet's probe does, so
+    /// the request must contain no secret.
+    pub fn unverified() -> Self {
+        let mut config = config(provider(), MinVersion::Tls12, Servers::Any, None);
+        config.alpn_protocols.clear();
+        Self::Fixed(Arc::new(config))
+    }
+
     /// Makes a handshake on `stream`, a connection to `host`. If `member` is given, the certificate
     /// must be valid for it.
     ///
@@ -80,7 +88,18 @@ pub fn client_config(
     ca_file: &Path,
     pair: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let trust = load(ca_file, files::trust)?;
+    tool_config(Servers::Trusted(Arc::new(load(ca_file, files::trust)?)), pair)
+}
+
+/// Like [`client_config`], for any server's certificate.
+pub(crate) fn unverified_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientConfig>, String> {
+    tool_config(Servers::Any, pair)
+}
+
+fn tool_config(
+    servers: Servers,
+    pair: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, String> {
     let pair = match pair {
         None => None,
         Some((cert_file, key_file)) => {
@@ -93,7 +112,7 @@ pub fn client_config(
             Some(pair)
         }
     };
-    Ok(Arc::new(config(provider(), MinVersion::Tls12, Servers::Trusted(Arc::new(trust)), pair)))
+    Ok(Arc::new(config(provider(), MinVersion::Tls12, servers, pair)))
 }
 
 fn load<T>(file: &Path, parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, String> {

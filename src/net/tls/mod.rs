@@ -36,6 +36,7 @@ mod verify;
 pub mod bare;
 
 pub use certificate::{Certificate, MEMBER_DOMAIN};
+pub(crate) use client::unverified_config;
 pub use client::{Dialling, client_config};
 pub use files::{Fault, Faults};
 pub use keys::KeyError;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use harness::eventually;
 use harness::steps::host::Host;
+use harness::{Cluster, Options, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -99,26 +99,40 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
     host.stop(Signal::KILL).await;
     assert_refused(host, &of_backup, "has writes that the backup lacks");
     assert_refused(host, &of_etcd, "names no members");
+    let mut inner = host.sharing("inner");
+    inner.data_dir = host.own_dir();
+    assert_refused(&inner, "--revert", "own folder within etcd's data directory");
 
     assert_reverted(host, "--revert");
     assert_reverted(host, "--revert");
     assert!(host.data_dir.join("raft-node.reverted/identity").exists());
-    assert_refused(host, &of_backup, "may be newer than the backup");
+    assert_refused(host, &of_backup, "has writes that the backup lacks");
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"later".to_vec()));
     host.stop(Signal::TERM).await;
 
     fs::remove_dir_all(&host.data_dir).expect("remove");
-    assert_reverted(host, &of_backup);
+    let (code, report) = host.run_bare(&[&of_backup]);
+    assert!(code == 78 && report.contains("--initial-advertise-peer-urls=https://"), "{report}");
+    let wrong = format!("--initial-advertise-peer-urls=https://{}", host.peer_addr);
+    assert_eq!(host.run_bare(&[&of_backup, &wrong]).0, 0);
+    // etcd has not written yet, so the right flags replace the files.
+    let (code, report) = host.run(&of_backup);
+    assert!(code == 0 && report.contains("at http://") && !report.contains("already"), "{report}");
+    assert!(host.run(&of_backup).1.contains("reverted already"));
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
     // No later backup of the cluster has an entry of such a term.
     assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
+    host.stop(Signal::TERM).await;
+    assert_refused(host, &of_backup, "may be newer than the backup");
+    let (code, report) = host.run_bare(&["--revert", &wrong]);
+    assert!(code == 78 && report.contains("etcdctl member update"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn forgotten_wal_dir_is_refused() {
+async fn wal_dir_is_recalled_or_demanded() {
     let logs = tempfile::tempdir().expect("a directory");
     let wal_dir = logs.path().join("wal");
     let flag = format!("--wal-dir={}", wal_dir.display());
@@ -131,26 +145,81 @@ async fn forgotten_wal_dir_is_refused() {
     host.stop(Signal::TERM).await;
 
     host.flags.remove(0);
+    let other = format!("--wal-dir={}", logs.path().join("other").display());
+    let (code, report) = host.run_bare(&["--revert", &other]);
+    assert!(code == 78 && report.contains("but the flags say otherwise"), "{report}");
+    assert!(host.run_bare(&["--revert"]).1.contains(&format!("run with {flag}")));
+    host.flags.push(flag.clone());
+    host.start_etcd();
+    assert_eq!(host.client().sure_value("key").await, Some(b"kept".to_vec()));
+    host.stop(Signal::TERM).await;
+    host.start_swapped();
+    host.client().surely_put("key", "again").await;
+    host.logged("stale, and retired").await;
+    host.stop(Signal::TERM).await;
+
+    // Release 0.3.0 records only that there was the flag.
+    host.flags.pop();
+    let [record, marker] = ["way-back", "etcd-wal-dir"].map(|name| host.own_dir().join(name));
+    fs::rename(record, &marker).expect("rename");
     assert_refused(host, "--revert", "this member ran with --wal-dir");
     // Release 0.2.0 has no record of the flag, but its retired files show it.
-    let record = host.data_dir.join("raft-node/etcd-wal-dir");
-    fs::remove_file(&record).expect("remove");
+    fs::remove_file(&marker).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
     // Without either, only a later run can notice.
     assert_reverted(host, "--revert");
     host.flags.push(flag);
-    assert_refused(host, "--revert", "an earlier run had no --wal-dir");
-
-    let segment = "0000000000000000-0000000000000000.wal";
-    let misplaced = host.data_dir.join("member/wal").join(segment);
-    fs::rename(misplaced, wal_dir.join(segment)).expect("move the log");
     assert_reverted(host, "--revert");
+    assert!(!host.data_dir.join("member/wal").exists());
     host.start_etcd();
-    assert_eq!(host.client().sure_value("key").await, Some(b"kept".to_vec()));
+    assert_eq!(host.client().sure_value("key").await, Some(b"again".to_vec()));
     host.stop(Signal::TERM).await;
     host.flags.pop();
+    assert_reverted(host, "--revert");
+    fs::rename(&wal_dir, logs.path().join("unmounted")).expect("rename");
     assert_refused(host, "--revert", "etcd's log is not in");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn members_with_variables_go_back_without_their_replica() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    cluster.join_replica(4, &[]).await;
+    let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
+    for (id, host) in (1..).zip(&mut hosts) {
+        let member = cluster.member(id);
+        (host.data_dir, host.peer_addr) = (member.data_dir.clone(), member.peer_addr.clone());
+        host.client_addr.clone_from(&member.client_addr);
+    }
+    let of_backup = format!("--revert={}", save(&hosts[0], "backup.db"));
+    let revision = cluster.client(1).put("key", "later").await.expect("a write");
+    for id in cluster.ids() {
+        assert!(
+            cluster.client(id).get("key").await.expect("a read").header.expect("one").revision
+                >= revision
+        );
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+
+    let [voters @ .., replica] = &mut hosts;
+    assert_refused(&voters[0], &of_backup, "has writes that the backup lacks");
+    let mut above = Host::new(cluster.root(), "node1");
+    cluster.root().clone_into(&mut above.data_dir);
+    assert_refused(&above, &of_backup, "has writes that the backup lacks");
+    assert_refused(replica, "--revert", "is a replica");
+    for host in voters.iter_mut() {
+        let (code, report) = host.run_bare(&["--revert"]);
+        assert!(code == 0 && report.contains("the replica 4 is left out"), "{report}");
+        host.start_etcd();
+    }
+    assert_eq!(voters[1].client().sure_value("key").await, Some(b"later".to_vec()));
+    let urls = vec![format!("http://{}", replica.peer_addr)];
+    let add = pb::MemberAddRequest { peer_ur_ls: urls, is_learner: true };
+    let added = eventually("a new learner", async || {
+        voters[1].client().members().member_add(add.clone()).await.map_err(|why| why.to_string())
+    });
+    assert_eq!(added.await.get_ref().members.len(), 4);
 }
 
 async fn assert_is_root(host: &Host, name: &str) {

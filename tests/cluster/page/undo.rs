@@ -159,3 +159,24 @@ async fn held_lock_is_deleted_only_on_request() {
     browser.shows("#undo", "Returned 1 key to revision 2.").await;
     assert_eq!(client.sure_value("/job/lock/1a").await, None);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn rules_agree_with_the_table_of_the_command() {
+    const TABLE: &str = include_str!("../../../src/cli/archive/undo/cases.json");
+    let (browser, _cluster, addr) = single().await;
+    browser.open(&addr, "keys").await;
+    let script = r#"
+        const kv = (side) => side
+            && { ...side, created: BigInt(side.created), lease: BigInt(side.lease ?? 0) };
+        return import("/console/keys/revert.js").then(({ objection }) => cases.map((one) => {
+            const [earlier, current] = [kv(one.earlier), kv(one.current)];
+            const writes = [{ start: "", end: "\xff" }];
+            const scope = { deletes: !one.keepsNew, includesLeased: !!one.includesLeased, writes };
+            const why = objection({ key: one.key, earlier, current }, scope);
+            return why === "" ? (!earlier ? "delete" : current ? "revert" : "recreate") : why ?? "";
+        }));"#;
+    let cases: Vec<serde_json::Value> = serde_json::from_str(TABLE).expect("JSON");
+    let expected: Vec<_> = cases.iter().map(|case| &case["expected"]).collect();
+    assert_eq!(browser.run(&format!("const cases = {TABLE}; {script}")).await, json!(expected));
+}

@@ -17,6 +17,8 @@ pub struct Host {
     pub data_dir: PathBuf,
     pub client_addr: String,
     pub peer_addr: String,
+    /// Of both ports. For `https`, `flags` must name the certificates.
+    pub scheme: &'static str,
     /// Flags other than its name, directory and addresses.
     pub flags: Vec<String>,
     /// Variables for this program.
@@ -33,6 +35,7 @@ impl Host {
             data_dir: root.join(name),
             client_addr: addr(),
             peer_addr: addr(),
+            scheme: "http",
             flags: Vec::new(),
             variables: Vec::new(),
             log: root.join(format!("{name}.log")),
@@ -42,7 +45,7 @@ impl Host {
 
     /// Its entry in `--initial-cluster`.
     pub fn entry(&self) -> String {
-        format!("{}=http://{}", self.name, self.peer_addr)
+        format!("{}={}://{}", self.name, self.scheme, self.peer_addr)
     }
 
     /// Another host with the same directory.
@@ -83,6 +86,14 @@ impl Host {
         (output.status.code().expect("a code"), String::from_utf8_lossy(&output.stdout).into())
     }
 
+    /// Like [`run`](Self::run), with the name, the directory and `arguments` alone.
+    pub fn run_bare(&self, arguments: &[&str]) -> (i32, String) {
+        let mut swapped = self.swapped();
+        swapped.args(["--name", &self.name, "--data-dir"]).arg(&self.data_dir).args(arguments);
+        let output = swapped.output().expect("it runs");
+        (output.status.code().expect("a code"), String::from_utf8_lossy(&output.stdout).into())
+    }
+
     fn swapped(&self) -> Command {
         let mut command = Command::new(crate::programs::node());
         command.arg("etcd").env_clear().envs(self.variables.clone());
@@ -97,14 +108,14 @@ impl Host {
     }
 
     fn add_flags<'a>(&self, command: &'a mut Command) -> &'a mut Command {
-        let (client, peer) = (&self.client_addr, &self.peer_addr);
+        let (scheme, client, peer) = (self.scheme, &self.client_addr, &self.peer_addr);
         command
             .args(["--name", &self.name, "--bcrypt-cost", "4", "--data-dir"])
             .arg(&self.data_dir)
-            .arg(format!("--listen-client-urls=http://{client}"))
-            .arg(format!("--advertise-client-urls=http://{client}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
+            .arg(format!("--listen-client-urls={scheme}://{client}"))
+            .arg(format!("--advertise-client-urls={scheme}://{client}"))
+            .arg(format!("--listen-peer-urls={scheme}://{peer}"))
+            .arg(format!("--initial-advertise-peer-urls={scheme}://{peer}"))
             .args(&self.flags)
     }
 

@@ -4,7 +4,8 @@
 // A key that has its earlier value and lease is left alone, so a second plan for the same revision
 // contains only what an interrupted one did not do.
 //
-// `raft-node archive undo` has the same rules, in `cli/archive/undo/plan.rs`.
+// `raft-node archive undo` has the same rules, in `cli/archive/undo/plan.rs`, and `cases.json`
+// there tests both.
 
 import { covers, only } from "../lib/bytes.js";
 import { reason } from "../lib/format.js";
@@ -30,7 +31,7 @@ import { currentRevision, scan } from "./scan.js";
  */
 /**
  * @typedef {object} Scope
- * @property {boolean} deletes whether keys that were created since are to be deleted
+ * @property {boolean} deletes whether keys that were created since are to be changed
  * @property {boolean} includesLeased whether keys of live leases are to be changed
  * @property {Span[]} writes the ranges that the user may write
  */
@@ -41,6 +42,7 @@ const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
 const LEASED = "it belongs to a live lease, as a held lock does";
 const LEASE_ENDED = "its lease has ended";
 const LOCK_RELEASED = "it is a released lock";
+const CREATED_AGAIN = "it was created again";
 const CHANGED = "it was changed meanwhile";
 /** These refusals have no effect, and may be due to one key or to the size of the batch. */
 const REFUSAL = /lease not found|permission denied|too many operations|too large|larger than/;
@@ -55,26 +57,29 @@ const bytesOf = ({ key, earlier }) => 2 * key.length + (earlier?.value.length ??
  * @param {() => boolean} isWanted
  * @returns {AsyncGenerator<Change>}
  */
-async function* differences(span, revision, readAt, isWanted) {
+async function* pairs(span, revision, readAt, isWanted) {
   const [olds, news] = [scan(span, revision), scan(span, readAt)];
   let [old, fresh] = [(await olds.next()).value, (await news.next()).value];
   for (let first; (first = !old || (fresh && fresh.key < old.key) ? fresh : old) && isWanted();) {
     const { key } = first;
     const [earlier, current] = [old, fresh].map((kv) => (kv?.key === key ? kv : undefined));
-    if (earlier?.value !== current?.value || earlier?.lease !== current?.lease) {
-      yield { key, earlier, current };
-    }
+    yield { key, earlier, current };
     if (earlier) old = (await olds.next()).value;
     if (current) fresh = (await news.next()).value;
   }
 }
 
 /**
- * Why a key is not to be written, if its earlier lease is alive.
+ * Why a key is not to be written, if its earlier lease is alive: "" if the key is to be written,
+ * and undefined if the undo has no business with the key.
  * @param {Change} change
  * @param {Scope} scope
  */
-function objection({ key, earlier, current }, { includesLeased, writes }) {
+export function objection({ key, earlier, current }, { deletes, includesLeased, writes }) {
+  if (earlier?.value === current?.value && earlier?.lease === current?.lease) return undefined;
+  if (!deletes && current && earlier?.created !== current.created) {
+    return earlier && CREATED_AGAIN;
+  }
   // The holder of a lock would not know that it has lost the lock.
   if (current?.lease && !includesLeased) return LEASED;
   // The owner of a released lock or election would not know that it holds the lock again.
@@ -98,13 +103,14 @@ export async function plan(span, revision, scope, isWanted) {
   const made = { changes: [], isPartial: false, unlisted: 0, readAt };
   const isAlive = new Map([[0n, true]]);
   const [written, skipped] = [{ keys: 0, bytes: 0 }, { keys: 0, bytes: 0 }];
-  for await (let change of differences(span, revision, readAt, isWanted)) {
-    if (!change.earlier && !scope.deletes) continue;
+  for await (let change of pairs(span, revision, readAt, isWanted)) {
+    const why = objection(change, scope);
+    if (why === undefined) continue;
     const lease = change.earlier?.lease ?? 0n;
     if (!isAlive.has(lease)) {
       isAlive.set(lease, (await call("lease/timetolive", { ID: lease })).TTL !== "-1");
     }
-    change = isAlive.get(lease) ? { ...change, skipped: objection(change, scope) }
+    change = isAlive.get(lease) ? { ...change, skipped: why }
       : { key: change.key, skipped: LEASE_ENDED };
     const held = change.skipped ? skipped : written;
     if (held.keys < PLAN_KEYS_MAX && held.bytes <= PLAN_BYTES_MAX) {

@@ -15,7 +15,7 @@ pub use ledger::{Ack, Findings, Gap, Outcomes, Violations};
 pub use traffic::Pace;
 
 use crate::bulk;
-use crate::grpc::{self, ENDPOINT, Endpoint, Link};
+use crate::grpc::{self, Endpoint, Link};
 use crate::lag::LagMeter;
 use crate::output;
 use crate::verdict::{self, Failure};
@@ -73,7 +73,8 @@ impl PaceArgs {
 #[derive(Args)]
 pub struct ProbeArgs {
     /// Client endpoints of the members
-    #[arg(long, value_delimiter = ',', default_value = ENDPOINT, value_name = "HOST:PORT,…")]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    #[arg(default_value = crate::grpc::default_endpoints())]
     endpoints: Vec<Endpoint>,
     /// How long to run
     #[arg(long, default_value_t = 30)]

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::cli::archive::text::escaped;
+use crate::cli::client::Client;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
@@ -19,8 +20,7 @@ use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::mvccpb::KeyValue;
 
-use super::client::{CALL_TIMEOUT, Client};
-use super::plan::{Change, Planner, Skip, Verb};
+use super::plan::{Change, Skip, Verb};
 
 const PAGE_KEYS_MAX: usize = 1024;
 const PAGE_BYTES: usize = 2 << 20;
@@ -30,7 +30,7 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// A member ignores a request for progress while the watch is catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The keys with a prefix, as a request names them.
+/// A range of keys, as a request names them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) key: Bytes,
@@ -47,6 +47,11 @@ impl Span {
         }
         let key = if prefix.is_empty() { &[0] } else { prefix };
         Self { key: Bytes::copy_from_slice(key), range_end: end.into() }
+    }
+
+    /// Both ends are included.
+    pub(super) fn from_to(first: &Bytes, last: &[u8]) -> Self {
+        Self { key: first.clone(), range_end: [last, &[0]].concat().into() }
     }
 }
 
@@ -66,7 +71,7 @@ async fn read(
     let call = async |channel, request| {
         KvClient::new(channel).max_decoding_message_size(usize::MAX).range(request).await
     };
-    client.call(request, call).await
+    client.read(request, call).await
 }
 
 /// The cluster's id and revision. Fails unless the client may read all of `span`.
@@ -75,6 +80,16 @@ pub(super) async fn header(
     span: &Span,
 ) -> Result<pb::ResponseHeader, Status> {
     Ok(range(client, span.clone(), 1).await?.header.unwrap_or_default())
+}
+
+/// The cluster's id and revision, by a call that every user may make.
+pub(super) async fn any_header(client: &mut Client<'_>) -> Result<pb::ResponseHeader, Status> {
+    Ok(lease(client, 0).await?.header.unwrap_or_default())
+}
+
+async fn lease(client: &mut Client<'_>, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+    let call = async |channel, request| LeaseClient::new(channel).lease_time_to_live(request).await;
+    client.read(pb::LeaseTimeToLiveRequest { id, keys: false }, call).await
 }
 
 /// The newest keys of the whole store that have not changed after `revision`. A copy of a cluster
@@ -103,12 +118,12 @@ pub(super) async fn sample(
     }
 }
 
-/// Gives `planner` the present keys. Each page is as new as possible, so no compaction can end the
+/// Visits the present keys. Each page is as new as possible, so no compaction can end the
 /// scan, and the guard of each write makes up for the difference.
 pub(super) async fn scan(
     client: &mut Client<'_>,
     mut span: Span,
-    planner: &mut Planner,
+    visit: &mut impl FnMut(&KeyValue),
 ) -> Result<(), Status> {
     // The size of the values is unknown, so pages begin small.
     let mut limit = 16;
@@ -120,9 +135,7 @@ pub(super) async fn scan(
             }
             page => page?,
         };
-        for kv in &page.kvs {
-            planner.add(kv);
-        }
+        page.kvs.iter().for_each(&mut *visit);
         let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
         span.key = [&last.key[..], &[0]].concat().into();
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
@@ -138,11 +151,7 @@ pub(super) async fn skip_ended_leases(
     for change in changes.iter_mut().filter(|change| change.skip.is_none()) {
         let id = change.earlier_lease();
         if let Entry::Vacant(entry) = is_alive.entry(id) {
-            let call = async |channel, request| {
-                LeaseClient::new(channel).lease_time_to_live(request).await
-            };
-            let lease = client.call(pb::LeaseTimeToLiveRequest { id, keys: false }, call).await?;
-            entry.insert(lease.ttl != -1);
+            entry.insert(lease(client, id).await?.ttl != -1);
         }
         change.skip = (!is_alive[&id]).then_some(Skip::LeaseEnded);
     }
@@ -153,18 +162,53 @@ pub(super) async fn skip_ended_leases(
 /// again, no comparison of a transaction can see that.
 pub(super) async fn skip_rewritten(
     client: &mut Client<'_>,
-    span: &Span,
+    spans: &[Span],
     read_at: i64,
     changes: &mut [Change],
 ) -> Result<(), Status> {
     let is_absent = |change: &Change| change.skip.is_none() && change.verb() == Verb::Recreate;
-    let now = header(client, span).await?.revision;
-    if now == read_at || !changes.iter().any(is_absent) {
+    if !changes.iter().any(is_absent) {
         return Ok(());
     }
-    let Span { key, range_end } = span.clone();
-    let create =
-        pb::WatchCreateRequest { key, range_end, start_revision: read_at + 1, ..<_>::default() };
+    let now = header(client, &spans[0]).await?.revision;
+    let mut skip = |key: &[u8]| {
+        let found = changes.binary_search_by(|change| change.key[..].cmp(key));
+        if let Some(change) = found.ok().map(|at| &mut changes[at]).filter(|one| is_absent(one)) {
+            change.skip = Some(Skip::Changed);
+        }
+    };
+    let is_complete = written_keys(client, spans, (read_at, now), &mut skip).await?;
+    is_complete
+        .then_some(())
+        .ok_or_else(|| Status::aborted("the changes since the preview are compacted"))
+}
+
+/// Visits the keys that were written after the revision `after`, up to `now` at least. Returns
+/// false if a compaction has dropped some of these changes.
+pub(super) async fn written_keys(
+    client: &Client<'_>,
+    spans: &[Span],
+    (after, now): (i64, i64),
+    visit: &mut impl FnMut(&[u8]),
+) -> Result<bool, Status> {
+    let mut is_complete = true;
+    for span in spans.iter().filter(|_| after < now) {
+        let mut start = after + 1;
+        while let Some(compacted) = watch(client, span.clone(), (start, now), visit).await? {
+            (start, is_complete) = (compacted.max(start + 1), false);
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Returns the compacted revision, if that has ended the watch.
+async fn watch(
+    client: &Client<'_>,
+    Span { key, range_end }: Span,
+    (start_revision, now): (i64, i64),
+    visit: &mut impl FnMut(&[u8]),
+) -> Result<Option<i64>, Status> {
+    let create = pb::WatchCreateRequest { key, range_end, start_revision, ..<_>::default() };
     let progress = stream::repeat(()).then(|()| async {
         sleep(PROGRESS_INTERVAL).await;
         RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
@@ -175,23 +219,21 @@ pub(super) async fn skip_rewritten(
     let mut watch = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut responses = watch.watch(request).await?.into_inner();
     loop {
-        let response = timeout(CALL_TIMEOUT, responses.message()).await.unwrap_or(Ok(None))?;
-        let response = response.filter(|response| !response.canceled).ok_or_else(|| {
-            Status::aborted("the changes since the preview are compacted, or cannot be watched")
-        })?;
-        for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
-            let found = changes.binary_search_by(|change| change.key.cmp(&kv.key));
-            if let Some(change) = found.ok().map(|at| &mut changes[at]).filter(|one| is_absent(one))
-            {
-                change.skip = Some(Skip::Changed);
+        let response = timeout(client.access.command_timeout, responses.message()).await;
+        let response = match response.unwrap_or(Ok(None))? {
+            Some(response) if response.compact_revision > 0 => {
+                return Ok(Some(response.compact_revision));
             }
-        }
+            Some(response) if !response.canceled => response,
+            _ => return Err(Status::aborted("the latest changes cannot be watched")),
+        };
+        response.events.iter().filter_map(|event| event.kv.as_ref()).for_each(|kv| visit(&kv.key));
         let reached = match response.events.last() {
             Some(event) => event.kv.as_ref().map(|kv| kv.mod_revision),
             None => response.header.filter(|_| !response.created).map(|header| header.revision),
         };
         if reached >= Some(now) {
-            return Ok(());
+            return Ok(None);
         }
     }
 }
@@ -239,7 +281,8 @@ fn is_refusal(status: &Status) -> bool {
     }
 }
 
-/// One transaction of transactions, so that a conflict affects one key only.
+/// One transaction of transactions, so that a conflict affects one key only. The archive recognises
+/// an undo by this shape.
 async fn write_batch(client: &mut Client<'_>, batch: &mut [&mut Change]) -> Result<usize, Status> {
     let success = batch.iter().map(|change| guarded(change)).collect();
     let call = async |channel, request| KvClient::new(channel).txn(request).await;

@@ -1,159 +1,164 @@
-//! The command `undo`: returns one prefix of the running cluster to its archived state.
+//! The command `undo`: takes back archived changes in the running cluster, or returns keys to an
+//! archived state.
 //!
-//! The undo writes new revisions, so history stays and watches see ordinary events. Each write
-//! applies only if its key is still as the preview found it.
+//! `goals` reads the archive, `plan` compares that with the cluster, and `cluster` writes. The undo
+//! writes new revisions, so history stays and watches see ordinary events. Each write applies only
+//! if its key is still as the preview found it.
 
-mod client;
 mod cluster;
+mod goals;
 mod plan;
+mod preview;
 
-use std::io;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use tokio::time::sleep;
+use tonic::Status;
 
-use crate::archive::{Error, Moment, Restored};
+use crate::archive::{Change as Archived, Moment, Target, Window};
+use crate::cli::client::{Access, Client, NO_PASSWORD};
 use crate::config::NodeConfig;
+use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::mvccpb::KeyValue;
 
-use super::command::{Consent, UndoOptions};
+use super::command::{Aim, Consent, UndoOptions};
+use super::filter::Slips;
 use super::listed::Listed;
 use super::text::{Refusal, keys, print, remark, report, word};
 
-use client::Access;
 use cluster::Span;
-use plan::{Change, Planner, Skip, Verb, contradicts};
+use goals::{Ending, Goals, OTHER_HISTORIES};
+use plan::{Left, Plan, Planner, Skip, contradicts};
+use preview::{confirm, preview, skipped_lines};
 
-/// Keys of each kind that a preview lists without `--keys`. Skipped keys are always named.
-const LISTED_MAX: usize = 20;
-const VERBS: [(Verb, &str); 3] =
-    [(Verb::Delete, "delete"), (Verb::Revert, "revert"), (Verb::Recreate, "recreate")];
+/// How long an upload may take, beyond the interval between two.
+const UPLOAD_PATIENCE: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn undo(
-    listed: Listed<'_>,
+    mut listed: Listed<'_>,
     config: &NodeConfig,
     options: &UndoOptions<'_>,
 ) -> Result<(), Refusal> {
-    let access = Access::new(options.connection, config).map_err(Refusal::wrong)?;
-    let span = Span::of(&options.prefix);
+    let access = options.connection.access(Some(config)).map_err(Refusal::wrong)?;
+    if let Some((_, None)) = access.login {
+        return Err(Refusal::wrong(NO_PASSWORD));
+    }
     // A wrong address or password shows before the replay. Each later step connects again, because
     // the replay and the question leave a connection unattended.
-    let mut client = access.connect().await?;
-    let header = cluster::header(&mut client, &span).await;
-    let cluster_id =
-        header.map_err(|status| client.refusal("read the prefix", &status))?.cluster_id;
-    drop(client);
-    let (target, restored) = archived(listed, cluster_id, options).await?;
-    let (mut changes, read_at) = plan(&access, &span, target, restored, options).await?;
-    let due = changes.iter().filter(|change| change.skip.is_none()).count();
-    preview(&changes, options)?;
-    if due == 0 {
-        return print("Nothing is to be written.");
+    let header = identify(&access, options).await?;
+    if let Aim::Changes(window) = options.aim {
+        let interval = config.archiving.as_ref().map_or(Duration::ZERO, |one| one.interval);
+        await_upload(&mut listed, &header, window, 2 * interval + UPLOAD_PATIENCE).await?;
     }
+    let (cluster_id, all) = (header.cluster_id, listed.catalogs.len());
+    listed.catalogs.retain(|one| options.history.is_some() || one.cluster_id() == cluster_id);
+    if listed.catalogs.is_empty() {
+        let why = format!("the archive has no history of the cluster {cluster_id:016x}");
+        return Err(Refusal::needs_attention(format!("{why}. {OTHER_HISTORIES}")));
+    }
+    let mut goals = goals::read(&listed, listed.catalogs.len() < all, options).await?;
+    let (plan, read_at) = plan(&access, &mut goals, options).await?;
+    preview(&plan.changes, options.lists_all_keys)?;
+    let due = plan.changes.iter().filter(|change| change.skip.is_none()).count();
+    if due == 0 {
+        let why = check_nothing_is_due(&listed, &access, goals, &plan, options).await?;
+        return print(&format!("Nothing is to be written. {why}"));
+    }
+    let (spans, flags) = (std::mem::take(&mut goals.spans), goals.flags());
+    let state = match goals.revisions {
+        Some((first, _)) => format!("the state before revision {first}"),
+        None => format!("revision {}", goals.moment().revision),
+    };
+    drop(goals);
     match options.consent {
         Consent::DryRun => return Ok(()),
         Consent::Ask => confirm(due)?,
         Consent::Given => {}
     }
-    let skipped = changes.len() - due;
+    let (mut changes, mut written) = (plan.changes, 0);
+    let planned = changes.len();
     changes.retain(|change| change.skip.is_none());
-    let (mut client, mut written) = (access.connect().await?, 0);
-    let mut outcome = cluster::skip_rewritten(&mut client, &span, read_at, &mut changes).await;
+    let mut client = access.connect().await?;
+    let mut outcome = cluster::skip_rewritten(&mut client, &spans, read_at, &mut changes).await;
     if outcome.is_ok() {
         outcome = cluster::write(&mut client, &mut changes, &mut written).await;
     }
     skipped_lines(&changes).for_each(|line| report(&line));
-    if let Err(status) = outcome {
-        let Refusal(code, why) = client.refusal("finish the undo", &status);
-        let rest = format!("At least {} were written. Repeat the command", keys(written));
-        return Err(Refusal(
-            code,
-            format!("{why}. {rest} with --to {} for the rest", target.revision),
-        ));
+    if let Err(failure) = client.check("finish the undo", outcome).await {
+        return Err(Refusal::needs_attention(format!(
+            "{failure}. At least {} were written. Repeat the command with{flags} for the rest",
+            keys(written)
+        )));
     }
-    let skipped = keys(skipped + due - written);
-    report(&format!(
-        "Returned {} to revision {}. Skipped {skipped}.",
-        keys(written),
-        target.revision
-    ));
+    report(&format!("Returned {} to {state}. Skipped {}.", keys(written), keys(planned - written)));
     match changes.iter().filter(|one| one.skip.as_ref().is_some_and(Skip::is_failure)).count() {
         0 => Ok(()),
         failed => Err(Refusal::needs_attention(format!("{} could not be written", keys(failed)))),
     }
 }
 
-/// The target, and the store at the target.
-async fn archived(
-    mut listed: Listed<'_>,
-    cluster_id: u64,
-    options: &UndoOptions<'_>,
-) -> Result<(Moment, Restored), Refusal> {
-    const OTHERS: &str = "`raft-node archive list` shows the histories of other cluster ids, as \
-                          from before a restore. To use one, name it with --history";
-    let all = listed.catalogs.len();
-    listed.catalogs.retain(|one| options.history.is_some() || one.cluster_id() == cluster_id);
-    if listed.catalogs.is_empty() {
-        let why = format!("the archive has no history of the cluster {cluster_id:016x}. {OTHERS}");
-        return Err(Refusal::needs_attention(why));
+/// The cluster's id and revision.
+async fn identify(access: &Access, options: &UndoOptions<'_>) -> Result<ResponseHeader, Refusal> {
+    let mut client = access.connect().await?;
+    let header = match options.filter.cover().first().filter(|prefix| !prefix.is_empty()) {
+        Some(prefix) => cluster::header(&mut client, &Span::of(prefix)).await,
+        // The user may lack the right to read all keys.
+        None => cluster::any_header(&mut client).await,
+    };
+    Ok(client.check("read the keys", header).await?)
+}
+
+/// Waits until the archive has the changes that the cluster has made within `window`. Otherwise the
+/// undo would omit the last seconds of a mistake.
+async fn await_upload(
+    listed: &mut Listed<'_>,
+    header: &ResponseHeader,
+    window: Window,
+    patience: Duration,
+) -> Result<(), Refusal> {
+    let began = Instant::now();
+    loop {
+        let own = listed.catalogs.iter().filter(|one| one.cluster_id() == header.cluster_id);
+        let end = own.filter_map(|one| Some(one.end()?.moment())).max_by_key(|end| end.time_ms);
+        let is_open = |end: &Moment| window.until.is_none_or(|until| until.compare(*end).is_gt());
+        let Some(end) = end.filter(|end| end.revision < header.revision && is_open(end)) else {
+            return Ok(());
+        };
+        if began.elapsed() > patience {
+            return Err(Refusal::needs_attention(format!(
+                "the cluster is at revision {}, but its archive ends at {end}. Check --endpoints, \
+                 and `raft-node doctor`. To take back only archived changes, add --until {}",
+                header.revision, end.revision
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+        listed.refresh().await?;
     }
-    let (_, restored) = listed.replay(options.to, options.history).await.map_err(|failure| {
-        let may_be_elsewhere =
-            matches!(failure.error, Error::Outside(_)) && listed.catalogs.len() < all;
-        let Refusal(code, why) = failure.into();
-        Refusal(code, if may_be_elsewhere { format!("{why}. {OTHERS}") } else { why })
-    })?;
-    let target = Moment { revision: restored.end.revision, time_ms: restored.time_ms };
-    Ok((target, restored))
 }
 
-/// The archived keys of a range, as a client gets them.
-fn archived_keys(restored: &Restored, key: &Bytes, range_end: &Bytes) -> Vec<KeyValue> {
-    let found = restored.keys(key.clone(), range_end.clone()).into_iter();
-    let found = found.map(|kv| KeyValue {
-        key: kv.key,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        value: kv.value,
-        lease: kv.lease,
-    });
-    found.collect()
-}
-
-/// The changes, and a revision from before the first read.
+/// The plan, and a revision from before the first read of a key.
 async fn plan(
     access: &Access,
-    span: &Span,
-    target: Moment,
-    restored: Restored,
+    goals: &mut Goals<'_>,
     options: &UndoOptions<'_>,
-) -> Result<(Vec<Change>, i64), Refusal> {
-    let mut client = access.connect().await?;
-    // After a mistake, the prefix itself often has no key left that could identify the cluster.
-    let sample = cluster::sample(&mut client, target.revision).await;
-    let sample = sample.map_err(|status| client.refusal("identify the cluster", &status))?;
-    let foreign = sample.iter().find(|kv| {
-        contradicts(kv, archived_keys(&restored, &kv.key, &Bytes::new()).first(), target.revision)
-    });
-    let earlier = archived_keys(&restored, &span.key, &span.range_end);
-    drop(restored);
-    let mut planner = Planner::new(earlier, target.revision, options.scope);
-    let read = async {
-        let read_at = cluster::header(&mut client, span).await?.revision;
-        cluster::scan(&mut client, span.clone(), &mut planner).await?;
-        let (mut changes, contradiction) = planner.finish();
-        cluster::skip_ended_leases(&mut client, &mut changes).await?;
-        Ok((changes, contradiction, read_at))
-    };
-    let (changes, contradiction, read_at) =
-        read.await.map_err(|status| client.refusal("read the prefix", &status))?;
+) -> Result<(Plan, i64), Refusal> {
+    let (mut client, known) = (access.connect().await?, goals.moment());
+    // After a mistake, the selected keys are often gone, and cannot identify the cluster.
+    let sample = cluster::sample(&mut client, known.revision).await;
+    let sample = client.check("identify the cluster", sample).await?;
+    let read = read_cluster(&mut client, goals, options).await;
+    let (plan, read_at, foreign) = client.check("read the keys", read).await?;
+    let is_foreign =
+        |kv: &&KeyValue| contradicts(kv, goals.archived(&kv.key).as_ref(), known.revision);
     // Many clusters share a cluster id.
-    let evidence = match contradiction.or(foreign.map(|kv| kv.key.clone())) {
-        Some(key) => Some(format!("its key {} differs, although it is older", word(&key))),
-        None => (read_at < target.revision).then(|| format!("it is only at revision {read_at}")),
+    let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
+        Some(key) => Some(format!("its key {key} differs, although it is older")),
+        None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
     };
+    let address = client.address;
     if let Some(evidence) = evidence {
-        let why = format!("the cluster at {} never had {target}: {evidence}", client.address);
+        let why = format!("the cluster at {address} never had {known}: {evidence}");
         if !options.allows_other_cluster {
             let remedy = "Check --endpoints, RAFT_ARCHIVE_URL and any --history. To copy the keys \
                           into this cluster anyway, add --other-cluster";
@@ -161,60 +166,120 @@ async fn plan(
         }
         remark(&format!("warning: {why}"));
     } else if sample.is_empty() {
-        let why = "no older key outside the prefix could be compared with the archive";
-        remark(&format!("warning: {why}, so check that {} is the right cluster", client.address));
+        let why = "no older key of the whole store could be compared with the archive";
+        remark(&format!("warning: {why}, so check that {address} is the right cluster"));
     }
-    let place = match &options.prefix[..] {
-        [] => "all keys".to_owned(),
-        prefix => format!("the keys under {}", word(prefix)),
+    let place = options.filter.describe();
+    print(&match goals.revisions {
+        None => format!("To return {place} at {address} to {known}:"),
+        Some((first, last)) if first == last => {
+            format!("To take back revision {first} for {place} at {address}:")
+        }
+        Some((first, last)) => {
+            format!("To take back revisions {first} to {last} for {place} at {address}:")
+        }
+    })?;
+    Ok((plan, read_at))
+}
+
+/// The plan, the revision before the reads, and a key that contradicts the archive.
+async fn read_cluster(
+    client: &mut Client<'_>,
+    goals: &mut Goals<'_>,
+    options: &UndoOptions<'_>,
+) -> Result<(Plan, i64, Option<String>), Status> {
+    let (mut by_key, known) = (std::mem::take(&mut goals.by_key), goals.moment().revision);
+    let read_at = cluster::header(client, &goals.spans[0]).await?.revision;
+    if goals.revisions.is_some() {
+        // The archive is some seconds behind the cluster.
+        let mut rewrite =
+            |key: &[u8]| _ = by_key.get_mut(key).map(|goal| goal.left = Left::Rewritten);
+        cluster::written_keys(client, &goals.spans, (known, read_at), &mut rewrite).await?;
+    }
+    let mut slips = Slips::of(&options.filter);
+    for key in by_key.keys() {
+        slips.observe(key);
+    }
+    let mut planner = Planner::new(by_key, goals.revisions.is_none(), options.scope);
+    let mut foreign = None;
+    for span in &goals.spans {
+        let mut add = |kv: &KeyValue| {
+            if foreign.is_none() && contradicts(kv, goals.archived(&kv.key).as_ref(), known) {
+                foreign = Some(word(&kv.key));
+            }
+            if options.filter.admits(&kv.key) {
+                slips.observe(&kv.key);
+                planner.add(kv);
+            }
+        };
+        cluster::scan(client, span.clone(), &mut add).await?;
+    }
+    let mut plan = planner.finish();
+    if goals.revisions.is_none() && plan.has_keys {
+        slips.hints().iter().for_each(|hint| remark(&format!("warning: {hint}")));
+    }
+    cluster::skip_ended_leases(client, &mut plan.changes).await?;
+    Ok((plan, read_at, foreign))
+}
+
+/// An undo without a write is a success only if it repeats a finished one, or if the keys exist and
+/// are as the user wants them. Returns the reason.
+async fn check_nothing_is_due(
+    listed: &Listed<'_>,
+    access: &Access,
+    goals: Goals<'_>,
+    plan: &Plan,
+    UndoOptions { filter, scope, .. }: &UndoOptions<'_>,
+) -> Result<String, Refusal> {
+    const DONE: &str = "The undo has been done already.";
+    let has_conflict = plan.changes.iter().any(|change| change.skip == Some(Skip::ChangedSince));
+    if plan.has_returned || (goals.ending == Ending::Undo && !has_conflict) {
+        return Ok(DONE.to_owned());
+    }
+    let (target, flags) = (goals.moment().revision, filter.flags());
+    let Goals { spans, catalog, revisions, ending, state, .. } = goals;
+    drop(state);
+    let look = format!("`raft-node archive log{flags}` lists the changes");
+    let fail = |why: &str, hint: &str| {
+        Err(Refusal::needs_attention(format!("Nothing was restored: {why}.\n{hint}")))
     };
-    print(&format!("To return {place} at {} to {target}:", client.address))?;
-    Ok((changes, read_at))
-}
-
-fn preview(changes: &[Change], options: &UndoOptions<'_>) -> Result<(), Refusal> {
-    let due = || changes.iter().filter(|change| change.skip.is_none());
-    let mut tally = Vec::new();
-    for (verb, name) in VERBS {
-        let listed_max = if options.lists_all_keys { usize::MAX } else { LISTED_MAX };
-        let of_verb = || due().filter(|change| change.verb() == verb);
-        for change in of_verb().take(listed_max) {
-            print(&format!("  {name:8} {}", word(&change.key)))?;
-        }
-        let count = of_verb().count();
-        if count > listed_max {
-            print(&format!("  {name:8} … and {}, which --keys lists", keys(count - listed_max)))?;
-        }
-        tally.extend((count > 0).then(|| format!("{name} {}", keys(count))));
+    let skipped = plan.changes.iter().any(|change| change.skip.is_some());
+    if revisions.is_some() {
+        let why = if skipped { "every key is skipped" } else { "these changes cancel each other" };
+        return fail(why, &look);
     }
-    skipped_lines(changes).try_for_each(|line| print(&line))?;
-    let skipped = changes.len() - due().count();
-    tally.extend((skipped > 0).then(|| format!("skip {}", keys(skipped))));
-    if !tally.is_empty() {
-        print(&format!("This will {}.", tally.join(", ")))?;
+    // A finished undo that only deleted keys leaves no trace but its own change.
+    let (mut last, window) = (None, Window { since: Some(Target::Revision(target)), until: None });
+    let note = |change: &Archived<'_>, _| last = Some((change.at.revision, change.is_undo));
+    let selection = listed.select(catalog, (window, filter), note).await?;
+    let archived = selection.state.map_or(target, |state| state.end.revision);
+    let (mut client, mut is_fresh) = (access.connect().await?, false);
+    let fresh = async {
+        let now = cluster::header(&mut client, &spans[0]).await?.revision;
+        let mut note = |key: &[u8]| is_fresh |= filter.admits(key);
+        cluster::written_keys(&client, &spans, (archived, now), &mut note).await
+    };
+    let fresh = fresh.await;
+    client.check("read the latest changes", fresh).await?;
+    let take_back = |what: &str, revision: i64| {
+        let history = listed.history_flag(catalog);
+        format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{history}")
+    };
+    let hint = match last {
+        Some((revision, true)) if revision > target => return Ok(DONE.to_owned()),
+        _ if is_fresh && !skipped && !scope.keeps_new => return Ok(DONE.to_owned()),
+        _ if ending == Ending::DeletionAtTarget => take_back("that deletion", target),
+        Some((revision, _)) if !skipped => take_back("the last change of these keys", revision),
+        _ if selection.hints.is_empty() => look,
+        _ => selection.hints.join("\n"),
+    };
+    if skipped {
+        fail("every key is skipped", &hint)
+    } else if ending == Ending::DeletionAtTarget {
+        fail(&format!("revision {target} is the state after a deletion"), &hint)
+    } else if plan.has_keys {
+        Ok(hint)
+    } else {
+        fail(&format!("no such key exists now, or at revision {target}"), &hint)
     }
-    if changes.iter().any(|change| change.skip == Some(Skip::Leased)) {
-        print("--include-leased also returns the keys of live leases, which may break locks.")?;
-    }
-    if let leased @ 1.. = due().filter(|change| change.is_leased).count() {
-        let risk = "A client may lose a lock without noticing.";
-        print(&format!("That includes {} with a live lease. {risk}", keys(leased)))?;
-    }
-    Ok(())
-}
-
-fn skipped_lines(changes: &[Change]) -> impl Iterator<Item = String> {
-    changes.iter().filter_map(|change| {
-        Some(format!("  skip     {}: {}", word(&change.key), change.skip.as_ref()?.reason()))
-    })
-}
-
-fn confirm(due: usize) -> Result<(), Refusal> {
-    remark(&format!("Write {}? Type yes:", keys(due)));
-    let mut answer = String::new();
-    let is_read = io::stdin().read_line(&mut answer).is_ok();
-    if is_read && ["yes", "y"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
-        return Ok(());
-    }
-    Err(Refusal::needs_attention("Nothing was written. To write without the question, add --yes"))
 }

@@ -1,8 +1,10 @@
 //! What an undo does with each key. No I/O. The console's undo has the same rules, in
-//! `admin/console/keys/revert.js`.
+//! `admin/console/keys/revert.js`, and `cases.json` tests both.
 //!
 //! A key that has its earlier value and lease is left alone, so a second plan for the same target
 //! contains only what an interrupted undo did not do.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -24,6 +26,10 @@ pub(super) enum Skip {
     LeaseEnded,
     /// The former owner would hold the lock again without knowing it.
     ReleasedLock,
+    CreatedAgain,
+    /// After the changes that the undo takes back.
+    ChangedSince,
+    /// After the preview.
     Changed,
     /// The cluster's reason.
     Refused(String),
@@ -35,6 +41,8 @@ impl Skip {
             Self::Leased => "it belongs to a live lease, as a held lock does",
             Self::LeaseEnded => "its lease has ended",
             Self::ReleasedLock => "it is a released lock",
+            Self::CreatedAgain => "it was created again",
+            Self::ChangedSince => "it has changed since",
             Self::Changed => "it was changed meanwhile",
             Self::Refused(why) => why,
         }
@@ -46,11 +54,31 @@ impl Skip {
     }
 }
 
-/// A key that differs from its state at the target.
+/// The state to which a key returns.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Goal {
+    /// None if the key did not exist.
+    pub(super) earlier: Option<KeyValue>,
+    pub(super) left: Left,
+}
+
+/// What the changes that are taken back have left of a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Left {
+    /// All changes up to now are taken back.
+    #[default]
+    Anything,
+    /// The key with this revision; 0 if they deleted it.
+    Revision(i64),
+    /// A later change has followed them.
+    Rewritten,
+}
+
+/// A key that differs from its goal.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) key: Bytes,
-    /// The value and the lease at the target. None if the key did not exist.
+    /// The earlier value and lease. None if the key did not exist.
     pub(super) earlier: Option<(Bytes, i64)>,
     /// The present revision of the key, which guards the write; 0 if it is absent.
     pub(super) mod_revision: i64,
@@ -76,63 +104,76 @@ impl Change {
     }
 }
 
-/// Merges the cluster's keys, page by page, with those of the target.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// In the order of their keys.
+    pub(super) changes: Vec<Change>,
+    /// Whether any key exists, now or in its goal.
+    pub(super) has_keys: bool,
+    /// Whether a key has returned to its goal already, as by an earlier run.
+    pub(super) has_returned: bool,
+}
+
+/// Compares the cluster's keys with their goals.
 pub(super) struct Planner {
-    /// The keys of the target that no page has reached, in descending order.
-    earlier: Vec<KeyValue>,
-    revision: i64,
+    /// Those that the cluster has not shown yet.
+    goals: BTreeMap<Bytes, Goal>,
+    /// Whether a key without a goal did not exist. Otherwise it is none of the undo's business.
+    deletes_others: bool,
     scope: Scope,
-    changes: Vec<Change>,
-    /// A key that the cluster had at the target, and that the archive has otherwise.
-    contradiction: Option<Bytes>,
+    plan: Plan,
 }
 
 impl Planner {
-    /// `earlier` has the keys at `revision`, in order.
-    pub(super) fn new(mut earlier: Vec<KeyValue>, revision: i64, scope: Scope) -> Self {
-        earlier.reverse();
-        Self { earlier, revision, scope, changes: Vec::new(), contradiction: None }
+    pub(super) fn new(goals: BTreeMap<Bytes, Goal>, deletes_others: bool, scope: Scope) -> Self {
+        Self { goals, deletes_others, scope, plan: Plan::default() }
     }
 
-    /// Adds the cluster's next key.
+    /// Adds a key that the cluster has.
     pub(super) fn add(&mut self, current: &KeyValue) {
-        while let Some(absent) = self.earlier.pop_if(|earlier| earlier.key < current.key) {
-            self.compare(Some(&absent), None);
+        let absent = || self.deletes_others.then(Goal::default);
+        if let Some(goal) = self.goals.remove(&current.key).or_else(absent) {
+            self.compare(&current.key, &goal, Some(current));
         }
-        let earlier = self.earlier.pop_if(|earlier| earlier.key == current.key);
-        if contradicts(current, earlier.as_ref(), self.revision) {
-            self.contradiction.get_or_insert_with(|| current.key.clone());
-        }
-        self.compare(earlier.as_ref(), Some(current));
     }
 
-    /// The changes in the order of their keys, and a key that contradicts the archive.
-    pub(super) fn finish(mut self) -> (Vec<Change>, Option<Bytes>) {
-        while let Some(absent) = self.earlier.pop() {
-            self.compare(Some(&absent), None);
+    pub(super) fn finish(mut self) -> Plan {
+        while let Some((key, goal)) = self.goals.pop_first() {
+            self.compare(&key, &goal, None);
         }
-        (self.changes, self.contradiction)
+        self.plan.changes.sort_unstable_by(|one, two| one.key.cmp(&two.key));
+        self.plan
     }
 
-    fn compare(&mut self, earlier: Option<&KeyValue>, current: Option<&KeyValue>) {
+    fn compare(&mut self, key: &[u8], goal: &Goal, current: Option<&KeyValue>) {
+        let (earlier, scope) = (goal.earlier.as_ref(), self.scope);
         let content = |kv: &KeyValue| (kv.value.clone(), kv.lease);
-        let Some(KeyValue { key, .. }) = earlier.or(current) else { return };
-        if earlier.map(content) == current.map(content)
-            || (earlier.is_none() && self.scope.keeps_new)
-        {
+        let revision = |kv: Option<&KeyValue>| kv.map_or(0, |kv| kv.mod_revision);
+        let has_changed = ![Left::Anything, Left::Revision(revision(current))].contains(&goal.left);
+        self.plan.has_keys |= earlier.or(current).is_some();
+        if earlier.map(content) == current.map(content) {
+            let is_newer = goal.left == Left::Anything && revision(current) != revision(earlier);
+            self.plan.has_returned |= has_changed || is_newer;
             return;
         }
         let is_leased = current.is_some_and(|current| current.lease != 0);
-        let skip = if is_leased && !self.scope.includes_leased {
-            Some(Skip::Leased)
-        } else {
-            (current.is_none() && earlier.is_some_and(is_lock)).then_some(Skip::ReleasedLock)
+        let skip = match (earlier, current) {
+            (None, _) if scope.keeps_new => return,
+            (Some(old), Some(new))
+                if scope.keeps_new && old.create_revision != new.create_revision =>
+            {
+                Some(Skip::CreatedAgain)
+            }
+            _ if has_changed && !scope.overwrites => Some(Skip::ChangedSince),
+            _ if is_leased && !scope.includes_leased => Some(Skip::Leased),
+            (Some(old), None) if is_lock(old) => Some(Skip::ReleasedLock),
+            _ => None,
         };
-        self.changes.push(Change {
+        self.plan.changes.push(Change {
             // A slice would keep its whole page in memory.
             key: Bytes::copy_from_slice(key),
             earlier: earlier.map(content),
-            mod_revision: current.map_or(0, |current| current.mod_revision),
+            mod_revision: revision(current),
             is_leased,
             skip,
         });
@@ -156,90 +197,85 @@ fn is_lock(kv: &KeyValue) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
-    /// The key, its value, its lease and its revision. The target is revision 5.
-    type Row = (&'static str, &'static str, i64, i64);
+    /// The verb or the reason for one key, and whether it has returned.
+    fn judge(key: &str, goal: Goal, current: Option<&KeyValue>, scope: Scope) -> (String, bool) {
+        let mut planner = Planner::new([(key.to_owned().into(), goal)].into(), false, scope);
+        current.inspect(|current| planner.add(current));
+        let Plan { changes, has_returned, .. } = planner.finish();
+        let shown = changes.first().map(|change| match &change.skip {
+            Some(skip) => skip.reason().to_owned(),
+            None => format!("{:?}", change.verb()).to_lowercase(),
+        });
+        (shown.unwrap_or_default(), has_returned)
+    }
 
-    fn plan(earlier: &[Row], current: &[Row], scope: Scope) -> (Vec<String>, Option<Bytes>) {
-        let kv = |&(key, value, lease, mod_revision): &Row| KeyValue {
-            key: key.into(),
-            value: value.into(),
-            lease,
-            mod_revision,
-            create_revision: mod_revision,
-            ..KeyValue::default()
-        };
-        let mut planner = Planner::new(earlier.iter().map(kv).collect(), 5, scope);
-        for row in current {
-            planner.add(&kv(row));
-        }
-        let (changes, contradiction) = planner.finish();
-        let shown = |change: &Change| match &change.skip {
-            Some(skip) => format!("{skip:?} {}", change.key.escape_ascii()),
-            None => format!("{:?} {}", change.verb(), change.key.escape_ascii()),
-        };
-        (changes.iter().map(shown).collect(), contradiction)
+    fn kv(value: &str, create_revision: i64, mod_revision: i64) -> KeyValue {
+        let (key, value) = ("key".into(), value.to_owned().into());
+        KeyValue { key, value, create_revision, mod_revision, ..<_>::default() }
     }
 
     #[test]
-    fn differences_are_taken_back_but_no_lock_is_broken() {
-        let earlier = [
-            ("a", "gone", 0, 2),
-            ("b", "same", 0, 2),
-            ("c", "old", 0, 3),
-            ("d", "returned", 0, 3),
-            ("lock/1a", "", 26, 4),
-            ("owner", "one", 26, 4),
-            ("service", "gone", 26, 5),
-        ];
-        let current = [
-            ("b", "same", 0, 2),
-            ("c", "new", 0, 6),
-            ("d", "returned", 0, 9),
-            ("e", "new", 0, 7),
-            ("lock/1b", "", 27, 8),
-            ("owner", "two", 27, 8),
-        ];
-        for (keeps_new, includes_leased, expected) in [
-            (false, false, "Delete e, ReleasedLock lock/1a, Leased lock/1b, Leased owner"),
-            (false, true, "Delete e, ReleasedLock lock/1a, Delete lock/1b, Revert owner"),
-            (true, false, "ReleasedLock lock/1a, Leased owner"),
+    fn rules_agree_with_the_table_of_the_console() {
+        let cases: Vec<Value> = serde_json::from_str(include_str!("cases.json")).expect("JSON");
+        for case in cases {
+            let key = case["key"].as_str().expect("a key");
+            let [earlier, current] = ["earlier", "current"].map(|side| {
+                let (value, number) =
+                    (case[side]["value"].as_str()?, |name| case[side][name].as_i64());
+                let (key, lease) = (key.to_owned().into(), number("lease").unwrap_or(0));
+                Some(KeyValue { key, lease, ..kv(value, number("created")?, 9) })
+            });
+            let [keeps_new, includes_leased] =
+                ["keepsNew", "includesLeased"].map(|name| case[name] == true);
+            let scope = Scope { keeps_new, includes_leased, overwrites: false };
+            let goal = Goal { earlier, left: Left::Anything };
+            assert_eq!(judge(key, goal, current.as_ref(), scope).0, case["expected"], "{case}");
+        }
+    }
+
+    #[test]
+    fn later_work_is_skipped_unless_it_is_overwritten() {
+        let (old, changed) = (Some(kv("old", 2, 2)), "it has changed since");
+        for (earlier, left, current, expected, overwritten, has_returned) in [
+            (&old, Left::Revision(5), Some(kv("bad", 2, 5)), "revert", "revert", false),
+            (&old, Left::Revision(5), Some(kv("bad", 2, 6)), changed, "revert", false),
+            (&old, Left::Revision(5), None, changed, "recreate", false),
+            (&old, Left::Revision(0), None, "recreate", "recreate", false),
+            (&old, Left::Revision(0), Some(kv("new", 6, 6)), changed, "revert", false),
+            (&old, Left::Rewritten, None, changed, "recreate", false),
+            (&None, Left::Revision(5), Some(kv("bad", 5, 5)), "delete", "delete", false),
+            (&None, Left::Revision(5), Some(kv("new", 5, 6)), changed, "delete", false),
+            (&old, Left::Revision(0), Some(kv("old", 6, 6)), "", "", true),
+            (&None, Left::Revision(5), None, "", "", true),
+            // The changes cancel each other.
+            (&None, Left::Revision(0), None, "", "", false),
+            (&old, Left::Revision(5), Some(kv("old", 2, 5)), "", "", false),
         ] {
-            let (changes, contradiction) =
-                plan(&earlier, &current, Scope { keeps_new, includes_leased });
-            let expected = format!("Recreate a, Revert c, {expected}, Recreate service");
-            assert_eq!((changes.join(", "), contradiction), (expected, None));
+            for (overwrites, expected) in [(false, expected), (true, overwritten)] {
+                let (goal, scope) = (Goal { earlier: earlier.clone(), left }, Scope::default());
+                let found = judge("key", goal, current.as_ref(), Scope { overwrites, ..scope });
+                assert_eq!(found, (expected.to_owned(), has_returned), "{left:?} {current:?}");
+            }
         }
     }
 
     #[test]
-    fn key_that_changed_after_the_target_must_have_its_archived_creation() {
-        let kv = |create_revision, mod_revision| KeyValue {
-            create_revision,
-            mod_revision,
-            ..KeyValue::default()
-        };
+    fn key_that_the_archive_has_otherwise_is_a_contradiction() {
         for (current, earlier, expected) in [
-            (kv(3, 6), Some(kv(3, 4)), false),
-            (kv(6, 7), Some(kv(3, 4)), false),
-            (kv(6, 7), None, false),
-            (kv(2, 6), Some(kv(3, 4)), true),
-            (kv(5, 6), None, true),
+            (kv("new", 3, 6), Some(kv("old", 3, 4)), false),
+            (kv("new", 6, 7), Some(kv("old", 3, 4)), false),
+            (kv("new", 6, 7), None, false),
+            (kv("old", 3, 4), Some(kv("old", 3, 4)), false),
+            (kv("new", 2, 6), Some(kv("old", 3, 4)), true),
+            (kv("new", 5, 6), None, true),
+            (kv("other", 3, 4), Some(kv("old", 3, 4)), true),
+            (kv("other", 5, 5), None, true),
         ] {
             assert_eq!(contradicts(&current, earlier.as_ref(), 5), expected, "{current:?}");
-        }
-    }
-
-    #[test]
-    fn old_key_that_the_archive_has_otherwise_is_a_contradiction() {
-        for (current, is_contradiction) in [
-            (("a", "other", 0, 3), true),
-            (("b", "unknown", 0, 5), true),
-            (("a", "other", 0, 6), false),
-        ] {
-            let (_, found) = plan(&[("a", "old", 0, 3)], &[current], Scope::default());
-            assert_eq!(found.is_some(), is_contradiction, "{current:?}");
         }
     }
 }

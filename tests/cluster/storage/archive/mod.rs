@@ -1,6 +1,7 @@
 //! The archive with real members and the real commands, in a directory.
 
 mod undo;
+mod undo_model;
 
 use std::fs;
 

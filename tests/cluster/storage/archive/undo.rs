@@ -12,7 +12,7 @@ use raft_node::proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-fn archiving() -> (TempDir, Options) {
+pub(super) fn archiving() -> (TempDir, Options) {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     (folder, options.env(INTERVAL, "200"))
@@ -160,6 +160,8 @@ async fn undo_has_only_the_rights_of_its_user() {
     let denied = ["ab: etcdserver: permission denied", "Returned 1 key", "is the right cluster"];
     assert_has(&run(&mut cluster, undo, 1), &denied);
     assert_has(&run(&mut cluster, &format!("{undo} --user root:root"), 0), &["Returned 1 key"]);
+    // Without a filter, the user needs only the keys of the revision.
+    assert_has(&run(&mut cluster, "undo --since 4 --until 4 --yes", 0), &["done already"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,4 +218,80 @@ async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
     let text = run(&mut cluster, undo, 0);
     assert!(!text.contains("warning"), "{text}");
     assert_eq!(cluster.client(1).sure_value("/a/gone").await.expect("a value"), b"own");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_that_restores_nothing_fails_unless_it_is_a_repetition() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    for key in ["/other", "/app/a", "/part/a", "/part/b"] {
+        client.surely_put(key, "good").await;
+    }
+    // The revisions 6, 7 and 8.
+    client.delete("/app/a").await.expect("a deletion");
+    client.delete("/part/a").await.expect("a deletion");
+    client.surely_put("/junk/a", "bad").await;
+    archived(&mut cluster, 8).await;
+
+    for (flags, hint) in [
+        ("--prefix /app/ --to 6", "undo --prefix /app/ --revision 6"),
+        ("--prefix /part/ --to 7", "undo --prefix /part/ --revision 7"),
+        ("--prefix /app/ --to 2", "undo --prefix /app/ --revision 6"),
+        ("--prefix /app/* --to 5", "Did you mean --prefix /app/?"),
+        ("--prefix app/ --revision 6", "Did you mean --prefix /app/?"),
+        ("--prefix /app/ --since 2", "cancel each other"),
+        ("--prefix /app/ --revision 5", "no archived change matches"),
+        ("--revision 9", "later than the archive's end"),
+        ("--since 8 --until 9", "is not archived"),
+        ("--since 1798000000", "@1798000000"),
+    ] {
+        assert_has(&run(&mut cluster, &format!("undo --yes {flags}"), 1), &[hint]);
+    }
+    assert_has(&run(&mut cluster, "undo --prefix /other --to 5", 0), &["Nothing is to be written"]);
+    let mut revision = 8;
+    for flags in ["--prefix /junk/ --to 7", "--revision 6", "--prefix /part/ --since 7"] {
+        let undo = format!("undo --yes {flags}");
+        assert_has(&run(&mut cluster, &undo, 0), &["Returned 1 key"]);
+        assert_has(&run(&mut cluster, &undo, 0), &["Nothing is to be written"]);
+        revision += 1;
+        archived(&mut cluster, revision).await;
+        assert_has(&run(&mut cluster, &undo, 0), &["Nothing is to be written"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_sees_later_work_that_is_not_archived_yet() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    client.surely_put("key", "good").await;
+    client.delete("key").await.expect("a deletion");
+    archived(&mut cluster, 3).await;
+    cluster.stop(1).await;
+    let (mut undo, mut overwrite) = (cluster.member(1).command(), cluster.member(1).command());
+    cluster.member(1).unset("RAFT_ARCHIVE_URL");
+    cluster.restart(1);
+    client.surely_put("key", "theirs").await;
+    client.delete("key").await.expect("a deletion");
+
+    let words = ["archive", "undo", "--revision", "3", "--yes"];
+    let output = undo.args(words).output().expect("it runs");
+    assert_has(&String::from_utf8_lossy(&output.stdout), &["key: it has changed since"]);
+    assert_eq!((output.status.code(), client.sure_value("key").await), (Some(1), None));
+    assert!(overwrite.args(words).arg("--overwrite").output().expect("it runs").status.success());
+    assert_eq!(client.sure_value("key").await, Some(b"good".to_vec()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_without_an_end_waits_for_the_latest_changes() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options.env(INTERVAL, "5000")).await;
+    archived(&mut cluster, 1).await;
+    for key in ["a", "b"] {
+        cluster.client(1).surely_put(key, "wrong").await;
+    }
+    assert_has(&run(&mut cluster, "undo --since 2 --yes", 0), &["Returned 2 keys"]);
 }

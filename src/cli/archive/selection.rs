@@ -1,0 +1,156 @@
+//! The changes that a filter and a window select. `log` lists them, and `undo` takes them back.
+
+use std::cell::Cell;
+
+use crate::archive::{
+    self, Catalog, Change, Error, Failure, KeyChange, Moment, Range, Restored, Target, Window,
+};
+
+use super::filter::{Filter, Slips};
+use super::listed::Listed;
+use super::text::{Refusal, remark};
+
+/// From 2020 to 2100, in seconds.
+const UNIX_TIMES: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+
+pub(super) struct Selection {
+    pub(super) gaps: Vec<(Moment, Moment)>,
+    /// The store after the last change that was replayed.
+    pub(super) state: Option<Restored>,
+    /// What the user may have meant by a part of the filter that selects nothing.
+    pub(super) hints: Vec<String>,
+}
+
+impl Listed<'_> {
+    /// The history that has the window's end, or else the newest. Checks the window.
+    pub(super) fn history_of(
+        &self,
+        window: Window,
+        history: Option<&str>,
+    ) -> Result<(&Catalog, Range), Refusal> {
+        let select = |target| archive::select(&self.catalogs, target, history);
+        let catalog = match window.until.map(select) {
+            None | Some(Err(Failure { error: Error::Outside(_), .. })) => select(Target::Latest),
+            Some(chosen) => chosen,
+        }?;
+        let (Some(first), Some(end)) = (catalog.ranges().first().copied(), catalog.end()) else {
+            return Err(Failure::from(Error::NoBase(catalog.history.to_string())).into());
+        };
+        let known = Range { from: first.from, to: end.moment() };
+        let history = self.describe(catalog);
+        remark(&format!("{history} has the changes after {} up to {}", known.from, known.to));
+        check(window, known).map_err(Refusal::needs_attention)?;
+        Ok((catalog, known))
+    }
+
+    /// Visits each change within `window` that has keys in `filter`, with those keys.
+    pub(super) async fn select(
+        &self,
+        catalog: &Catalog,
+        (window, filter): (Window, &Filter),
+        mut visit: impl FnMut(&Change<'_>, Vec<KeyChange>),
+    ) -> Result<Selection, Failure> {
+        let (read, mut slips) = (Cell::new(0), Slips::of(filter));
+        let visit = &mut |change: &Change<'_>| {
+            let keys = change.keys().inspect(|one| slips.observe(&one.key));
+            let keys: Vec<_> = keys.filter(|one| filter.admits(&one.key)).collect();
+            if !keys.is_empty() {
+                visit(change, keys);
+            }
+        };
+        let progress = &mut |bytes, _| read.set(bytes);
+        let replay = archive::changes(&self.archive, catalog, window, self.limits, progress, visit);
+        let (gaps, state) = tokio::select! {
+            replayed = replay => replayed?,
+            never = self.archive.report_waits(|| read.get(), remark) => match never {},
+        };
+        Ok(Selection { gaps, state, hints: slips.hints() })
+    }
+
+    /// The flag that names `catalog` after a space, if the archive has other histories.
+    pub(super) fn history_flag(&self, catalog: &Catalog) -> String {
+        if self.catalogs.len() > 1 {
+            format!(" --history {}", catalog.history)
+        } else {
+            String::new()
+        }
+    }
+}
+
+/// Refuses a window about which the archive knows nothing, because "no change" would be a guess.
+fn check(Window { since, until }: Window, known: Range) -> Result<(), String> {
+    for (flag, target) in [("--since", since), ("--until", until)] {
+        let outside = target.filter(|target| !target.is_within(&known));
+        if let Some(hint) = outside.and_then(unix_time_hint) {
+            return Err(format!("{flag}: {hint}"));
+        }
+    }
+    let is_reversed = match (since, until) {
+        (Some(Target::Revision(since)), Some(Target::Revision(until))) => since > until,
+        (Some(Target::Time(since)), Some(Target::Time(until))) => since > until,
+        _ => false,
+    };
+    match (since, until) {
+        _ if is_reversed => Err("--since is later than --until: swap them".to_owned()),
+        (Some(since), _) if since.compare(known.to).is_gt() => Err(format!(
+            "{since} is later than the archive's end. A write takes some seconds to reach the \
+             archive: repeat the command, or choose an earlier point"
+        )),
+        (_, Some(until)) if until.compare(known.from).is_le() => Err(format!(
+            "the archive has no change as early as {until}. `raft-node archive list` shows what \
+             other histories have"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// For a revision that the archive lacks.
+pub(super) fn unix_time_hint(target: Target) -> Option<String> {
+    let Target::Revision(number) = target else { return None };
+    let seconds = [number, number / 1000].into_iter().find(|one| UNIX_TIMES.contains(one))?;
+    Some(format!(
+        "a plain number is a revision, and the archive has no revision {number}. For a Unix time, \
+         write @{seconds}"
+    ))
+}
+
+/// The flags that select exactly these revisions, after a space.
+pub(super) fn revision_flags(first: i64, last: i64) -> String {
+    if first == last {
+        format!(" --revision {first}")
+    } else {
+        format!(" --since {first} --until {last}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::Target::{Revision, Time};
+
+    #[test]
+    fn window_beyond_the_archive_is_an_error() {
+        let known = |first, last| Range {
+            from: Moment { revision: first, time_ms: 1000 },
+            to: Moment { revision: last, time_ms: 2000 },
+        };
+        let (plain, bumped) = (known(10, 20), known(2_000_000_000, 2_000_000_020));
+        for (known, since, until, expected) in [
+            (plain, Some(Revision(20)), Some(Revision(99)), ""),
+            (plain, Some(Time(0)), Some(Time(9000)), ""),
+            (plain, Some(Revision(1)), Some(Revision(11)), ""),
+            (plain, Some(Revision(21)), None, "later than the archive's end"),
+            (plain, Some(Time(2001)), None, "later than the archive's end"),
+            (plain, None, Some(Revision(10)), "as early as"),
+            (plain, None, Some(Time(999)), "as early as"),
+            (plain, Some(Revision(15)), Some(Revision(14)), "swap"),
+            (plain, Some(Revision(1_798_000_000)), None, "@1798000000"),
+            (plain, None, Some(Revision(1_798_000_000_123)), "@1798000000"),
+            (bumped, Some(Revision(1_798_000_000)), None, "@1798000000"),
+            (bumped, Some(Revision(2_000_000_005)), None, ""),
+        ] {
+            let why = check(Window { since, until }, known).err().unwrap_or_default();
+            assert!(why.contains(expected) && why.is_empty() == expected.is_empty(), "{why}");
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! The client of etcd's API that all commands share, with etcdctl's flags and variables.
+
+mod access;
+
+use std::error::Error as _;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use crate::net::address::HostPort;
+use crate::net::dial::describe;
+use crate::net::tls::Dialling;
+use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::auth_client::AuthClient;
+use crate::proto::etcdserverpb::cluster_client::ClusterClient;
+
+use access::Security;
+
+pub use access::{Access, Connection, TlsFlags, parse_endpoints, variable};
+
+/// How long an endpoint is tried alone, before the next one is tried beside it.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// How long a closed port is dialled again, because its member may be starting.
+const START_PATIENCE: Duration = Duration::from_secs(2);
+const REDIAL_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) const NO_PASSWORD: &str =
+    "the user needs a password: set ETCDCTL_PASSWORD, or give NAME:PASSWORD";
+
+/// Why a step has failed, with the remedy if one is known.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct Failure {
+    pub(crate) why: String,
+    /// Whether another attempt would fail in the same way.
+    pub(crate) is_lasting: bool,
+}
+
+impl Failure {
+    pub(crate) fn lasting(why: String) -> Self {
+        Self { why, is_lasting: true }
+    }
+}
+
+impl Access {
+    /// Connects to the first member that serves, and logs in.
+    pub async fn connect(&self) -> Result<Client<'_>, Failure> {
+        self.first(|address| self.connect_to(address)).await
+    }
+
+    /// The first success of `attempt` at any endpoint. The attempts overlap, as in Happy Eyeballs,
+    /// so a frozen member delays nothing.
+    pub(crate) async fn first<'a, T, F>(
+        &'a self,
+        attempt: impl Fn(&'a HostPort) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let attempt = &attempt;
+        let attempts = (0..).zip(&self.addresses).map(|(place, address)| async move {
+            sleep(HEAD_START * place).await;
+            attempt(address).await
+        });
+        let mut outcomes = stream::iter(attempts).buffer_unordered(self.addresses.len());
+        let mut failures = Vec::new();
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                Err(failure) if !failure.is_lasting => failures.push(failure.why),
+                outcome => return outcome,
+            }
+        }
+        Err(Failure { why: failures.join("\n"), is_lasting: false })
+    }
+
+    async fn connect_to<'a>(&'a self, address: &'a HostPort) -> Result<Client<'a>, Failure> {
+        let endpoint = self.dialer.endpoint(address, self.dial_timeout);
+        let (endpoint, began) = (endpoint.timeout(self.command_timeout), Instant::now());
+        let channel = loop {
+            match self.dialer.connect(&endpoint, self.dial_timeout).await {
+                Ok(channel) => break channel,
+                Err(error) if is_closed(&error.to_string()) && began.elapsed() < START_PATIENCE => {
+                    sleep(REDIAL_PAUSE).await;
+                }
+                Err(error) => return Err(self.unanswered(address, &error.to_string()).await),
+            }
+        };
+        let mut client = Client { access: self, address, channel, token: None };
+        client.log_in().await?;
+        // An open port proves nothing: its member may be frozen, or cut off from the quorum.
+        if self.addresses.len() > 1
+            && let Err(status) = client.members().await
+            && is_outage(&status)
+        {
+            return Err(client.failure("reach the quorum", &status).await);
+        }
+        Ok(client)
+    }
+
+    /// The failure of a connection to `address`, with the option that is missing.
+    pub(crate) async fn unanswered(&self, address: &HostPort, cause: &str) -> Failure {
+        let remedy = match self.security {
+            _ if is_closed(cause) => "Start the member, or name another with --endpoints",
+            _ if cause.contains("Timeout expired") || cause.contains("deadline has elapsed") => {
+                "The member may be frozen or overloaded"
+            }
+            Security::Plain if self.speaks_tls(address).await => {
+                "The member uses TLS: name its CA with --cacert, and begin any URL with https://"
+            }
+            Security::Plain => "Check --endpoints",
+            _ if cause.contains("speaks no TLS") => "Begin the endpoint with http://",
+            _ if cause.contains("is not valid for") => {
+                "Or give --endpoints a name that the certificate has"
+            }
+            _ if cause.contains("CA file") => "Check --cacert",
+            Security::Tls => "If the member demands a client certificate, add --cert and --key",
+            Security::MutualTls => "Check --endpoints, and that the member trusts --cert",
+        };
+        Failure { why: format!("{address} does not answer: {cause}. {remedy}"), is_lasting: false }
+    }
+
+    async fn speaks_tls(&self, address: &HostPort) -> bool {
+        let handshake = async {
+            let stream = TcpStream::connect(address.as_str()).await?;
+            Dialling::unverified().secure(address.host(), None, stream).await
+        };
+        match timeout(self.dial_timeout, handshake).await {
+            Ok(Err(error)) => error.to_string().contains("certificate"),
+            outcome => outcome.is_ok(),
+        }
+    }
+}
+
+fn is_closed(cause: &str) -> bool {
+    cause.contains("Connection refused")
+}
+
+/// Whether another member may answer better.
+fn is_outage(status: &Status) -> bool {
+    status.source().is_some()
+        || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+}
+
+/// A connection to one member.
+pub struct Client<'a> {
+    pub(crate) access: &'a Access,
+    pub(crate) address: &'a HostPort,
+    channel: Channel,
+    token: Option<MetadataValue<Ascii>>,
+}
+
+impl Client<'_> {
+    async fn log_in(&mut self) -> Result<(), Failure> {
+        let Some((name, password)) = self.access.login.clone() else { return Ok(()) };
+        let password = password.ok_or_else(|| Failure::lasting(NO_PASSWORD.to_owned()))?;
+        let request = pb::AuthenticateRequest { name, password };
+        match AuthClient::new(self.channel.clone()).authenticate(request).await {
+            Ok(response) => self.token = response.into_inner().token.parse().ok(),
+            // etcdctl goes on too.
+            Err(status) if status.message().ends_with("authentication is not enabled") => {}
+            Err(status) => return Err(self.failure("log in", &status).await),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_logged_in(&self) -> bool {
+        self.token.is_some()
+    }
+
+    pub(crate) fn request<T>(&self, message: T) -> (Channel, Request<T>) {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        (self.channel.clone(), request)
+    }
+
+    /// Makes a call, and repeats it with a new token if the token has expired.
+    pub async fn call<T: Clone, R>(
+        &mut self,
+        message: T,
+        call: impl AsyncFn(Channel, Request<T>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Status> {
+        let (channel, request) = self.request(message.clone());
+        let outcome = match call(channel, request).await {
+            Err(status) if status.code() == Code::Unauthenticated && self.is_logged_in() => {
+                self.log_in().await.map_err(|_| status)?;
+                let (channel, request) = self.request(message);
+                call(channel, request).await
+            }
+            outcome => outcome,
+        };
+        outcome.map(Response::into_inner)
+    }
+
+    /// Makes a call that changes nothing, and repeats it at another member after an outage.
+    pub async fn read<T: Clone, R>(
+        &mut self,
+        message: T,
+        call: impl AsyncFn(Channel, Request<T>) -> Result<Response<R>, Status>,
+    ) -> Result<R, Status> {
+        match self.call(message.clone(), &call).await {
+            Err(status) if is_outage(&status) && self.access.addresses.len() > 1 => {
+                *self = self.access.connect().await.map_err(|_| status)?;
+                self.call(message, call).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// The members. The read is linearizable, so it waits for the end of an election.
+    pub async fn members(&mut self) -> Result<pb::MemberListResponse, Status> {
+        let call = async |channel, request| ClusterClient::new(channel).member_list(request).await;
+        self.call(pb::MemberListRequest { linearizable: true }, call).await
+    }
+
+    /// Explains the failure of a call that was to `verb`.
+    pub async fn check<R>(&self, verb: &str, outcome: Result<R, Status>) -> Result<R, Failure> {
+        match outcome {
+            Ok(response) => Ok(response),
+            Err(status) => Err(self.failure(verb, &status).await),
+        }
+    }
+
+    async fn failure(&self, verb: &str, status: &Status) -> Failure {
+        // Only an error of the transport has a source.
+        if let Some(cause) = status.source().map(describe) {
+            if cause.contains("Timeout expired") {
+                let waited = humantime::format_duration(self.access.command_timeout);
+                let why = format!("cannot {verb} at {}: no answer in {waited}", self.address);
+                return Failure { why, is_lasting: false };
+            }
+            return self.access.unanswered(self.address, &cause).await;
+        }
+        let remedy = match status.code() {
+            Code::PermissionDenied => ". Give a user who may do that, in --user or ETCDCTL_USER",
+            _ if status.message().ends_with("user name is empty") => {
+                ". Log in with --user or ETCDCTL_USER"
+            }
+            _ if status.message().contains("authentication failed") => {
+                ". Check --user and --password"
+            }
+            _ => "",
+        };
+        let cause = status.message().replace(char::is_control, " ");
+        Failure {
+            why: format!("cannot {verb} at {}: {cause}{remedy}", self.address),
+            is_lasting: matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Puts etcd's new files in place, and the member's own directory aside. Deletes no data.
+//!
+//! After an interruption, neither program serves old data or none. etcd cannot start until its
+//! database arrives, which is the last of its files. From then on, a start of the member finds
+//! etcd's files replaced, and its refusal names the step that is left.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+
+use crate::backup::Footprint;
+use crate::backup::data_dir::{DataDir, Paths};
+use crate::config::NodeConfig;
+use crate::start::capacity::Capacity;
+use crate::start::import::marker_path;
+use crate::start::import::stale::{
+    EtcdFiles, MEMBER, NOTE, RETIRED, note_in, segments_in, unused_name,
+};
+use crate::start::import::way_back::{Record, WAL_FLAG};
+use crate::start::json_file;
+
+use super::settings::{OF_REVERT, default_wal_dir, resolved, wal_dir_needed};
+use super::source::{Source, is_of_member};
+use super::{Error, KEPT};
+
+/// Holds the new files until they are verified, in etcd's `--data-dir` and in its `--wal-dir`.
+const STAGING: &str = "reverting.tmp";
+
+/// An earlier run whose files are replaced.
+#[derive(Clone, Copy)]
+pub(super) struct Earlier<'a> {
+    /// The member's own directory.
+    pub(super) kept: &'a Path,
+    /// The folder with etcd's log.
+    pub(super) log: &'a Path,
+}
+
+/// The latest path that [`unused_name`] gave for `name`.
+pub(super) fn last_named(directory: &Path, name: &str) -> Option<PathBuf> {
+    let names = [name.to_owned()].into_iter().chain((2..u32::MAX).map(|n| format!("{name}.{n}")));
+    names.map(|name| directory.join(name)).take_while(|path| path.exists()).last()
+}
+
+/// The folder in which etcd looks for its log, with these flags.
+pub(super) fn wal_dir(config: &NodeConfig, directory: &Path) -> PathBuf {
+    config.etcd_wal_dir.clone().unwrap_or_else(|| default_wal_dir(directory))
+}
+
+pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
+    let unreadable = |why| Error::refused(format!("{}: {why}. Run as its owner", folder.display()));
+    Ok(!segments_in(folder).map_err(unreadable)?.is_empty())
+}
+
+/// Refuses if an earlier run had another `--wal-dir`. An etcd that misses its log forms a new
+/// cluster on the database, without the writes that only the log has.
+pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+    let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
+    let why = if resolved(&wal_dir) != resolved(&default) && has_log(&default)? {
+        format!(
+            "an earlier run had no --wal-dir, so etcd's log is in {}. Move any *.wal files out of \
+             {}, and then move that log there",
+            default.display(),
+            wal_dir.display()
+        )
+    } else if has_log(&wal_dir)? {
+        return Ok(());
+    } else {
+        format!(
+            "this member is reverted, but etcd's log is not in {}. Give etcd and this command the \
+             --wal-dir of the earlier run, and mount that volume",
+            wal_dir.display()
+        )
+    };
+    Err(Error::refused(format!("{why}. Do not start etcd before that")))
+}
+
+/// For a member without a record: refuses if `--wal-dir` is missing, although the member or etcd
+/// ran with it.
+pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+    if config.etcd_wal_dir.is_some() {
+        return Ok(());
+    }
+    let evidence = match note_in(directory).and(last_named(directory, RETIRED)) {
+        _ if config.data_dir.join(WAL_FLAG).exists() => "this member ran with --wal-dir".to_owned(),
+        Some(retired) if retired.join("snap/db").exists() && !has_log(&retired.join("wal"))? => {
+            format!("{} has no log, so etcd ran with --wal-dir", retired.display())
+        }
+        _ => return Ok(()),
+    };
+    Err(wal_dir_needed(&evidence, directory))
+}
+
+/// Refuses what would fail halfway.
+pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
+    for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
+        if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
+            let why = "may not be written by this user. Run as its owner, or use `chown -R`";
+            return Err(Error::refused(format!("{} {why}", folder.display())));
+        }
+    }
+    let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
+    if device(&config.data_dir)
+        .filter(|_| config.data_dir != directory)
+        .is_some_and(|own| Some(own) != device(&directory.join(".")))
+    {
+        let why = "is a mount point, and cannot be renamed. Unmount it, and use --revert=BACKUP";
+        return Err(Error::refused(format!("{} {why}", config.data_dir.display())));
+    }
+    Ok(())
+}
+
+/// Returns the footprint of the new database, and the new place of the member's own directory.
+pub(super) fn install(
+    config: &NodeConfig,
+    directory: &Path,
+    source: &mut Source,
+    earlier: Option<Earlier<'_>>,
+) -> Result<(Footprint, Option<PathBuf>), Error> {
+    let failed = |step| move |source| Error::Failed { step, source };
+    let wal_dir = wal_dir(config, directory);
+    // A log that is part of `member` moves away with it.
+    let member = directory.join(MEMBER);
+    let is_apart =
+        !wal_dir.starts_with(&member) && !resolved(&wal_dir).starts_with(resolved(&member));
+    let staging = directory.join(STAGING);
+    let staged_log = if is_apart { wal_dir.join(STAGING) } else { staging.join("wal") };
+    let clean = || [&staged_log, &staging].into_iter().try_for_each(|path| remove_staging(path));
+
+    let staged = clean().and_then(|()| stage(config, source, &staging, &staged_log));
+    let footprint = staged.inspect_err(|_| drop(clean()));
+    let footprint = footprint.map_err(failed("etcd's files cannot be written"))?;
+    let retired = earlier.map_or(Ok(()), |earlier| take_back(config, directory, earlier));
+    let retired = retired.and_then(|()| EtcdFiles::of(config, directory).replace_by_note());
+    retired.map_err(failed("etcd's old files cannot be moved away"))?;
+    let placed = place(directory, &staging, &staged_log, &wal_dir).and_then(|()| clean());
+    placed.map_err(failed("etcd's new files cannot be moved into place"))?;
+    let used = Record { is_https: source.directory.cluster.is_https, ..Record::of(config) };
+    let kept =
+        set_aside(config, directory, &used).map_err(failed("raft-node's data cannot be moved"))?;
+    Ok((footprint, kept))
+}
+
+/// Returns to the state before the `earlier` run. The member's directory comes first, so that an
+/// interruption leaves the same state as in a first run.
+fn take_back(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
+    // A start of raft-node since then has left a directory without data.
+    if config.data_dir.exists() {
+        fs::rename(&config.data_dir, unused_name(earlier.kept, "empty"))?;
+    }
+    fs::rename(earlier.kept, &config.data_dir)?;
+    let marker = marker_path(directory);
+    let moved = marker.file_name().map(|name| config.data_dir.join(name));
+    if let Some(moved) = moved.filter(|moved| moved.exists()) {
+        fs::rename(moved, marker)?;
+    }
+    sync(directory)?;
+    let config = NodeConfig { etcd_wal_dir: Some(earlier.log.to_owned()), ..config.clone() };
+    EtcdFiles::of(&config, directory).replace_by_note()
+}
+
+fn remove_staging(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Writes the files, and reads them as an import would.
+fn stage(
+    config: &NodeConfig,
+    source: &mut Source,
+    staging: &Path,
+    staged_log: &Path,
+) -> io::Result<Footprint> {
+    let (paths, new) = (Paths::new(staging, Some(staged_log)), &mut source.directory);
+    new.write(source.machine.store(), &paths)?;
+    let unreadable = |error: crate::backup::data_dir::Error| io::Error::other(error.cause());
+    let read = DataDir::open(&paths).map_err(unreadable)?;
+    let footprint = paths.footprint(Capacity::of(config).keys_max()).map_err(unreadable)?;
+    let is_whole = (footprint.revision, footprint.keys) == source.expected
+        && (read.committed(), read.unapplied()) == (new.committed, new.tail.len());
+    if is_whole { Ok(footprint) } else { Err(io::Error::other("they differ when read back")) }
+}
+
+fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) -> io::Result<()> {
+    let (member, snap) = (directory.join(MEMBER), staging.join(MEMBER).join(NOTE));
+    DirBuilder::new().recursive(true).mode(0o700).create(wal_dir)?;
+    fs::set_permissions(&member, Permissions::from_mode(0o700))?;
+    let mut created = vec![member.clone(), wal_dir.to_owned(), snap.clone()];
+    for file in fs::read_dir(&snap)? {
+        created.push(file?.path());
+    }
+    let segments = segments_in(staged_log)?;
+    created.extend(segments.iter().map(|name| staged_log.join(name)));
+    // If root runs this for etcd's user, that user must own the files.
+    let owner = directory.metadata()?;
+    if rustix::process::geteuid().is_root() && owner.uid() != 0 {
+        for path in created {
+            lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+        }
+    }
+    for name in segments {
+        fs::rename(staged_log.join(&name), wal_dir.join(&name))?;
+    }
+    sync(wal_dir)?;
+    sync(&wal_dir.join(".."))?;
+    // With this log, and without its snapshot, etcd does not start.
+    fs::remove_file(member.join(NOTE))?;
+    fs::rename(snap, member.join(NOTE))?;
+    sync(&member)
+}
+
+/// Afterwards, a second swap imports etcd's files like the first.
+fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result<Option<PathBuf>> {
+    let (kept, marker) = (unused_name(directory, KEPT), marker_path(directory));
+    let has_own = is_of_member(&config.data_dir);
+    if config.data_dir.exists() && config.data_dir != directory {
+        fs::rename(&config.data_dir, &kept)?;
+    } else {
+        fs::create_dir(&kept)?;
+    }
+    if config.data_dir == directory {
+        // The directory is often a mount point. Its folders and backups are not the member's files.
+        let mut files = fs::read_dir(directory)?
+            .map(|entry| Ok(entry?.path()))
+            .collect::<io::Result<Vec<_>>>()?;
+        files.retain(|path| path.is_file() && path.extension().is_none_or(|ending| ending != "db"));
+        for path in files {
+            fs::rename(&path, kept.join(path.file_name().unwrap_or_default()))?;
+        }
+    }
+    json_file::write(&kept.join(OF_REVERT), used)?;
+    if let Some(name) = marker.file_name().filter(|_| marker.exists()) {
+        fs::rename(&marker, kept.join(name))?;
+    }
+    sync(&kept)?;
+    sync(directory)?;
+    Ok(has_own.then_some(kept))
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}

@@ -1,0 +1,86 @@
+//! A second run on a reverted member. With other flags it writes etcd's files again, as long as
+//! etcd has added no entry to them.
+
+use std::path::{Path, PathBuf};
+
+use crate::backup::data_dir::{DataDir, Paths};
+use crate::compat::RevertFlags;
+use crate::config::NodeConfig;
+
+use super::decision::Refusal;
+use super::install::{self, Earlier, has_log};
+use super::settings::{OF_REVERT, Recorded, default_wal_dir, resolved, scheme};
+use super::{Error, Outcome, needs, source, write};
+
+pub(super) fn repeat(
+    config: &NodeConfig,
+    flags: &RevertFlags,
+    directory: &Path,
+    kept: &Path,
+) -> Result<Outcome, Error> {
+    let over_etcd = || Refusal::BackupOverEtcd.at(directory);
+    let done = |notes| match flags.backup {
+        Some(_) => Err(over_etcd()),
+        None => install::check_done(config, directory).map(|()| Outcome::Already(notes)),
+    };
+    let wanted = install::wal_dir(config, directory);
+    let Some(log) = only_log(directory, kept, &wanted)? else { return done(Vec::new()) };
+    // A later release of etcd may have changed the files.
+    let Ok(files) = DataDir::open(&Paths::new(directory, Some(&log))) else {
+        return done(Vec::new());
+    };
+    let (offer, term, vote) = (files.offer(), files.term(), files.vote());
+    let own = files.members().iter().find(|one| one.id == offer.member_id).cloned();
+    drop(files);
+    let Some(own) = own else { return done(Vec::new()) };
+    let is_https = flags.is_https.unwrap_or(own.is_https());
+    let differs = is_https != own.is_https() || log != wanted;
+    let notes = vec![needs(config, own.is_https(), own.address())];
+    if !differs && flags.backup.is_none() {
+        return done(notes);
+    }
+
+    let of_kept = NodeConfig { data_dir: kept.to_owned(), ..config.clone() };
+    let source = match source::read(&of_kept, flags, is_https) {
+        Err(error) if flags.backup.is_some() => return Err(error),
+        source => source.ok(),
+    };
+    let is_unwritten = |source: &source::Source| {
+        (source.directory.cluster.id, source.directory.last()) == (offer.cluster_id, offer.last)
+    };
+    let Some(mut source) = source.filter(is_unwritten) else {
+        let outcome = done(notes)?;
+        if is_https == own.is_https() {
+            return Ok(outcome);
+        }
+        return Err(Error::refused(format!(
+            "etcd's files have {}:// peer URLs, but the flags say otherwise. If the first run had \
+             a backup, name that backup again. Otherwise etcd has written to the files: start etcd \
+             with the URLs of the files, and change them with `etcdctl member update`",
+            scheme(own.is_https())
+        )));
+    };
+    if !differs {
+        return Ok(Outcome::Already(notes));
+    }
+    if let Some(recorded) = Recorded::of_start(kept) {
+        recorded.check(directory, config.etcd_wal_dir.as_deref(), flags.is_https)?;
+    }
+    // etcd may have voted in an election that failed.
+    if term >= source.directory.term {
+        (source.directory.term, source.directory.vote) = (term, vote);
+    }
+    write(config, directory, source, Some(Earlier { kept, log: &log }))
+}
+
+/// The folder with etcd's log. None if there is none, or if there are several.
+fn only_log(directory: &Path, kept: &Path, wanted: &Path) -> Result<Option<PathBuf>, Error> {
+    let earlier = Recorded::read(kept.join(OF_REVERT)).and_then(|one| one.wal_dir(directory));
+    let mut found: Vec<PathBuf> = Vec::new();
+    for place in [wanted.to_owned(), default_wal_dir(directory)].into_iter().chain(earlier) {
+        if has_log(&place)? && found.iter().all(|other| resolved(other) != resolved(&place)) {
+            found.push(place);
+        }
+    }
+    Ok(found.pop().filter(|_| found.is_empty()))
+}

@@ -1,0 +1,359 @@
+//! Reads what etcd's directory will hold, from the member's own directory or from a backup.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs::{File, TryLockError};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use crate::backup::cluster::{Cluster, Peer};
+use crate::backup::data_dir::{NewDirectory, Position};
+use crate::backup::{Backup, OnDisk};
+use crate::compat::RevertFlags;
+use crate::config::NodeConfig;
+use crate::kv::{Envelope, LogPosition, Machine};
+use crate::node::replay::{Replayed, replay};
+use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};
+use crate::start::cause::Cause;
+use crate::start::import::{crossed, store_checksum};
+use crate::start::known_members::KnownMembers;
+use crate::storage::{self, Disk, Fence, Options, PeerDirectories, RealDisk};
+
+use super::read_only::ReadOnly;
+use super::settings::Recorded;
+use super::{Error, KEPT};
+
+/// For a member whose data are unfit, while those of the others may be.
+const REMEDY: &str = "Start raft-node on the members that are not reverted, write a key, stop \
+    them, and repeat the command. If they have no quorum, start etcd on the others, and replace \
+    this member with `etcdctl member remove` and `member add`";
+
+/// How far beyond a backup's term etcd begins. Raft takes entries with equal term and index for
+/// equal. So if etcd reused a term, a member that has a later backup or its own log would pass as
+/// up to date, and serve other data.
+const TERM_GAP: u64 = 1_000_000;
+
+pub(super) struct Source {
+    pub(super) directory: NewDirectory,
+    /// The revision and the number of keys of the directory's database.
+    pub(super) expected: (i64, u64),
+    pub(super) machine: Machine,
+    /// What the operator should know.
+    pub(super) notes: Vec<String>,
+    /// Keeps the member from starting.
+    _lock: Option<File>,
+}
+
+impl Source {
+    /// The member's peer address.
+    pub(super) fn address(&self) -> &str {
+        let NewDirectory { cluster, member_id, .. } = &self.directory;
+        cluster.peer(*member_id).map_or("", |own| &own.address)
+    }
+}
+
+pub(super) fn read(
+    config: &NodeConfig,
+    flags: &RevertFlags,
+    is_https: bool,
+) -> Result<Source, Error> {
+    match &flags.backup {
+        Some(backup) => of_backup(config, backup, &other_directories(config, flags), is_https),
+        None => of_member(config, is_https),
+    }
+}
+
+pub(super) fn is_of_member(directory: &Path) -> bool {
+    directory.join("identity").is_file()
+}
+
+/// Further places in which a member with `RAFT_*` variables has left its data.
+pub(super) fn other_directories(config: &NodeConfig, flags: &RevertFlags) -> Vec<PathBuf> {
+    let children = config.etcd_data_dir.iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let children = children.filter(|one| !one.file_name().to_string_lossy().starts_with(KEPT));
+    let all = flags.native_dir.clone().into_iter().chain(children.map(|child| child.path()));
+    all.filter(|path| *path != config.data_dir && is_of_member(path)).collect()
+}
+
+fn unfit(why: &str) -> Error {
+    Error::refused(format!("{why}. {REMEDY}"))
+}
+
+fn check_fit(disk: &ReadOnly, members: &Configuration, own: NodeId) -> Result<(), Error> {
+    let directories = PeerDirectories::open(disk, DirectoryId::new(0, 1));
+    let directories = directories.map_err(|why| unreadable(&why))?;
+    if Fence::read(disk).map_err(|why| unreadable(&why))?.is_some() {
+        return Err(unfit("this member's data are fenced (docs/recovery.md)"));
+    }
+    // It has forgotten votes and entries that others rely on.
+    let named = members.directories.get(&own);
+    if named.map_or(directories.rejoined().is_some(), |named| *named != directories.own()) {
+        return Err(unfit("this member has lost its data, and is not rebuilt yet"));
+    }
+    Ok(())
+}
+
+fn of_member(config: &NodeConfig, is_https: bool) -> Result<Source, Error> {
+    let disk = RealDisk::open(&config.data_dir).map_err(|error| unreadable(&error))?;
+    let (disk, lock) = (ReadOnly(disk), lock(&config.data_dir)?);
+    let (replayed, own, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
+    let Replayed { mut machine, mut applied, config: mut members, restored, .. } = replayed;
+    check_fit(&disk, restored.membership(), own)?;
+
+    let first = restored.entries.partition_point(|entry| entry.id.index <= applied.index);
+    let mut entries = restored.entries[first..].iter().peekable();
+    // The only voter commits whatever it has written.
+    while let Some(entry) = entries.next_if(|entry| {
+        let after = if let Payload::Config(after) = &entry.payload { after } else { &members };
+        [&members, after].iter().all(|one| one.voters == [own].into() && !one.is_joint())
+    }) {
+        if let Payload::Config(after) = &entry.payload {
+            members.clone_from(after);
+        }
+        apply(&mut machine, entry)?;
+        applied = entry.id;
+    }
+    if applied == EntryId::default() || !members.is_member(own) {
+        return Err(unfit("this member has not received the cluster's data, or was removed"));
+    }
+    if members.is_replica(own) {
+        return Err(Error::refused(
+            "this member is a replica, and etcd has none. Leave it stopped: the other members \
+             leave it out of etcd's cluster",
+        ));
+    }
+    if machine.store().is_corrupt(own.get()) {
+        return Err(unfit("this member has the alarm CORRUPT, so it must be rebuilt first"));
+    }
+
+    let cluster_of = |members: &Configuration| {
+        cluster(config, cluster_id, members).map(|cluster| Cluster { is_https, ..cluster })
+    };
+    let mut before = cluster_of(&members)?;
+    check_owner(config, &before, own.get())?;
+    let store = machine.store();
+    let expected = (store.revision(), store.live_keys() as u64);
+    let mut directory = NewDirectory::new(before.clone(), own.get(), position(applied), store);
+    directory.term = restored.hard_state.term.0;
+    directory.vote = restored.hard_state.vote.map_or(0, NodeId::get);
+    for entry in entries {
+        let (at, tail) = (position(entry.id), &mut directory.tail);
+        let pushed = match &entry.payload {
+            Payload::Noop => {
+                tail.push_empty(at);
+                Ok(())
+            }
+            Payload::Command(proposal) => {
+                tail.push_command(at, &mut machine, decode(&proposal.data)?)
+            }
+            Payload::Config(after) => {
+                let earlier = std::mem::replace(&mut before, cluster_of(after)?);
+                tail.push_change(at, &earlier, &before)
+            }
+        };
+        pushed.map_err(|why| {
+            unfit(&format!("entry {} is not known to be committed, and {why}", at.index))
+        })?;
+    }
+    let left_out =
+        |id: NodeId| format!("the replica {:x} is left out, because etcd has none", id.get());
+    let notes = restored.membership().replicas().map(left_out).collect();
+    Ok(Source { directory, expected, machine, notes, _lock: lock })
+}
+
+/// `others`: see [`other_directories`].
+fn of_backup(
+    config: &NodeConfig,
+    path: &Path,
+    others: &[PathBuf],
+    is_https: bool,
+) -> Result<Source, Error> {
+    let own_lock = lock(&config.data_dir)?;
+    let unusable = |why: &dyn Display| Error::refused(format!("{}: {why}", path.display()));
+    let file = OnDisk::open(path).map_err(|why| unusable(&why))?;
+    // A damaged directory is a reason to use a backup.
+    let places = [&config.data_dir].into_iter().chain(others);
+    let ends: Vec<_> = places.filter_map(|place| Some((place, end_of_log(place)?))).collect();
+    let backup = Backup::read(&file).map_err(|why| unusable(&why))?;
+    let named = Cluster::of_backup(&file).map_err(|why| unusable(&why))?;
+    let Some((cluster, LogPosition { term, index })) = named else {
+        return Err(unusable(
+            &"it names no members, because etcd, the archive or a release up to 0.2.0 wrote it. \
+              Use --revert without a file. If the members have no data, start them with this file \
+              in RAFT_RESTORE first (docs/backup.md)",
+        ));
+    };
+    if cluster.peers.iter().any(|peer| peer.address.is_empty()) {
+        return Err(unusable(&"it lacks the peer URL of a member. Save one at another member"));
+    }
+    let cluster = Cluster { is_https, ..cluster };
+    let store = backup.into_store().map_err(|why| unusable(&why))?;
+    let mut notes = vec![
+        "no data of this member were found, so the backup was not checked for missing writes. If \
+         the data exist, repeat the command with their directory in RAFT_DATA_DIR"
+            .to_owned(),
+    ];
+    for (place, end) in ends {
+        let (is_own, shown) = (*place == config.data_dir, place.display());
+        let to_lose = format!("To lose that data, move the contents of {shown} away");
+        if end.cluster_id != cluster.id && is_own {
+            return Err(unusable(&format!("this member has data of another cluster. {to_lose}")));
+        } else if end.cluster_id != cluster.id {
+            continue;
+        }
+        if end.index > index && end.checksum != store_checksum(&store) {
+            let flag =
+                if is_own { String::new() } else { format!(", here with --data-dir={shown}") };
+            return Err(unusable(&format!(
+                "this member has writes that the backup lacks. Use --revert without a file on all \
+                 members{flag}. {to_lose}"
+            )));
+        }
+        if !is_own {
+            lock(place)?;
+        }
+        notes.clear();
+    }
+    let only = |is_own: &dyn Fn(&Peer) -> bool| {
+        let found: Vec<_> = cluster.peers.iter().filter(|peer| is_own(peer)).collect();
+        (found.len() == 1).then(|| found[0].id)
+    };
+    let member_id = only(&|peer| peer.address == config.peer_advertise.as_str())
+        .or_else(|| only(&|peer| peer.name == config.node_name));
+    let Some(member_id) = member_id else {
+        let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
+        return Err(unusable(&format!(
+            "none of its members has this name or peer URL. They are {}",
+            members.collect::<Vec<_>>().join(",")
+        )));
+    };
+    check_owner(config, &cluster, member_id)?;
+    let last = Position { term: term.max(1), index: index.max(1) };
+    let expected = (store.revision(), store.live_keys() as u64);
+    let mut directory = NewDirectory::new(cluster, member_id, last, &store);
+    directory.term = last.term.saturating_add(TERM_GAP);
+    Ok(Source {
+        directory,
+        expected,
+        machine: Machine::restore(store, index),
+        notes,
+        _lock: own_lock,
+    })
+}
+
+/// The member's data, if all of its log were committed.
+#[derive(Clone, Copy)]
+struct EndOfLog {
+    cluster_id: u64,
+    index: u64,
+    checksum: u32,
+}
+
+fn end_of_log(directory: &Path) -> Option<EndOfLog> {
+    // Opening would create the directory.
+    let disk = &ReadOnly(RealDisk::open(Some(directory).filter(|one| one.is_dir())?).ok()?);
+    let (Replayed { mut machine, mut applied, restored, .. }, _, cluster_id) = open(disk).ok()?;
+    for entry in restored.entries.iter().filter(|entry| entry.id.index > restored.applied) {
+        apply(&mut machine, entry).ok()?;
+        applied = entry.id;
+    }
+    Some(EndOfLog { cluster_id, index: applied.index.0, checksum: store_checksum(machine.store()) })
+}
+
+/// Replays the directory. Returns the ids of its member and its present cluster too.
+fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
+    let text = |error: storage::Error| error.to_string();
+    let owner = storage::identity(disk).map_err(text)?;
+    let owner = owner.ok_or_else(|| format!("{} is missing", disk.path("identity").display()))?;
+    let cluster_id = storage::cluster(disk).map_err(text)?.unwrap_or(owner.cluster_id);
+    let options = Options::for_disk(disk.0.total_bytes().map_err(text)?);
+    let replayed = replay(disk, options, owner, &Configuration::default(), 0);
+    Ok((replayed.map_err(|error| error.to_string())?, owner.node_id, cluster_id))
+}
+
+/// None if no member has ever run in the directory.
+fn lock(directory: &Path) -> Result<Option<File>, Error> {
+    let path = directory.join("lock");
+    let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(failed)?,
+    };
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => {
+            Err(Error::refused("raft-node is running on this directory. Stop all members first"))
+        }
+        Err(TryLockError::Error(why)) => Err(failed(why)),
+    }
+}
+
+pub(super) fn unreadable(why: &impl Display) -> Error {
+    Error::refused(format!(
+        "{why}. If this user may not read the data, run as their owner. If they are damaged, \
+         revert the other members, and replace this one with `etcdctl member remove` and `member \
+         add`; or use --revert=BACKUP on all members"
+    ))
+}
+
+fn decode(command: &bytes::Bytes) -> Result<Envelope, Error> {
+    Envelope::decode(command).map_err(|why| {
+        Error::refused(format!(
+            "the log has a command of a later release ({why}): use that release"
+        ))
+    })
+}
+
+fn apply(machine: &mut Machine, entry: &Entry) -> Result<(), Error> {
+    if let Payload::Command(proposal) = &entry.payload {
+        let Position { term, index } = position(entry.id);
+        // A rejection is an outcome like any other.
+        let _ = machine.apply(LogPosition { term, index }, decode(&proposal.data)?);
+    }
+    Ok(())
+}
+
+fn position(id: EntryId) -> Position {
+    Position { term: id.term.0, index: id.index.0 }
+}
+
+/// The members for etcd. Of a joint configuration only the new half counts: once that is committed,
+/// Raft lets the new half decide alone. A replica would be a learner that never runs, and that
+/// keeps etcd from adding another.
+fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Cluster, Error> {
+    // The log lacks the addresses of the initial members until the membership changes.
+    let mut addresses: BTreeMap<NodeId, String> =
+        config.peers.iter().map(|peer| (peer.id.into(), peer.addr.to_string())).collect();
+    let recorded =
+        Recorded::of_start(&config.data_dir).into_iter().flat_map(|one| one.record.peers);
+    addresses.extend(recorded.filter_map(|(id, at)| Some((NodeId::new(id)?, at))));
+    let known = KnownMembers::read(config).into_iter().flat_map(|known| known.members);
+    addresses.extend(known.map(|(id, at)| (id.into(), at)));
+    addresses.extend(members.addresses.clone());
+    let peer = |id: &NodeId| {
+        let address = addresses.get(id).cloned().ok_or_else(|| {
+            let why = "has no recorded peer URL. List all members in --initial-cluster";
+            Error::refused(format!("member {:x} {why}", id.get()))
+        })?;
+        let name = members.published(*id).map(|one| one.name).unwrap_or_default();
+        Ok(Peer { id: id.get(), name, address, is_learner: !members.voters.contains(id) })
+    };
+    let peers = members
+        .voters
+        .union(&members.learners)
+        .filter(|id| !members.is_replica(**id))
+        .map(peer)
+        .collect::<Result<_, Error>>()?;
+    let removed = members.removed.iter().filter(|id| !members.is_member(**id));
+    Ok(Cluster { id, peers, removed: removed.map(|id| id.get()).collect(), is_https: false })
+}
+
+fn check_owner(config: &NodeConfig, cluster: &Cluster, own: u64) -> Result<(), Error> {
+    let Some(owner) = cluster.peer(own) else {
+        return Err(Error::refused("this member was removed. Revert the other members"));
+    };
+    let others = cluster.peers.iter().filter(|peer| peer.id != own);
+    let others: Vec<_> = others.map(|peer| (peer.name.as_str(), peer.address.as_str())).collect();
+    let fault = crossed(config, (&owner.name, &owner.address), &others);
+    fault.map_or(Ok(()), |why| Err(Error::Refused(Cause::Crossed(why).explain(config))))
+}

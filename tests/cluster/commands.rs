@@ -1,0 +1,85 @@
+//! How commands reach a cluster: etcdctl's flags and variables, failover, and their errors.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use harness::programs::{drill, node};
+use harness::steps::archive::{INTERVAL, archived, command};
+use harness::tls::Files;
+use harness::{Cluster, Options};
+
+/// The exit code and the output of a program that has only these `variables`.
+fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String) {
+    let mut command = Command::new(program);
+    let output = command.args(line.split(' ')).env_clear().envs(variables.to_vec()).output();
+    let output = output.expect("it runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.code().expect("an exit code"), text)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frozen_first_endpoint_is_passed_over() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let options = Options::default().patient().env(INTERVAL, "200");
+    let url = folder.path().display().to_string();
+    let mut cluster = Cluster::start(options.env("RAFT_ARCHIVE_URL", url)).await;
+    archived(&mut cluster, 1).await;
+    let mistake = cluster.client(1).put("key", "wrong").await.expect("a write");
+    archived(&mut cluster, mistake).await;
+    let leader = cluster.settled().await.id;
+    let frozen = cluster.others(leader)[0];
+    cluster.member(frozen).freeze();
+    let list = [frozen, leader].map(|id| cluster.member(id).client_addr.clone()).join(",");
+    // Far beyond the test's patience, so only a failover ends a command.
+    let variables = [("ETCDCTL_ENDPOINTS", list.as_str()), ("ETCDCTL_COMMAND_TIMEOUT", "1h")];
+
+    let undo = ["undo", "--revision", &mistake.to_string(), "--yes", "--endpoints", &list];
+    let (code, text) = command(&mut cluster, &undo);
+    assert!(code == 0 && cluster.client(leader).sure_value("key").await.is_none(), "{text}");
+    assert_eq!(run(drill(), "put key right", &variables), (0, "OK\n".to_owned()));
+    assert_eq!(cluster.client(leader).sure_value("key").await, Some(b"right".to_vec()));
+    let (_, advice) = run(node(), "doctor", &variables);
+    assert!(advice.starts_with(&format!("node{leader} sees")), "{advice}");
+    let (code, text) = run(node(), &format!("health --endpoints {list}"), &[]);
+    assert!(code == 1 && text.contains(" SERVING"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn missing_option_is_named() {
+    let files = Files::new();
+    let options = Options::single().env("RAFT_TLS_CLIENT_AUTH", "required");
+    let options = options.env("RAFT_ROOT_PASSWORD", "secret").env("RAFT_BCRYPT_COST", "4");
+    let mut cluster = files.cluster(options).await;
+    cluster.member(1).start();
+    cluster.member(1).logged("authentication is on").await;
+    let paths = ["ca.pem", "alice.pem", "alice-key.pem"].map(|name| files.path(name));
+    let [ca, cert, key] = paths.each_ref().map(|path| path.to_str().expect("text"));
+    let address = cluster.member(1).client_addr.clone();
+    let all = [
+        ("ETCDCTL_ENDPOINTS", address.as_str()),
+        ("ETCDCTL_CACERT", ca),
+        ("ETCDCTL_CERT", cert),
+        ("ETCDCTL_KEY", key),
+        ("ETCDCTL_USER", "root:secret"),
+    ];
+    for (given, remedy) in [(1, "--cacert"), (2, "--cert and --key"), (4, "--user")] {
+        let (code, text) = run(drill(), "put key value", &all[..given]);
+        assert!(code == 1 && text.contains(remedy), "{remedy}: {text}");
+    }
+    for (given, remedy) in [(1, "--cacert"), (2, "--cert and --key"), (4, "sees")] {
+        let (_, text) = run(node(), "doctor", &all[..given]);
+        assert!(text.contains(remedy), "{remedy}: {text}");
+    }
+    assert_eq!(run(drill(), "put key value", &all), (0, "OK\n".to_owned()));
+    let unverified = format!("--insecure-skip-tls-verify --cert {cert} --key {key} get key");
+    assert_eq!(run(drill(), &unverified, &[all[0], all[4]]), (0, "value\n".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn load_goes_to_the_cluster_that_etcdctl_would_use() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    let url = format!("http://{}", cluster.member(1).client_addr);
+    let (code, text) = run(drill(), "fill --keys 3", &[("ETCDCTL_ENDPOINTS", &url)]);
+    assert_eq!(code, 0, "{text}");
+    assert_eq!(harness::steps::archive::keys(cluster.client(1), 0).await.len(), 3);
+}

@@ -1,0 +1,88 @@
+//! The examples of `docs/from-etcd.md`.
+
+use harness::steps::host::Host;
+use harness::tls::Files;
+use rustix::process::Signal;
+
+use super::Shell;
+
+/// The member `a` of the examples, and two others.
+fn hosts(shell: &Shell, files: &Files) -> [Host; 3] {
+    let mut hosts = ["a", "b", "c"].map(|name| Host::new(shell.root.path(), name));
+    for host in &mut hosts {
+        let suffix = if host.name == "a" { "" } else { &host.name };
+        (host.scheme, host.data_dir) =
+            ("https", shell.root.path().join(format!("var/lib/etcd{suffix}")));
+    }
+    let (cert, key) =
+        files.authority.issue("member", &["127.0.0.1"]).write(files.folder.path(), "member");
+    let mut flags =
+        vec![format!("--initial-cluster={}", hosts.each_ref().map(Host::entry).join(","))];
+    for port in ["", "peer-"] {
+        for (flag, file) in [("cert", &cert), ("key", &key), ("trusted-ca", &files.path("ca.pem"))]
+        {
+            flags.push(format!("--{port}{flag}-file={}", file.display()));
+        }
+    }
+    for host in &mut hosts {
+        host.flags.clone_from(&flags);
+    }
+    hosts
+}
+
+async fn stop(hosts: &mut [Host]) {
+    for host in hosts {
+        host.stop(Signal::KILL).await;
+    }
+}
+
+/// Types the example of the member `a` for the other members too.
+fn type_everywhere(shell: &mut Shell, part: &str) {
+    let example = *shell.untyped.iter().find(|one| one.contains(part)).expect("an example");
+    shell.type_example(part);
+    for name in ["b", "c"] {
+        let command = example.replace("--name a", &format!("--name {name}"));
+        shell.run(&command.replace("/etcd", &format!("/etcd{name}"))).expect("the way back");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn examples_work_as_typed() {
+    const VALUE: &str = "etcdctl get key --print-value-only";
+    let files = Files::new();
+    let mut shell = Shell::new(include_str!("../../../docs/from-etcd.md"), &files);
+    let mut hosts = hosts(&shell, &files);
+    shell.set("ETCDCTL_ENDPOINTS", &format!("https://{}", hosts[0].client_addr));
+    hosts.iter_mut().for_each(Host::start_etcd);
+    shell.surely("etcdctl put key of-etcd").await;
+    let logins = "etcdctl user add root:secret && etcdctl user grant-role root root";
+    shell.run(&format!("{logins} && etcdctl auth enable")).expect("logins");
+
+    shell.type_inline("etcdctl member list").await;
+    shell.type_example("--check");
+    shell.type_inline("etcdctl snapshot save before.db").await;
+    shell.type_inline("etcdctl endpoint status --cluster").await;
+    stop(&mut hosts).await;
+    hosts.iter_mut().for_each(Host::start_swapped);
+    assert_eq!(shell.surely(VALUE).await, "of-etcd\n");
+    shell.surely("etcdctl put key saved && etcdctl snapshot save backup.db").await;
+    shell.surely("etcdctl put key later && etcdctl endpoint health --cluster").await;
+    stop(&mut hosts).await;
+
+    let plain = format!("--initial-advertise-peer-urls=http://{}", hosts[0].peer_addr);
+    let (code, report) = hosts[0].run_bare(&["--revert", &plain]);
+    assert!(code == 78 && report.contains("ran with https://"), "{report}");
+    type_everywhere(&mut shell, "--revert --name");
+    hosts.iter_mut().for_each(Host::start_etcd);
+    assert_eq!(shell.surely(VALUE).await, "later\n");
+    stop(&mut hosts).await;
+
+    for host in &hosts {
+        std::fs::remove_dir_all(&host.data_dir).expect("a lost disk");
+    }
+    type_everywhere(&mut shell, "--revert=backup.db");
+    hosts.iter_mut().for_each(Host::start_etcd);
+    assert_eq!(shell.surely(VALUE).await, "saved\n");
+    shell.assert_all_typed(&[]);
+}

@@ -1,0 +1,173 @@
+//! The undo of a random range of revisions, compared with a model while other clients write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use harness::steps::archive::{archived, command};
+use harness::{Client, Cluster};
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::request_op::Request as Op;
+use raft_node::proto::etcdserverpb::response_op::Response as Outcome;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::undo::archiving;
+
+const SEEDS: u64 = 12;
+
+/// The flags of a filter, with `@` for the seed's folder, and the keys that it selects.
+type Filter = (&'static str, fn(&str) -> bool);
+
+const FILTERS: [Filter; 4] = [
+    ("", |_| true),
+    ("--prefix @a/ --prefix @c/", |key| !key.contains("/b/")),
+    ("--match @*/1 --match @b/*", |key| key.ends_with("/1") || key.contains("/b/")),
+    ("--prefix @a/ --match *2", |key| key.ends_with("/a/2")),
+];
+
+/// The values of the keys after each revision.
+type History = BTreeMap<i64, BTreeMap<String, Vec<u8>>>;
+
+/// One write below `root`, in one of the first `folders`. Each value is unique. Returns the
+/// revision, unless nothing changed.
+async fn write(client: &Client, rng: &mut StdRng, root: &str, folders: usize) -> Option<i64> {
+    let folder = format!("{root}{}", ["a", "b", "c"][rng.random_range(0..folders)]);
+    let (number, value) = (rng.random_range(0..4), rng.random::<u64>().to_string());
+    let key = |number: u32| format!("{folder}/{}", number % 4).into();
+    let put =
+        |key| Op::RequestPut(pb::PutRequest { key, value: value.clone().into(), ..<_>::default() });
+    let delete = |key, range_end| {
+        Op::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+    };
+    let ops = match rng.random_range(0..10) {
+        0 => vec![delete(key(0), format!("{folder}0").into())],
+        1 | 2 => vec![delete(key(number), <_>::default())],
+        3 => vec![put(key(number)), delete(key(number + 1), <_>::default())],
+        _ => vec![put(key(number))],
+    };
+    let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    let done = client.kv().txn(pb::TxnRequest { success, ..<_>::default() }).await;
+    let done = done.expect("a write").into_inner();
+    let has_changed = done.responses.iter().any(
+        |one| !matches!(&one.response, Some(Outcome::ResponseDeleteRange(of)) if of.deleted == 0),
+    );
+    has_changed.then(|| done.header.expect("a header").revision)
+}
+
+async fn revision(client: &Client) -> i64 {
+    client.get("any").await.expect("a read").header.expect("a header").revision
+}
+
+async fn history(client: &Client, root: &str, first: i64) -> History {
+    let mut history = History::new();
+    for revision in first..=revision(client).await {
+        let (key, range_end) = (root.to_owned().into(), format!("{root}z").into());
+        let found = client.range(pb::RangeRequest { key, range_end, revision, ..<_>::default() });
+        let pairs = found.await.expect("a read").kvs.into_iter();
+        let pairs = pairs.map(|kv| (String::from_utf8_lossy(&kv.key).into(), kv.value.to_vec()));
+        history.insert(revision, pairs.collect());
+    }
+    history
+}
+
+/// One undo, and what surrounded it.
+struct Trial {
+    since: i64,
+    until: i64,
+    overwrites: bool,
+    /// The revision at the command's start.
+    began: i64,
+    /// The revisions that the undo did not write.
+    foreign: BTreeSet<i64>,
+}
+
+impl Trial {
+    /// Returns whether the undo wrote the key, and whether it spared later work.
+    fn check(&self, history: &History, key: &str, is_selected: bool) -> Result<[bool; 2], &str> {
+        let value = |revision: i64| history[&revision].get(key);
+        let changes: Vec<i64> =
+            history.keys().skip(1).copied().filter(|at| value(*at) != value(at - 1)).collect();
+        let (theirs, own): (Vec<i64>, Vec<i64>) =
+            changes.iter().partition(|at| self.foreign.contains(at));
+        let is_mistake =
+            is_selected && theirs.iter().any(|at| (self.since..=self.until).contains(at));
+        let later = |up_to: i64| {
+            let after = if self.overwrites { self.began } else { self.until };
+            theirs.iter().copied().filter(move |at| (after + 1..up_to).contains(at))
+        };
+        match own[..] {
+            [] if !is_mistake || value(self.began) == value(self.since - 1) => Ok([false; 2]),
+            [] if later(i64::MAX).next().is_some() => Ok([false, true]),
+            [] => Err("is not taken back"),
+            [_] if !is_mistake => Err("is written without a selected change"),
+            [at] if value(at) != value(self.since - 1) => Err("has a wrong value"),
+            // `--overwrite` takes the key as the preview finds it. No guard sees a key that comes
+            // and goes in the instant before the write.
+            [at] if self.overwrites
+                || later(at).all(|one| one > self.began && value(at - 1).is_none()) =>
+            {
+                Ok([true, false])
+            }
+            [_] => Err("has lost later work"),
+            _ => Err("is written twice"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_of_a_range_agrees_with_the_model() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let (client, mut reached) = (cluster.client(1).clone(), [false; 2]);
+    for seed in 0..SEEDS {
+        let (mut rng, root) = (StdRng::seed_from_u64(seed), format!("/{seed:02}/"));
+        let (first, mut made) = (revision(&client).await, Vec::new());
+        while made.len() < 30 {
+            made.extend(write(&client, &mut rng, &root, 3).await);
+        }
+        let (since, until) = (made[rng.random_range(8..16)], made[rng.random_range(16..30)]);
+        let (filter, selects) = FILTERS[seed as usize % FILTERS.len()];
+        let began = made[29];
+        archived(&mut cluster, began).await;
+
+        // The command is the one with which the list ends.
+        let log = format!("log {} --since {since} --until {until}", filter.replace('@', &root));
+        let (_, listed) = command(&mut cluster, &log.split_whitespace().collect::<Vec<_>>());
+        let pasted = listed.rsplit_once("raft-node archive ").map_or("list", |(_, last)| last);
+        let overwrites = rng.random_ratio(1, 4);
+        let undo = format!(
+            "{} --yes {}",
+            pasted.replace('\'', ""),
+            if overwrites { "--overwrite" } else { "" }
+        );
+        let is_done = Arc::new(AtomicBool::new(false));
+        let writers = [1, 2].map(|number| {
+            let (client, root, is_done) = (client.clone(), root.clone(), Arc::clone(&is_done));
+            tokio::spawn(async move {
+                let (mut rng, mut made) = (StdRng::seed_from_u64(seed + 100 * number), Vec::new());
+                while !is_done.load(Ordering::Relaxed) && made.len() < 40 {
+                    tokio::time::sleep(Duration::from_millis(rng.random_range(0..120))).await;
+                    made.extend(write(&client, &mut rng, &root, 1).await);
+                }
+                made
+            })
+        });
+        let (_, text) = command(&mut cluster, &undo.split_whitespace().collect::<Vec<_>>());
+        is_done.store(true, Ordering::Relaxed);
+        for writer in writers {
+            made.extend(writer.await.expect("a writer"));
+        }
+
+        let trial = Trial { since, until, overwrites, began, foreign: made.into_iter().collect() };
+        let history = history(&client, &root, first).await;
+        for key in history.values().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
+            let seen = trial.check(&history, key, selects(key));
+            let seen = seen.unwrap_or_else(|why| panic!("{key} {why}: {undo}\n{listed}\n{text}"));
+            reached = [reached[0] || seen[0], reached[1] || seen[1]];
+        }
+    }
+    assert_eq!(reached, [true; 2], "some keys return, and some are spared");
+}
