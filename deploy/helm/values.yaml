@@ -1,12 +1,18 @@
 # Three members survive the loss of one, and five the loss of two. Change it with `helm upgrade`.
-# Unset: as many as there are in an upgrade; at installation three, or more if an earlier release
-# left more claims. Members are removed only for a number that you set.
+# Unset: in an upgrade by Helm the number until now; else three, or more if an earlier release left
+# more claims.
 replicas: null
-# The replicas with which the cluster was formed. Helm remembers them; where the chart is only
-# rendered, as by Argo CD, set this before you first change `replicas`.
+# How many pods form a new cluster, which the others then join. Unset: the first pod. Once set, it
+# cannot change.
 initialReplicas: null
 
+# An image of raft-node, as REPOSITORY:TAG. With it, the chart stands in for Bitnami's etcd chart,
+# and takes that chart's names and values: see README.md.
+raftNodeImage: ""
+
 # The image in etcd's layout (deploy/etcd/Dockerfile), which has `etcdctl`, or the plain image.
+# `global.imageRegistry` goes before a name without a registry, and `global.imagePullSecrets`
+# count too.
 image:
   repository: raft-node
   # Empty: the chart's appVersion, followed by `-etcd`.
@@ -16,22 +22,23 @@ image:
 
 # The name of the StatefulSet and of the clients' Service. Empty: RELEASE-raft-node.
 fullnameOverride: ""
+clusterDomain: cluster.local
 
 # The quota for data is (memory limit - 128 MiB) / 1.5, at most 2 GiB. Set no CPU limit: a member
 # that is throttled misses heartbeats.
-resources:
-  requests: {cpu: 100m, memory: 256Mi}
-  limits: {memory: 1Gi}
+# The defaults, each of which `null` removes:
+# {requests: {cpu: 100m, memory: 256Mi}, limits: {memory: 1Gi}}
+resources: {}
 
 persistence:
   # Without it, the data is lost when a majority of the pods is deleted.
   enabled: true
   size: 8Gi
-  # Empty: the default class.
+  # Empty: `global.storageClass`, `global.defaultStorageClass`, or the cluster's default class.
   storageClass: ""
 
-# A password turns authentication on when the cluster is formed. The chart needs it to change the
-# members, so keep it equal to root's. Without `tls.peer`, it also protects the peer port.
+# A password turns authentication on when the cluster is formed. `helm test` logs in with it, so
+# keep it equal to root's. Without `tls.peer`, it also protects the peer port.
 auth:
   rootPassword: ""
   # Instead: a Secret of yours, and the key of the password in it.
@@ -92,8 +99,8 @@ restore:
   # Added to the backup's revision, so that clients reload their caches.
   bumpRevision: 1000000000
 
-# Continues on the claims of Bitnami's etcd chart, with its names and ports: see README.md. It must
-# stay on for the life of the release.
+# Like `raftNodeImage`, but with this chart's labels and values, and only on claims that have etcd's
+# data. It must stay on for the life of the release.
 bitnami:
   enabled: false
   # As it was in that chart.

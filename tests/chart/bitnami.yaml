@@ -5,13 +5,13 @@ metadata: {name: store-etcd-headless}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app: etcd}
+  selector: $selector
 ---
 apiVersion: v1
 kind: Service
 metadata: {name: store-etcd}
 spec:
-  selector: {app: etcd}
+  selector: $selector
   ports: [{name: client, port: 2379}]
 ---
 apiVersion: apps/v1
@@ -22,10 +22,10 @@ spec:
   replicas: $replicas
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: etcd}
+    matchLabels: $selector
   template:
     metadata:
-      labels: {app: etcd}
+      labels: $selector
     spec:
       securityContext:
         {runAsNonRoot: true, runAsUser: 1001, fsGroup: 1001, seccompProfile: {type: RuntimeDefault}}

@@ -23,9 +23,11 @@ MIN_READY_S = 3
 HOLD_S = 12
 # Up to ten members share the machine, so each gets little CPU time.
 PATIENT = {"RAFT_HEARTBEAT_INTERVAL_MS": 250, "RAFT_ELECTION_TIMEOUT_MIN_MS": 1500}
-SMALL = f"--set=minReadySeconds={MIN_READY_S},resources.requests.cpu=50m" + "".join(
-    f",env.{name}={value}" for name, value in PATIENT.items()
-)
+SMALL = [
+    f"minReadySeconds={MIN_READY_S}",
+    "resources.requests.cpu=50m",
+    *(f"env.{name}={value}" for name, value in PATIENT.items()),
+]
 # Of `kubectl proxy`. Polling with kubectl itself would take much of the CPU.
 PROXY_PORT = 10000 + os.getpid() % 10000
 
@@ -78,13 +80,15 @@ class Namespace:
 
     def helm(self, command: str, *flags: str, chart: str = CHART, succeeds: bool = True) -> str:
         """For the verbs that take a chart."""
-        return self.release(" ".join([command, "store", chart, SMALL, *flags]), succeeds)
+        is_parent = Path(chart, "charts").exists()
+        small = ",".join("etcd." * is_parent + value for value in SMALL)
+        return self.release(" ".join([command, "store", chart, f"--set={small}", *flags]), succeeds)
 
     def release(self, command: str, succeeds: bool = True) -> str:
         return run(f"helm --namespace={self.namespace} {command}", "", succeeds)
 
     def helm_test(self) -> None:
-        """`doctor` may have advice for a while, on a busy machine or after a restart."""
+        """The Service may lead to a member that has just lost its leader."""
         command = f"helm --namespace={self.namespace} test store --logs"
         until(
             "helm test", lambda: "needs attention" in (done := attempt(command))[1] and not done[0]
@@ -175,7 +179,7 @@ class Namespace:
     def has(self, members: int) -> None:
         """Waits for so many pods, and checks that they are the voters, and have the key."""
         self.settle(members)
-        assert len(self.members()) == members, self.members()
+        until(f"{members} voters", lambda: len(self.members()) == members)
         assert self.etcdctl("get key --print-value-only") == "value"
 
     def begin(self, replicas: int) -> None:
@@ -183,18 +187,23 @@ class Namespace:
         self.settle(replicas)
         self.etcdctl("put key value")
 
-    def run_bitnami(self, replicas: int, removed: int | None = None) -> None:
-        """Leaves the claims of Bitnami's chart, with the key and authentication."""
+    def bitnami_manifest(self, replicas: int, selector: str = "{app: etcd}") -> str:
         self.name = "store-etcd"
         domain = f"store-etcd-headless.{self.namespace}.svc.cluster.local"
         names = [f"{self.name}-{ordinal}" for ordinal in range(replicas)]
         members = ",".join(f"{name}=http://{name}.{domain}:2380" for name in names)
         template = string.Template(Path(__file__).with_name("bitnami.yaml").read_text())
-        manifest = template.substitute(replicas=replicas, domain=domain, members=members)
+        return template.substitute(
+            replicas=replicas, domain=domain, members=members, selector=selector
+        )
+
+    def run_bitnami(self, replicas: int, removed: int | None = None) -> None:
+        """Leaves the claims of Bitnami's chart, with the key and authentication."""
+        manifest = self.bitnami_manifest(replicas)
         self.kubectl("create -f -", manifest)
         self.settle(replicas)
         if removed is not None:
-            member = until("its name", lambda: self.members().get(names[removed]))
+            member = until("its name", lambda: self.members().get(f"{self.name}-{removed}"))
             self.etcdctl(f"member remove {member}", repeated="member not found")
         self.etcdctl("put key value")
         self.enable_authentication("old")

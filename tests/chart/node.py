@@ -173,14 +173,15 @@ def create_volumes() -> None:
     images.output("kubectl", "create", "--filename=/run/volumes.json")
 
 
-def start(binary: str, previous: str) -> None:
+def start(binary: str, *earlier: str) -> None:
     """Runs on the node."""
     version = images.output("kubeadm", "version", "--output=short")
     start_containerd()
     images.load_control_plane(version)
     images.load_product(binary)
-    if previous:
-        images.load_etcd_layout(previous, ["raft-node:0.2.0-etcd"])
+    for release in earlier:
+        number = images.output(release, "--version").split()[1]
+        images.load_etcd_layout(release, [f"raft-node:{number}-etcd"])
     start_control_plane(version)
     start_services()
     create_volumes()
@@ -239,8 +240,8 @@ def up(binary: str) -> None:
     script = f'{joining}exec {shlex.join(enter)} --wdns="$PWD" {shlex.join(env)} "$@"\n'
     (STATE / "in").write_text(f"#!/bin/sh -e\n{script}")
     (STATE / "in").chmod(0o755)
-    previous = os.environ.get("PREVIOUS_NODE")
-    on_node("start", os.path.abspath(binary), os.path.abspath(previous) if previous else "")
+    earlier = filter(None, map(os.environ.get, ("PREVIOUS_NODE", "SECOND_NODE")))
+    on_node("start", *map(os.path.abspath, (binary, *earlier)))
 
 
 def down() -> None:

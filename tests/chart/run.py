@@ -3,6 +3,7 @@
 Runs on the node of .ci/kubelet, in the project's folder: run.py [TEST...]
 """
 
+import base64
 import contextlib
 import json
 import os
@@ -32,24 +33,31 @@ from namespace import (
     run,
     until,
 )
+from parent import make_parent
 
 PLAIN_IMAGE = "--set=image.tag=latest"
 TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
-PREVIOUS_RELEASE = "9b9d9b0"
+RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127"}
+OUR_IMAGE = "--set=etcd.raftNodeImage=raft-node:etcd"
 SCRATCH = Path(tempfile.mkdtemp(dir=os.environ["KUBELET_DIR"]))
 
 
-def previous_release(space: Namespace) -> Path:
+def previous_release(space: Namespace, version: str = "0.2.0") -> Path:
     """Its folder deploy."""
     archive = SCRATCH / f"{space.namespace}-previous.tar"
-    run(f"git -c safe.directory=* archive --output={archive} {PREVIOUS_RELEASE}:deploy")
+    run(f"git -c safe.directory=* archive --output={archive} {RELEASES[version]}:deploy")
     shutil.unpack_archive(archive, archive.with_suffix(""))
     return archive.with_suffix("")
 
 
-def previous_chart(space: Namespace) -> str:
-    return str(previous_release(space) / "helm")
+def previous_chart(space: Namespace, version: str = "0.2.0") -> str:
+    return str(previous_release(space, version) / "helm")
+
+
+def parent_chart(space: Namespace, name: str) -> str:
+    space.name = "store-etcd"
+    return make_parent(name, SCRATCH / f"{space.namespace}-{name}")
 
 
 def certificates(space: Namespace) -> Path:
@@ -151,29 +159,198 @@ def pods_that_helm_does_not_know_join_no_cluster(space: Namespace) -> None:
     space.has(3)
 
 
-def members_are_removed_only_on_request(space: Namespace) -> None:
-    space.helm("install")
+def members_follow_upgrades_and_rollbacks(space: Namespace) -> None:
+    space.kubectl("create quota team --hard=limits.cpu=20,limits.memory=20Gi")
+    limit = "--set=resources.limits.cpu=2"
+    space.helm("install", limit)
     space.begin(3)
     first = space.uids()
-    space.helm("upgrade", "--set=replicas=5")
-    space.has(5)
-    space.helm("upgrade")
-    space.has(5)
-    space.kubectl("create -f -", space.helm("template", "--show-only=templates/shrink.yaml"))
-    space.kubectl(f"wait --for=condition=Failed job/{space.name}-shrink --timeout=5m")
-    assert "set replicas to" in space.kubectl(f"logs job/{space.name}-shrink")
-
-    # A removed member stays out for as long as its pod lasts.
-    space.etcdctl(f"member remove {space.members()[f'{space.name}-5']}", repeated="not found")
-    space.logs(5, "this pod was removed")
-    assert len(space.members()) == 4
-    space.release("rollback store 1")
-    space.has(3)
-    space.helm("upgrade", "--set=replicas=5")
-    space.has(5)
+    with under_load(space):
+        space.helm("upgrade", limit, "--set=replicas=5")
+        space.has(5)
+        # As an autoscaler does. An upgrade without `replicas` keeps the declared five.
+        space.run_only(1, 6)
+        space.helm("upgrade", limit, "--force-conflicts")
+        space.has(5)
+        space.release("rollback store 1")
+        space.has(3)
+        space.helm("upgrade", limit, "--set=replicas=5")
+        space.has(5)
     assert not {"4", "5"} & set(space.members().values())
     assert all((space.volume(pod) / "removed/identity").exists() for pod in (4, 5))
     assert first < space.uids()
+    space.helm_test()
+
+
+def members_follow_rendered_manifests(space: Namespace) -> None:
+    def apply(replicas: int, *values: str) -> None:
+        manifest = space.helm("template", "--skip-tests", f"--set=replicas={replicas}", *values)
+        space.kubectl("apply -f -", manifest)
+
+    apply(3)
+    space.begin(3)
+    with under_load(space):
+        for replicas in (5, 3, 1, 2):
+            apply(replicas)
+            space.has(replicas)
+        # This deletes both pods at once.
+        apply(1, "--set=env.RAFT_LOG=info")
+        space.has(1)
+
+
+def failed_upgrade_costs_no_voter(space: Namespace) -> None:
+    space.helm("install")
+    space.begin(3)
+    members = space.members()
+    with under_load(space):
+        failure = space.helm("upgrade", "--set=replicas=1,persistence.size=9Gi", succeeds=False)
+        assert "Forbidden" in failure, failure
+        # Members younger than 40 s are never removed, so without this wait the test could not fail.
+        # The deleted pod then makes them read the size.
+        time.sleep(45)
+        space.kubectl(f"delete pod {space.name}-3")
+        space.has(3)
+        space.release("rollback store 1")
+        space.has(3)
+    assert space.members() == members
+
+    space.run_only(2, 3)
+    assert "is not ready" in space.helm("upgrade", "--set=replicas=1", succeeds=False)
+
+
+def dependency_forms_a_cluster_with_a_password(space: Namespace) -> None:
+    chart = parent_chart(space, "gateway")
+    space.helm("install", OUR_IMAGE, chart=chart)
+    secret = space.get(f"secret {space.get('configmap client')['data']['secret']}")
+    password = base64.b64decode(secret["data"]["etcd-root-password"]).decode()
+    space.login = f"--user=root:{password}"
+    space.begin(3)
+    assert "user name is empty" in space.exec(0, "etcdctl get key")[1]
+    code, output = space.exec(0, f"etcdctl {space.login} snapshot save /tmp/saved.db")
+    assert code == 0, output
+    with under_load(space):
+        for replicas in (5, 3, 1):
+            space.helm("upgrade", OUR_IMAGE, f"--set=etcd.replicaCount={replicas}", chart=chart)
+            space.has(replicas)
+    space.uninstall()
+    space.helm("install", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart)
+    space.has(1)
+    space.helm_test()
+
+
+def install_etcd(space: Namespace, replicas: int, labels: dict[str, str]) -> None:
+    """A release with real etcd, which stands for one with Bitnami's chart."""
+    folder = SCRATCH / f"{space.namespace}-etcd"
+    (folder / "templates").mkdir(parents=True)
+    (folder / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
+    labels = {"name": "etcd", "instance": "store", **labels}
+    selector = json.dumps({f"app.kubernetes.io/{key}": value for key, value in labels.items()})
+    (folder / "templates/etcd.yaml").write_text(space.bitnami_manifest(replicas, selector))
+    space.release(f"install store {folder}")
+    space.begin(replicas)
+
+
+def go_back_to_etcd(space: Namespace) -> None:
+    """By the README's steps."""
+    readme, ordinals = Path(CHART, "README.md").read_text(), list(space.pods())
+    [stop] = re.findall(r"1\. Run `kubectl (delete statefulset NAME [^`]*)`", readme)
+    [revert] = re.findall(r"`(raft-node etcd --revert [^`]*)`", readme)
+    spec = space.get(f"statefulset {space.name}")["spec"]["template"]["spec"]
+    space.kubectl(stop.replace("NAME", space.name))
+    for pod in (f"{space.name}-{ordinal}" for ordinal in ordinals):
+        container = {key: spec["containers"][0][key] for key in ("name", "image", "securityContext")}
+        container["command"] = revert.replace("POD", pod).split()
+        container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+        once = {
+            "restartPolicy": "Never",
+            "securityContext": spec["securityContext"],
+            "containers": [container],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": f"data-{pod}"}}],
+        }
+        metadata = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "revert"}}
+        space.kubectl("create -f -", json.dumps({**metadata, "spec": once}))
+        space.kubectl("wait pod/revert --for=jsonpath={.status.phase}=Succeeded --timeout=2m")
+        space.kubectl("delete pod revert")
+    space.release("rollback store 1")
+
+
+def bitnami_release_is_taken_over_by_the_printed_steps(space: Namespace) -> None:
+    install_etcd(space, 3, {})
+    hook = {"name": "etcd", "lifecycle": {"preStop": {"exec": {"command": ["true"]}}}}
+    retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
+    patch = {"spec": {"template": {"spec": {"containers": [hook]}}, **retention}}
+    space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
+    space.has(3)
+    chart, members = parent_chart(space, "vectors"), space.members()
+    with under_load(space):
+        fewer = space.helm(
+            "upgrade", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart, succeeds=False
+        )
+        assert "replicaCount=3" in fewer, fewer
+        refusal = space.helm("upgrade", OUR_IMAGE, chart=chart, succeeds=False)
+        space.etcdctl("put during refusal")
+        steps = re.findall(r"^ +(kubectl .*)$", refusal, re.MULTILINE)
+        assert len(steps) == 4, refusal
+        for step in steps:
+            run(step)
+        # Too few pods wait for the others.
+        space.helm("upgrade", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart)
+        space.logs(0, "not ready")
+        space.helm("upgrade", OUR_IMAGE, chart=chart)
+        space.has(3)
+        assert space.members().keys() == members.keys()
+        assert_commands_work(lambda command: space.exec(0, command))
+        go_back_to_etcd(space)
+        space.has(3)
+
+
+def no_tool_rolls_between_etcd_and_raft_node(space: Namespace) -> None:
+    install_etcd(space, 1, {"component": "etcd"})
+    chart = parent_chart(space, "inference")
+    values = [OUR_IMAGE, "--set=etcd.persistence.size=8Gi"]
+    with under_load(space):
+        manifest = space.helm("template", "--skip-tests", *values, chart=chart)
+        assert "Forbidden" in space.kubectl("apply --dry-run=server -f -", manifest, succeeds=False)
+        refusal = space.helm("upgrade", *values, chart=chart, succeeds=False)
+        [step] = re.findall(r"^ +(kubectl .*)$", refusal, re.MULTILINE)
+        run(step)
+        space.helm("upgrade", *values, chart=chart)
+        space.has(1)
+        pods = space.uids()
+        space.release("rollback store 1", succeeds=False)
+        space.has(1)
+        space.helm("upgrade", *values, "--set=etcd.replicaCount=3", chart=chart)
+        space.has(3)
+    assert pods < space.uids()
+
+
+def chart_0_3_is_upgraded_and_rolled_back(space: Namespace) -> None:
+    space.login = "--user=root:kept"
+    space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.3.0"))
+    space.begin(3)
+    members = space.members()
+    with under_load(space):
+        refusal = space.helm("upgrade", "--reuse-values", "--set=replicas=1", succeeds=False)
+        assert "Upgrade with 3 replicas first" in refusal, refusal
+        space.helm("upgrade", "--reuse-values")
+        space.has(3)
+        space.helm("upgrade", "--reuse-values", "--set=replicas=4")
+        space.has(4)
+        space.release("rollback store 1")
+        space.has(3)
+    assert space.members() == members
+
+
+def longest_names_resolve(space: Namespace) -> None:
+    space = Namespace(space.namespace.ljust(63, "n"))
+    space.name = "s" * 52
+    try:
+        space.helm("install", f"--set=fullnameOverride={space.name},replicas=2")
+        space.begin(2)
+        space.helm("upgrade", f"--set=fullnameOverride={space.name},replicas=1")
+        space.has(1)
+    finally:
+        attempt(f"kubectl delete namespace {space.namespace} --wait=false")
 
 
 def reinstallation_continues_with_all_claims(space: Namespace) -> None:
@@ -181,6 +358,8 @@ def reinstallation_continues_with_all_claims(space: Namespace) -> None:
     space.begin(5)
     space.uninstall()
     assert "left claims for 5 pods" in space.helm("install", "--set=replicas=3", "--dry-run=server")
+    restore = "--set=restore.url=/archive,restore.revision=5"
+    assert "would have no effect" in space.helm("install", restore, succeeds=False)
     assert "The 5 replicas continue" in space.helm("install")
     space.has(5)
 
@@ -220,7 +399,7 @@ def lost_majority_is_forced_or_restored(space: Namespace) -> None:
     space.run_only(1, 3)
     space.logs(1, f"waits for a leader among the pods with data: {space.name}-2")
     force("true")
-    log = space.logs(2, "it continues alone with")
+    log = space.logs(2, "It continues alone with")
     force(re.findall(r"2@[0-9a-f-]+", log)[-1])
     space.has(3)
 
@@ -231,6 +410,10 @@ def lost_majority_is_forced_or_restored(space: Namespace) -> None:
     space.helm("install", f"--set={volume},restore.file=saved.db,initialReplicas=2")
     space.has(3)
     assert int(space.etcdctl("get key -w fields").split('"Revision" : ')[1].split()[0]) > 10**9
+    # The restore is left in the values, and another one would have no effect.
+    space.helm("upgrade", "--reuse-values")
+    other = space.helm("upgrade", "--reuse-values", "--set=restore.file=other.db", succeeds=False)
+    assert "would have no effect" in other, other
 
 
 def update_keeps_the_quorum(space: Namespace) -> None:
@@ -250,8 +433,6 @@ def update_keeps_the_quorum(space: Namespace) -> None:
         "user passwd root --interactive=false", "second\n", repeated="authentication failed"
     )
     space.login = "--user=root:second"
-    shrinking = space.helm("upgrade", "--set=auth.rootPassword=first,replicas=2", succeeds=False)
-    assert "authentication failed" in space.kubectl(f"logs job/{space.name}-shrink"), shrinking
     before = space.uids()
     space.helm("upgrade", "--set=auth.rootPassword=second")
     hold_last_pod(space, lambda: space.kubectl(f"rollout restart statefulset {space.name}"))
@@ -309,14 +490,12 @@ def commands_work_in_pods_with_tls(space: Namespace) -> None:
     pattern = f"RAFT_CLUSTER_TOKEN={space.name}-members.{space.namespace}.svc"
     found = attempt(f"sh -c 'grep -lsFzx {pattern} /proc/[0-9]*/environ'")[1].split()
     assert len(found) == 3, found
-    with ThreadPoolExecutor(1) as pool:
+    space.helm("upgrade", PLAIN_IMAGE, values, "--set=replicas=2")
+    for number in (signal.SIGSTOP, signal.SIGCONT):
         for file in found:
-            os.kill(int(Path(file).parent.name), signal.SIGSTOP)
-        upgrade = pool.submit(space.helm, "upgrade", PLAIN_IMAGE, values, "--set=replicas=2")
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(Path(file).parent.name), number)
         time.sleep(HOLD_S)
-        for file in found:
-            os.kill(int(Path(file).parent.name), signal.SIGCONT)
-        upgrade.result()
     space.has(2)
 
 
@@ -363,7 +542,7 @@ def previous_release_on_bitnami_volumes_is_upgraded(space: Namespace) -> None:
 
 def bitnami_volumes_are_taken_over(space: Namespace) -> None:
     space.run_bitnami(3)
-    assert "set bitnami.enabled" in space.helm("install", SAME_NAME, succeeds=False)
+    assert "claims of Bitnami's chart" in space.helm("install", SAME_NAME, succeeds=False)
 
     rendered = space.helm("template", SAME_NAME, "--no-hooks")
     space.kubectl("create -f -", rendered)
@@ -375,7 +554,7 @@ def bitnami_volumes_are_taken_over(space: Namespace) -> None:
 
     space.helm("install", TAKE_OVER)
     space.has(3)
-    assert "set bitnami.enabled" in space.helm("upgrade", SAME_NAME, succeeds=False)
+    assert "claims of Bitnami's chart" in space.helm("upgrade", SAME_NAME, succeeds=False)
     assert_commands_work(lambda command: space.exec(0, command))
     space.kubectl("delete pvc data-store-etcd-0 --wait=false")
     space.kubectl("delete pod store-etcd-0")
@@ -481,7 +660,14 @@ TESTS = [
     empty_volumes_never_outvote_data,
     previous_release_is_upgraded_and_rolled_back,
     bitnami_volumes_are_taken_over,
-    members_are_removed_only_on_request,
+    members_follow_upgrades_and_rollbacks,
+    members_follow_rendered_manifests,
+    dependency_forms_a_cluster_with_a_password,
+    bitnami_release_is_taken_over_by_the_printed_steps,
+    chart_0_3_is_upgraded_and_rolled_back,
+    failed_upgrade_costs_no_voter,
+    no_tool_rolls_between_etcd_and_raft_node,
+    longest_names_resolve,
     update_keeps_the_quorum,
     previous_release_on_bitnami_volumes_is_upgraded,
     manifests_update_one_pod_at_a_time,

@@ -3,15 +3,14 @@
 RAFT_NODE_ID: auto
 RAFT_NODE_NAME: $(POD)
 RAFT_POD_VOLUME: /data
-{{- if include "raft-node.bitnami" . }}
+{{- if .Settings.hasBitnamisNames }}
 RAFT_ETCD_DATA_DIR: /data/data
 RAFT_DATA_DIR: /data/data/raft-node
-RAFT_BOOTSTRAP: never
 {{- else }}
 RAFT_DATA_DIR: /data/member
-RAFT_BOOTSTRAP: all
 {{- end }}
-RAFT_CLUSTER_TOKEN: {{ include "raft-node.domain" . }}
+RAFT_BOOTSTRAP: {{ if (.Settings.bitnami).enabled }}never{{ else }}all{{ end }}
+RAFT_CLUSTER_TOKEN: {{ include "raft-node.domain" . | trunc 128 }}
 RAFT_PEER_LISTEN: 0.0.0.0:{{ include "raft-node.peerPort" . }}
 RAFT_PEER_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:{{ include "raft-node.peerPort" . }}
 RAFT_CLIENT_LISTEN: 0.0.0.0:2379
@@ -24,29 +23,29 @@ RAFT_ROOT_PASSWORD_FILE: /auth/password
 {{- if include "raft-node.clientSecret" . }}
 RAFT_TLS_CERT_FILE: /tls/tls.crt
 RAFT_TLS_KEY_FILE: /tls/tls.key
-{{- if ne .Values.tls.client.clientAuth "none" }}
+{{- if ne .Settings.tls.client.clientAuth "none" }}
 RAFT_TLS_CA_FILE: /tls/ca.crt
-RAFT_TLS_CLIENT_AUTH: {{ .Values.tls.client.clientAuth }}
+RAFT_TLS_CLIENT_AUTH: {{ .Settings.tls.client.clientAuth }}
 {{- end }}
-{{- else if ne .Values.tls.client.clientAuth "none" }}
+{{- else if ne .Settings.tls.client.clientAuth "none" }}
 {{- fail "tls.client.clientAuth needs tls.client.existingSecret or tls.client.issuerRef" }}
 {{- end }}
 {{- if include "raft-node.peerSecret" . }}
 RAFT_PEER_TLS_CERT_FILE: /peer-tls/tls.crt
 RAFT_PEER_TLS_KEY_FILE: /peer-tls/tls.key
 RAFT_PEER_TLS_CA_FILE: /peer-tls/ca.crt
-{{- if include "raft-node.bitnami" . }}
+{{- if .Settings.hasBitnamisNames }}
 RAFT_PEER_TLS_IDENTITY: host
 {{- end }}
 {{- else if include "raft-node.authSecret" . }}
 RAFT_PEER_SECRET_FILE: /data/peer-secret
 {{- end }}
-{{- if .Values.backup.enabled }}
+{{- if .Settings.backup.enabled }}
 RAFT_BACKUP_DIR: /backup
-RAFT_BACKUP_INTERVAL_MS: {{ quote .Values.backup.interval }}
-RAFT_BACKUP_KEEP: {{ .Values.backup.keep | int | quote }}
+RAFT_BACKUP_INTERVAL_MS: {{ quote .Settings.backup.interval }}
+RAFT_BACKUP_KEEP: {{ .Settings.backup.keep | int | quote }}
 {{- end }}
-{{- with .Values.archive }}
+{{- with .Settings.archive }}
 {{- if .url }}
 RAFT_ARCHIVE_URL: {{ quote .url }}
 RAFT_ARCHIVE_INTERVAL_MS: {{ .interval | default "5s" | quote }}
@@ -59,7 +58,7 @@ RAFT_ARCHIVE_KEY_FILE: /archive-keys/keys
 RAFT_ARCHIVE_METADATA_CREDENTIALS: "true"
 {{- end }}
 {{- end }}
-{{- with .Values.restore }}
+{{- with .Settings.restore }}
 {{- if or .url .revision }}
 {{- if or .file (not (and .url .revision)) }}
 {{- fail "restore.url and restore.revision need each other, and exclude restore.file" }}

@@ -1,6 +1,7 @@
+{{- include "raft-node.resolve" . }}
 {{- $name := include "raft-node.name" . }}
 {{- $pods := printf "*.%s" (include "raft-node.domain" .) }}
-{{- with .Values.tls.client.issuerRef }}
+{{- with .Settings.tls.client.issuerRef }}
 {{- $service := printf "%s.%s" $name $.Release.Namespace }}
 {{- $names := list $name $service (print $service ".svc") (print $service ".svc.cluster.local") }}
 {{- $short := printf "*.%s.%s.svc" (include "raft-node.headless" $) $.Release.Namespace }}
@@ -16,10 +17,10 @@ spec:
   issuerRef: {{ toJson . }}
   privateKey: {algorithm: ECDSA, size: 256}
   usages: [digital signature, server auth]
-  dnsNames: {{ concat $names $.Values.tls.client.dnsNames | toJson }}
+  dnsNames: {{ concat $names $.Settings.tls.client.dnsNames | toJson }}
   ipAddresses: [127.0.0.1]
 {{- end }}
-{{- with .Values.tls.peer.issuerRef }}
+{{- with .Settings.tls.peer.issuerRef }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate

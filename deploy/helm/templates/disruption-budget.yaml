@@ -1,5 +1,6 @@
+{{- include "raft-node.resolve" . }}
 {{- /* Below three members, no budget can keep a quorum. */}}
-{{- if and .Values.podDisruptionBudget.enabled (ge (include "raft-node.replicas" . | int) 3) }}
+{{- if and .Settings.podDisruptionBudget.enabled (ge .Settings.replicas 3) }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,5 @@
-{{- if .Values.networkPolicy.enabled }}
+{{- include "raft-node.resolve" . }}
+{{- if .Settings.networkPolicy.enabled }}
 # Without TLS, any caller of the peer port could join the cluster.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -16,10 +17,13 @@ spec:
             matchLabels: {{- include "raft-node.selector" . | nindent 14 }}
     - ports: [{port: metrics}]
     - ports: [{port: client}]
-      {{- with .Values.networkPolicy.clients }}
+      {{- with .Settings.networkPolicy.clients }}
       from:
         - podSelector:
             matchLabels: {{- include "raft-node.release" $ | nindent 14 }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- range .Settings.passed.ingress }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end }}

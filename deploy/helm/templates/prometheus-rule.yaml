@@ -1,11 +1,12 @@
-{{- if (.Values.prometheusRule).enabled }}
-{{- if not .Values.serviceMonitor.enabled }}
+{{- include "raft-node.resolve" . }}
+{{- if (.Settings.prometheusRule).enabled }}
+{{- if not .Settings.serviceMonitor.enabled }}
 {{- fail "prometheusRule.enabled needs serviceMonitor.enabled" }}
 {{- end }}
 {{- $service := include "raft-node.headless" . }}
 {{- /* A target vanishes with its pod, so the targets do not say how many members there are. */}}
 {{- $constant := `label_replace(vector(%v), "job", "raft-node", "", "")` }}
-{{- $all := printf $constant (include "raft-node.replicas" .) }}
+{{- $all := printf $constant .Settings.replicas }}
 {{- $up := `sum by (job) (up{job="raft-node"})` }}
 {{- $own := printf `{job="raft-node", namespace=%q, service=%q` .Release.Namespace $service }}
 {{- $alerts := .Files.Get "files/alerts.yml" | fromYaml }}
@@ -24,6 +25,6 @@ kind: PrometheusRule
 metadata:
   name: {{ include "raft-node.name" . }}
   {{- $labels := include "raft-node.labels" . | fromYaml }}
-  labels: {{ mergeOverwrite $labels (.Values.prometheusRule.labels | default dict) | toJson }}
+  labels: {{ mergeOverwrite $labels (.Settings.prometheusRule.labels | default dict) | toJson }}
 spec: {{- toYaml $alerts | nindent 2 }}
 {{- end }}

@@ -1,44 +1,45 @@
-{{- include "raft-node.checkLayout" . }}
+{{- include "raft-node.resolve" . }}
 {{- $name := include "raft-node.name" . }}
 {{- $peerSecret := include "raft-node.peerSecret" . }}
-{{- $hasBackupClaims := and .Values.backup.enabled (not .Values.backup.volume) }}
+{{- $hasBackupClaims := and .Settings.backup.enabled (not .Settings.backup.volume) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "raft-node.labels" . | nindent 4 }}
+  annotations: {raft-node/replicas: {{ quote .Settings.replicas }}}
 spec:
   serviceName: {{ include "raft-node.headless" . }}
-  replicas: {{ include "raft-node.replicas" . }}
+  replicas: {{ .Settings.replicas }}
   ordinals: {start: {{ include "raft-node.firstOrdinal" . }}}
   # Started one by one, the first member would never be ready.
   podManagementPolicy: Parallel
-  minReadySeconds: {{ .Values.minReadySeconds }}
+  minReadySeconds: {{ .Settings.minReadySeconds }}
   selector:
     matchLabels: {{- include "raft-node.selector" . | nindent 6 }}
   template:
     metadata:
       {{- $selector := include "raft-node.selector" . | fromYaml }}
-      labels: {{ merge (dict) $selector .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
+      labels: {{ merge (dict) $selector (.Settings.podLabels | default dict) | toJson }}
+      {{- with .Settings.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
       {{- include "raft-node.pod" . | nindent 6 }}
-      {{- with include "raft-node.serviceAccount" . }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
-      {{- $grace := .Values.terminationGracePeriodSeconds | default 604800 }}
+      {{- include "raft-node.fields" .Settings.passed.pod | indent 6 }}
+      {{- $grace := .Settings.terminationGracePeriodSeconds | default 604800 }}
       terminationGracePeriodSeconds: {{ int $grace }}
-      {{- with .Values.topologySpreadConstraints }}
+      {{- with .Settings.topologySpreadConstraints }}
       topologySpreadConstraints: {{ toJson . }}
       {{- end }}
       {{- $apart := dict "topologyKey" "kubernetes.io/hostname" }}
       {{- $_ := set $apart "labelSelector" (dict "matchLabels" $selector) }}
       affinity:
-        {{- if .Values.affinity }}
-        {{- toYaml .Values.affinity | nindent 8 }}
-        {{- else if eq .Values.antiAffinity "required" }}
+        {{- if .Settings.affinity }}
+        {{- toYaml .Settings.affinity | nindent 8 }}
+        {{- else }}
+        {{- include "raft-node.fields" (pick .Settings.passed "nodeAffinity") | indent 8 }}
+        {{- if eq .Settings.antiAffinity "required" }}
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
         {{- else }}
@@ -46,10 +47,11 @@ spec:
           preferredDuringSchedulingIgnoredDuringExecution:
             - {weight: 100, podAffinityTerm: {{ toJson $apart }}}
         {{- end }}
+        {{- end }}
       containers:
         - name: raft-node
           {{- include "raft-node.container" . | nindent 10 }}
-          resources: {{ toJson .Values.resources }}
+          resources: {{ toJson .Settings.resources }}
           command: [raft-node]
           lifecycle:
             preStop:
@@ -58,7 +60,7 @@ spec:
                   - raft-node
                   - hold
                   - {{ $name }}-ready.{{ .Release.Namespace }}.svc
-                  - {{ int .Values.minReadySeconds | quote }}
+                  - {{ int .Settings.minReadySeconds | quote }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: metrics, containerPort: 2381}
@@ -72,11 +74,15 @@ spec:
             - name: RAFT_POD_UID
               valueFrom: {fieldRef: {fieldPath: metadata.uid}}
             - name: RAFT_POD_INITIAL_REPLICAS
+              {{- if .Settings.initialReplicas }}
               valueFrom: {configMapKeyRef: {name: {{ $name }}-initial, key: replicas}}
+              {{- else }}
+              value: "1"
+              {{- end }}
             - name: RAFT_JOIN
               valueFrom: {configMapKeyRef: {name: {{ $name }}, key: addresses}}
             {{- $variables := include "raft-node.variables" . | fromYaml }}
-            {{- range $key, $value := mergeOverwrite $variables .Values.env }}
+            {{- range $key, $value := mergeOverwrite $variables .Settings.env }}
             - name: {{ quote $key }}
               {{- if kindIs "map" $value }}
               valueFrom: {{ toJson $value }}
@@ -85,8 +91,8 @@ spec:
               value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
               {{- end }}
             {{- end }}
-          {{- $sources := .Values.envFrom | default list }}
-          {{- with (.Values.archive).credentialsSecret }}
+          {{- $sources := .Settings.envFrom | default list }}
+          {{- with (.Settings.archive).credentialsSecret }}
           {{- $sources = append $sources (dict "secretRef" (dict "name" .)) }}
           {{- end }}
           {{- with $sources }}
@@ -116,51 +122,62 @@ spec:
             {{- if $peerSecret }}
             - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
             {{- end }}
-            {{- if .Values.backup.enabled }}
+            {{- if .Settings.backup.enabled }}
             - {name: backup, mountPath: /backup}
             {{- end }}
-            {{- if (.Values.archive).keySecret }}
+            {{- if (.Settings.archive).keySecret }}
             - {name: archive-keys, mountPath: /archive-keys, readOnly: true}
             {{- end }}
-            {{- if .Values.restore.file }}
+            {{- if .Settings.restore.file }}
             - {name: restore, mountPath: /restore, readOnly: true}
             {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
+            {{- $needsTmp := true }}
+            {{- range .Settings.extraVolumeMounts }}
+            {{- $needsTmp = and $needsTmp (ne (clean .mountPath) "/tmp") }}
+            - {{ toJson . }}
             {{- end }}
+            {{- if $needsTmp }}
+            # For `etcdctl snapshot save /tmp/FILE`.
+            - {name: raft-node-tmp, mountPath: /tmp}
+            {{- end }}
+        {{- range .Settings.passed.containers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
-        {{- include "raft-node.credentialVolumes" (list . false) | indent 8 }}
+        - {name: raft-node-tmp, emptyDir: {}}
+        {{- include "raft-node.credentialVolumes" . | indent 8 }}
         {{- with $peerSecret }}
         - name: peer-tls
           secret: {secretName: {{ quote . }}}
         {{- end }}
-        {{- if not .Values.persistence.enabled }}
+        {{- if not .Settings.persistence.enabled }}
         - {name: data, emptyDir: {}}
         {{- end }}
-        {{- if and .Values.backup.enabled .Values.backup.volume }}
+        {{- if and .Settings.backup.enabled .Settings.backup.volume }}
         - name: backup
-          {{- toYaml .Values.backup.volume | nindent 10 }}
+          {{- toYaml .Settings.backup.volume | nindent 10 }}
         {{- end }}
-        {{- with (.Values.archive).keySecret }}
+        {{- with (.Settings.archive).keySecret }}
         - name: archive-keys
           secret: {secretName: {{ quote . }}}
         {{- end }}
-        {{- if .Values.restore.file }}
-        {{- if not .Values.restore.volume }}{{ fail "restore.file needs restore.volume" }}{{ end }}
+        {{- if .Settings.restore.file }}
         - name: restore
-          {{- toYaml .Values.restore.volume | nindent 10 }}
+          {{- toYaml .Settings.restore.volume | nindent 10 }}
         {{- end }}
-        {{- with .Values.extraVolumes }}
+        {{- with .Settings.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- if or .Values.persistence.enabled $hasBackupClaims }}
+  {{- if or .Settings.persistence.enabled $hasBackupClaims }}
   volumeClaimTemplates:
-    {{- if .Values.persistence.enabled }}
-    - metadata: {name: data}
-      spec: {{- include "raft-node.claim" .Values.persistence | nindent 8 }}
+    {{- if .Settings.persistence.enabled }}
+    - metadata:
+        name: data
+        {{- include "raft-node.fields" .Settings.passed.claim | indent 8 }}
+      spec: {{- include "raft-node.claim" .Settings.persistence | nindent 8 }}
     {{- end }}
     {{- if $hasBackupClaims }}
     - metadata: {name: backup}
-      spec: {{- include "raft-node.claim" .Values.backup | nindent 8 }}
+      spec: {{- include "raft-node.claim" .Settings.backup | nindent 8 }}
     {{- end }}
   {{- end }}

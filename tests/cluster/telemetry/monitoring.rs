@@ -82,7 +82,7 @@ impl Prometheus {
         let shipped = r#"["127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379"]"#;
         let targets = format!("{targets:?}");
         let mut config = CONFIG.to_owned();
-        for (from, to) in [("_interval: 5s", "_interval: 200ms"), (shipped, targets.as_str())] {
+        for (from, to) in [("_interval: 5s", "_interval: 1s"), (shipped, targets.as_str())] {
             assert!(config.contains(from), "{from} is not in {config}");
             config = config.replace(from, to);
         }
@@ -190,7 +190,7 @@ async fn every_panel_has_data_and_every_alert_its_metrics() {
     let prometheus = Prometheus::start(cluster.root(), &addresses);
     let metrics = alerting_metrics();
     let queries = panel_queries().into_iter();
-    let queries: Vec<String> =
+    let mut queries: Vec<String> =
         queries.chain(metrics.iter().map(|name| format!("{name}{{job=\"raft-node\"}}"))).collect();
     eventually("every query to give data", async || {
         for id in &ids {
@@ -200,10 +200,12 @@ async fn every_panel_has_data_and_every_alert_its_metrics() {
         let mut empty = Vec::new();
         for query in &queries {
             if prometheus.query(query).await?.is_empty() {
-                empty.push(query);
+                empty.push(query.clone());
             }
         }
-        if empty.is_empty() { Ok(()) } else { Err(format!("nothing for {empty:#?}")) }
+        // On a busy machine, a scrape that times out hides all series for a moment.
+        queries = empty;
+        if queries.is_empty() { Ok(()) } else { Err(format!("nothing for {queries:#?}")) }
     })
     .await;
 

@@ -1,0 +1,114 @@
+{{/*
+Fails the rendering, before anything has changed, where an installation or an upgrade would leave a
+cluster worse off, or would not do what the values ask for.
+*/}}
+{{- define "raft-node.guard" -}}
+{{- include "raft-node.guardLayout" . }}
+{{- if .Settings.present }}
+{{- include "raft-node.guardTakeover" . }}
+{{- include "raft-node.guardShrink" . }}
+{{- end }}
+{{- include "raft-node.guardRestore" . }}
+{{- end }}
+
+{{/* Pods with other names or paths would begin an empty cluster beside the data. */}}
+{{- define "raft-node.guardLayout" -}}
+{{- $s := .Settings }}
+{{- $name := include "raft-node.name" . }}
+{{- $service := dig "spec" "serviceName" "" $s.present }}
+{{- $isOther := and $service (ne $service (include "raft-node.headless" .)) }}
+{{- if $s.hasBitnamisNames }}
+{{- if $isOther }}
+{{- fail (print "the StatefulSet " $name " does not have the names of Bitnami's chart. To continue"
+  " with its data, remove raftNodeImage, replicaCount, auth.rbac and bitnami from the values") }}
+{{- end }}
+{{- if and ($s.bitnami).enabled (or $s.restore.file $s.restore.url (not $s.persistence.enabled)) }}
+{{- fail "bitnami.enabled continues on etcd's claims: it needs persistence, and excludes restore" }}
+{{- end }}
+{{- else if or $isOther (and (has 0 $s.claims) (not (or $s.restore.file $s.restore.url))) }}
+{{- fail (print $name " has the claims of Bitnami's chart. To continue with their data, set"
+  " raftNodeImage (deploy/helm/README.md), or keep bitnami.enabled in a release that has it. To begin"
+  " empty, choose another name, or delete that chart's release and claims") }}
+{{- end }}
+{{- end }}
+
+{{/*
+Helm would change the Services, and then fail on the StatefulSet. And etcd's pods must all stop,
+because their successors can only import together.
+*/}}
+{{- define "raft-node.guardTakeover" -}}
+{{- $s := .Settings }}
+{{- $name := include "raft-node.name" . }}
+{{- $spec := $s.present.spec }}
+{{- $container := first $spec.template.spec.containers }}
+{{- $isEtcd := ne $container.name "raft-node" }}
+{{- $count := int $spec.replicas }}
+{{- if and $isEtcd (lt $s.replicas $count) }}
+{{- fail (print "etcd has " $count " members, and the import needs them. Upgrade with replicaCount="
+  $count ", and shrink afterwards") }}
+{{- end }}
+{{- $selector := dict "matchLabels" (include "raft-node.selector" . | fromYaml) }}
+{{- if or $isEtcd (not (deepEqual $spec.selector $selector)) }}
+{{- $kubectl := print "\n  kubectl --namespace " .Release.Namespace }}
+{{- $patch := print $kubectl " patch statefulset " $name " --type=json --patch=" }}
+{{- $steps := "" }}
+{{- if eq (dig "persistentVolumeClaimRetentionPolicy" "whenDeleted" "" $spec) "Delete" }}
+{{- $steps = print $patch `'[{"op":"remove","path":"/spec/persistentVolumeClaimRetentionPolicy"}]'` }}
+{{- end }}
+{{- /* Before version 11, that hook removes the member of a pod that stops. */}}
+{{- if and $isEtcd ($container.lifecycle).preStop }}
+{{- $steps = print $steps $patch `'[{"op":"remove","path":"/spec/template/spec/containers/0/lifecycle"}]'` }}
+{{- $steps = print $steps $kubectl " rollout status statefulset " $name }}
+{{- end }}
+{{- $steps = print $steps $kubectl " delete statefulset " $name " --cascade=foreground" }}
+{{- $data := $spec.volumeClaimTemplates | empty | ternary
+  "The pods have no claims, so their data will be lost: restore a backup (deploy/helm/README.md)"
+  "The claims stay, and the new pods continue with their data" }}
+{{- fail (print "the StatefulSet " $name " cannot be updated in place. Nothing was changed. Save a"
+  " backup, run these commands, and repeat the upgrade at once: the cluster is down in between. "
+  $data ".\n" $steps "\n") }}
+{{- end }}
+{{- end }}
+
+{{/* Kubernetes deletes the surplus pods even if their members cannot be removed. */}}
+{{- define "raft-node.guardShrink" -}}
+{{- $s := .Settings }}
+{{- if and (lt $s.replicas $s.declared) (dig "status" "readyReplicas" 0 $s.present) }}
+{{- if hasKey $s "listing" }}
+{{- fail (print "the running pods are of an earlier chart, and cannot remove members. Upgrade with "
+  $s.declared " replicas first, and shrink once the update has ended") }}
+{{- end }}
+{{- $last := include "raft-node.lastPod" . }}
+{{- $isReady := false }}
+{{- range lookup "v1" "Pod" .Release.Namespace $last | dig "status" "conditions" list }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if not $isReady }}
+{{- fail (print "the pod " $last " is to stay, and is not ready. Repair that pod before you shrink") }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A member with data ignores a backup. One that is left in the values does no harm. */}}
+{{- define "raft-node.guardRestore" -}}
+{{- $s := .Settings }}
+{{- if ne (empty $s.restore.volume) (empty $s.restore.file) }}
+{{- fail "restore.volume and restore.file, the path of the backup on that volume, need each other" }}
+{{- end }}
+{{- $wanted := get (include "raft-node.variables" . | fromYaml) "RAFT_RESTORE" }}
+{{- $previous := "" }}
+{{- range dig "spec" "template" "spec" "containers" list $s.present }}
+{{- range .env }}{{ if eq .name "RAFT_RESTORE" }}{{ $previous = .value }}{{ end }}{{ end }}
+{{- end }}
+{{- $isCorrected := and $previous (not (dig "status" "readyReplicas" 0 $s.present)) }}
+{{- $isNew := and (ne $wanted $previous) (not $isCorrected) (or $s.present .Release.IsInstall) }}
+{{- if and $wanted $isNew (without $s.claims ($s.hasBitnamisNames | ternary -1 0)) }}
+{{- $claims := list }}
+{{- range $s.claims }}
+{{- $claims = append $claims (printf "data-%s-%d" (include "raft-node.name" $) .) }}
+{{- end }}
+{{- fail (print "restore would have no effect, because members keep the data on their claims. Restore"
+  " into a release of another name. Or stop the pods, and give their data up with `kubectl --namespace "
+  .Release.Namespace " delete pvc " (join " " $claims) "`") }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,5 @@
+{{- include "raft-node.resolve" . }}
+{{- range .Settings.passed.objects }}
+---
+{{ . }}
+{{- end }}

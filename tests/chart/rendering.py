@@ -1,0 +1,215 @@
+"""Renders deploy/helm without a cluster, alone and as a dependency: rendering.py FOLDER
+
+The manifests of the parents are left in FOLDER, for the validator.
+"""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import yaml
+from parent import CHART, make_parent
+
+IMAGE = "registry.example.com/raft-node:etcd"
+SCRATCH = tempfile.TemporaryDirectory()
+PARENTS = {
+    name: make_parent(name, Path(SCRATCH.name, name))
+    for name in ("gateway", "vectors", "storage", "inference")
+}
+
+
+def helm(chart, values, verb=("template",)):
+    command = ["helm", *verb, "store", str(chart), "--namespace=apps", "--values=-"]
+    return subprocess.run(command, input=values, text=True, capture_output=True, check=False)
+
+
+class Release:
+    def __init__(self, chart, values="{}"):
+        done = helm(chart, values)
+        assert done.returncode == 0, f"{values}: {done.stderr}"
+        self.text = done.stdout
+        objects = filter(None, yaml.safe_load_all(self.text))
+        self.objects = {f"{one['kind']}/{one['metadata']['name']}": one for one in objects}
+        [self.set] = [one["spec"] for one in self.objects.values() if one["kind"] == "StatefulSet"]
+        self.pod = self.set["template"]["spec"]
+        self.container = self.pod["containers"][0]
+        self.env = {one["name"]: one.get("value") for one in self.container["env"]}
+        self.claim = self.set["volumeClaimTemplates"][0]["spec"]
+
+
+def dependency(values, parent="inference"):
+    return Release(PARENTS[parent], f"etcd: {{{values}}}")
+
+
+def parents_find_what_they_rely_on():
+    full = "store-etcd.apps.svc.cluster.local"
+    for name, host, replicas, variables in [
+        ("gateway", full, 3, {"RAFT_AUTO_COMPACTION_RETENTION": "1h"}),
+        ("vectors", "store-etcd-0.store-etcd-headless.apps.svc.cluster.local", 3,
+         {"RAFT_QUOTA_BYTES": "4294967296", "RAFT_ELECTION_TIMEOUT_MIN_MS": "2500"}),
+        ("storage", "store-etcd", 3,
+         {"RAFT_AUTO_COMPACTION_MODE": "revision", "RAFT_AUTO_COMPACTION_RETENTION": "100"}),
+        ("inference", full, 1, {"RAFT_BOOTSTRAP": "all"}),
+    ]:  # fmt: skip
+        release = dependency(f"raftNodeImage: '{IMAGE}'", name)
+        Path(sys.argv[1], f"parent-{name}.yaml").write_text(release.text)
+        reads = release.objects["ConfigMap/client"]["data"]
+        service = release.objects["Service/store-etcd"]["spec"]
+        assert (reads["host"], int(reads["port"])) == (host, service["ports"][0]["port"])
+        assert "nodePort" not in service["ports"][0]
+        assert (release.set["replicas"], release.set["ordinals"]["start"]) == (replicas, 0)
+        assert release.set["serviceName"] == "store-etcd-headless"
+        labels = {"name": "etcd", "instance": "store", "component": "etcd"}
+        labels = {f"app.kubernetes.io/{key}": value for key, value in labels.items()}
+        assert release.set["selector"]["matchLabels"] == labels
+        assert release.container["image"] == IMAGE
+        assert release.pod["securityContext"]["runAsUser"] == 1001
+        assert variables.items() <= release.env.items(), release.env
+        secret = release.objects.get(f"Secret/{reads.get('secret', 'store-etcd')}", {"data": {}})
+        assert list(secret["data"]) == ["etcd-root-password"] * (name == "gateway")
+    assert "Secret/store-etcd" in dependency("auth: {rbac: {rootPassword: a}}", "vectors").objects
+    labels = dependency("", "storage").set["template"]["metadata"]["labels"]
+    assert labels["app"] == "etcd"
+
+
+def bitnamis_values_are_translated():
+    default = dependency("").container["image"]
+    assert default.startswith("raft-node:")
+    for values, found, expected in [
+        ("image: {repository: raft-node}", lambda one: one.container["image"], default),
+        ("image: {registry: a.b, repository: raft-node, tag: etcd}",
+         lambda one: one.container["image"], "a.b/raft-node:etcd"),
+        ("resources: {requests: {memory: 4Gi}}",
+         lambda one: one.container["resources"], {"requests": {"memory": "4Gi"}}),
+        ("clusterDomain: a.b", lambda one: one.env["RAFT_CLUSTER_TOKEN"],
+         "store-etcd-headless.apps.svc.a.b"),
+        ("nameOverride: kv", lambda one: one.set["serviceName"], "store-kv-headless"),
+        ("persistence: {storageClass: '-'}", lambda one: one.claim["storageClassName"], ""),
+        ("auth: {rbac: {create: true, existingSecret: '{{ .Release.Name }}-root'}}",
+         lambda one: one.pod["volumes"][1]["secret"]["secretName"], "store-root"),
+        ("auth: {rbac: {create: true, rootPassword: 12345678}}",
+         lambda one: one.objects["Secret/store-etcd"]["data"]["etcd-root-password"], "MTIzNDU2Nzg="),
+        ("service: {enabled: false, type: LoadBalancer}",
+         lambda one: one.objects["Service/store-etcd"]["spec"]["type"], "ClusterIP"),
+        ("extraEnvVars: [{name: ETCD_HEARTBEAT_INTERVAL, value: '200'}]",
+         lambda one: one.env["RAFT_ELECTION_TIMEOUT_MIN_MS"], "1000"),
+        ("extraEnvVars: [{name: TZ, value: '{{ .Release.Name }}'}]",
+         lambda one: one.env["TZ"], "store"),
+        ("nodeSelector: 'disk: ssd'", lambda one: one.pod["nodeSelector"], {"disk": "ssd"}),
+        ("nodeAffinityPreset: {type: hard, key: disk, values: [ssd]}",
+         lambda one: list(one.pod["affinity"]), ["nodeAffinity", "podAntiAffinity"]),
+        ("podSecurityContext: {enabled: true, fsGroup: 7}",
+         lambda one: one.pod["securityContext"].keys() & {"enabled", "fsGroup"}, {"fsGroup"}),
+        ("terminationGracePeriodSeconds: 30",
+         lambda one: one.pod["terminationGracePeriodSeconds"], 604800),
+        ("service: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.0/8]}",
+         lambda one: one.objects["Service/store-etcd"]["spec"]["loadBalancerSourceRanges"],
+         ["10.0.0.0/8"]),
+        ("networkPolicy: {allowExternal: false}",
+         lambda one: one.objects["NetworkPolicy/store-etcd"]["spec"]["ingress"][2]["from"][1],
+         {"podSelector": {"matchLabels": {"store-etcd-client": "true"}}}),
+        ("extraDeploy: [{apiVersion: v1, kind: ConfigMap, metadata: {name: more}}]",
+         lambda one: "ConfigMap/more" in one.objects, True),
+    ]:  # fmt: skip
+        assert found(dependency(values)) == expected, values
+
+
+def unsafe_values_fail_with_a_remedy():
+    client = "secureTransport: true"
+    mutual = f"auth: {{client: {{{client}, enableAuthentication: true}}}}"
+    for refused, remedy, accepted in [
+        (f"auth: {{client: {{{client}}}}}", "tls.client.existingSecret",
+         f"auth: {{client: {{{client}}}}}, tls: {{client: {{existingSecret: a}}}}"),
+        (mutual + ", tls: {client: {existingSecret: a}}", "clientAuth=required",
+         mutual + ", tls: {client: {existingSecret: a, clientAuth: required}}"),
+        (f"auth: {{peer: {{{client}}}}}", "tls.peer.existingSecret",
+         f"auth: {{peer: {{{client}}}}}, tls: {{peer: {{issuerRef: {{name: a}}}}}}"),
+        ("disasterRecovery: {enabled: true}", "backup.enabled", "disasterRecovery: {enabled: false}"),
+        ("startFromSnapshot: {enabled: true}", "restore.file", "startFromSnapshot: {enabled: false}"),
+        ("configuration: 'name: a'", "env or envFrom", "configuration: ''"),
+        ("extraEnvVarsSecret: a", "env or envFrom", "envFrom: [{secretRef: {name: a}}]"),
+        ("containerPorts: {peer: 7001}", "restore a backup", "containerPorts: {peer: 2380}"),
+        ("extraEnvVars: [{name: ETCD_CLIENT_CERT_AUTH, value: 'true'}]", "use tls",
+         "extraEnvVars: [{name: ETCD_CLIENT_CERT_AUTH, value: 'false'}]"),
+        ("extraEnvVars: [{name: ETCD_ROOT_PASSWORD, valueFrom: {secretKeyRef: {name: a, key: b}}}]",
+         "auth.rbac", "extraEnvVars: [{name: ETCD_SNAPSHOT_COUNT, value: '5'}]"),
+        ("auth: {rbac: {allowNoneAuthentication: false}}", "set auth.rbac.create",
+         "auth: {rbac: {allowNoneAuthentication: false, create: true}}"),
+        ("replicaCount: 11", "at most 9", "replicaCount: 9"),
+        ("backup: {enable: true}", "enable", "backup: {enabled: true}"),
+    ]:  # fmt: skip
+        done = helm(PARENTS["inference"], f"etcd: {{{refused}}}")
+        assert done.returncode and remedy in done.stderr, (refused, done.stderr)
+        dependency(accepted)
+
+
+def notes_list_ignored_values():
+    values = "etcd: {extraEnvVars: [{name: ETCD_SNAPSHOT_COUNT, value: '5'}]}"
+    verb = ("install", "--dry-run=client", "--render-subchart-notes")
+    done = helm(PARENTS["vectors"], values, verb)
+    ignored = (
+        "ETCD_SNAPSHOT_COUNT in extraEnvVars, auth.token, image.repository, image.tag, "
+        "livenessProbe, name, persistence.accessMode\n"
+    )
+    assert f"ignore these values: {ignored}" in done.stdout, done.stdout[-800:] + done.stderr
+
+
+def own_values_keep_their_meaning():
+    """Also in a dependency that is named `etcd`."""
+    folder = Path(make_parent("inference", Path(SCRATCH.name, "own")))
+    (folder / "values.yaml").write_text("etcd: {replicas: 1}")
+    assert Release(folder).set["serviceName"] == "store-etcd-members"
+    assert "replica" in helm(folder, "etcd: {replica: 3}").stderr
+    assert "Set replicas" in helm(CHART, "replicaCount: 3").stderr
+    assert "Secret/store-etcd" in Release(CHART, f"raftNodeImage: '{IMAGE}'").objects
+    requests = {"cpu": "100m", "memory": "256Mi"}
+    for values, expected in [
+        ("{}", {"requests": requests, "limits": {"memory": "1Gi"}}),
+        ("{limits: {cpu: 2}}", {"requests": requests, "limits": {"memory": "1Gi", "cpu": 2}}),
+        ("{limits: {memory: null}}", {"requests": requests, "limits": {}}),
+        ("{limits: null}", {"requests": requests}),
+        ("null", {}),
+    ]:
+        assert Release(CHART, f"resources: {values}").container["resources"] == expected, values
+
+
+def globals_count():
+    values = "global: {storageClass: fast, imageRegistry: a.b, imagePullSecrets: [c]}\n"
+    for release in (Release(CHART, values), Release(PARENTS["storage"], values)):
+        assert release.container["image"].startswith("a.b/raft-node:")
+        assert release.claim["storageClassName"] == "fast"
+        assert release.pod["imagePullSecrets"] == [{"name": "c"}]
+    release = Release(CHART, values + "persistence: {storageClass: own}\nimage: {repository: d.e/f}")
+    assert release.claim["storageClassName"] == "own"
+    assert release.container["image"].startswith("d.e/f:")
+
+
+def scaling_changes_no_pod_and_no_immutable_object():
+    three, five = Release(CHART), Release(CHART, "replicas: 5")
+    assert three.set["template"] == five.set["template"]
+    assert three.objects.keys() == five.objects.keys()
+    assert not any(one.get("immutable") for one in five.objects.values())
+    assert list(five.objects["Service/store-raft-node-last"]["spec"]["selector"].values()) == [
+        "store-raft-node-5"
+    ]
+
+
+def tmp_is_mounted_once():
+    for values in ("{}", "extraVolumeMounts: [{name: own, mountPath: /tmp/}]"):
+        mounts = Release(CHART, values).container["volumeMounts"]
+        assert sum(one["mountPath"].startswith("/tmp") for one in mounts) == 1
+
+
+for test in (
+    parents_find_what_they_rely_on,
+    bitnamis_values_are_translated,
+    unsafe_values_fail_with_a_remedy,
+    notes_list_ignored_values,
+    own_values_keep_their_meaning,
+    globals_count,
+    scaling_changes_no_pod_and_no_immutable_object,
+    tmp_is_mounted_once,
+):
+    test()
+    print(f"    {test.__name__}")
