@@ -191,6 +191,7 @@ async fn damaged_halted_and_waiting_members_are_advised() {
         cluster.restart(id);
     }
     advised(&browser, cluster.member(1), "waiting", "This member waits for its cluster").await;
+    advised(&browser, cluster.member(1), "waiting", "Start the members that are down").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

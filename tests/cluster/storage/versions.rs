@@ -138,7 +138,8 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
         for id in cluster.others(lead.id) {
             cluster.caught_up(id, lead.id).await;
         }
-        for id in cluster.ids() {
+        // The leader is last, because its crash makes the others elect a successor at once.
+        for id in cluster.others(lead.id).into_iter().chain([lead.id]) {
             cluster.kill(id);
         }
         let mut ends = Vec::new();
