@@ -175,6 +175,7 @@ services:
       - 127.0.0.1:2379:2379
       - 127.0.0.1:22379:22379
       - 127.0.0.1:32379:32379
+      - 127.0.0.1:23790:23790
 
 # `docker network disconnect raft_peers node1` cuts a member off from Raft, while its clients still
 # reach it. `peers` has no way out, so the published ports, the peers' too, stay with `clients`.

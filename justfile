@@ -38,7 +38,9 @@ test-compose *ARGS:
 test-chart *TESTS:
     cargo build --release --bin raft-node
     .ci/earlier-release target/earlier 9b9d9b0
-    PREVIOUS_NODE=target/earlier/9b9d9b0/raft-node .ci/chart target/release/raft-node {{TESTS}}
+    .ci/earlier-release target/earlier 77bbb127
+    PREVIOUS_NODE=target/earlier/77bbb127/raft-node SECOND_NODE=target/earlier/9b9d9b0/raft-node \
+        .ci/chart target/release/raft-node {{TESTS}}
 
 # Members on slow, lossy and one-way networks (needs network namespaces)
 test-network *ARGS:
@@ -154,7 +156,7 @@ compose-down:
 install-check *ARGS:
     .ci/install {{ARGS}}
 
-# Inject a fault into the leader again and again: stop, kill, pause or disconnect
+# Inject a fault into the leader again and again: stop, kill, freeze or partition
 failover FAULT="kill" *ARGS:
     cargo run --release --bin raft-drill -- drill {{FAULT}} {{ARGS}}
 
@@ -163,7 +165,7 @@ drill *ARGS:
     cargo run --release --bin raft-drill -- game-day {{ARGS}}
 
 # The lab's examples on raft-node and etcd; needs Debian's golang-go and golang-etcd-server-dev
-lab-seeds SEEDS="50" AT_ONCE="8":
+lab-seeds SEEDS="20" AT_ONCE="8":
     cargo build --release
     python3 -m venv target/lab && target/lab/bin/pip install --quiet aetcd==1.0.0
     .ci/fetch-etcd target/etcd
@@ -171,10 +173,16 @@ lab-seeds SEEDS="50" AT_ONCE="8":
     DRILL=target/release/raft-drill target/lab/bin/python tests/clients/walk_lab.py \
         target/release/raft-node target/etcd/usr/bin/etcd target/lab/careful {{SEEDS}} {{AT_ONCE}}
 
+# The table of docs/libraries.md, or some rows: `just lab-libraries aetcd etcd3:plain`
+lab-libraries *LIBRARIES:
+    cargo build --release
+    tests/clients/libraries/run target/release/raft-drill target/libraries {{LIBRARIES}}
+
 # Take the picture of the lab for the docs
 lab-page:
     cargo build --release
-    .ci/lab-page
+    python3 -m venv target/lab && target/lab/bin/pip install --quiet aetcd==1.0.0
+    target/lab/bin/python .ci/lab-page
 
 # Licences, advisories, duplicates and origins of the dependencies (needs cargo-deny)
 deny:

@@ -1,11 +1,15 @@
 // A service on etcd's Go client that survives every fault of the lab: a registration under a
-// session, two contenders of an election, and a cache of what the leader writes.
+// session, two contenders of an election, and a cache of what the leader writes. The lab may have
+// --tls and --login.
 //
 //	raft-drill lab run --strict -- go run careful.go
 package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
 	"log"
 	"os"
 	"strings"
@@ -18,17 +22,36 @@ import (
 
 const deadline = time.Second
 
+// trust is nil without TLS.
+func trust() *tls.Config {
+	file := os.Getenv("ETCDCTL_CACERT")
+	if file == "" {
+		return nil
+	}
+	roots := x509.NewCertPool()
+	if pem, err := os.ReadFile(file); err != nil || !roots.AppendCertsFromPEM(pem) {
+		log.Fatalf("%s has no CA: %v", file, err)
+	}
+	return &tls.Config{RootCAs: roots}
+}
+
 // forever runs work again whenever it returns.
 func forever(name string, work func(*clientv3.Client) error) {
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints: strings.Split(os.Getenv("ETCD_ENDPOINTS"), ","),
+	config := clientv3.Config{
+		Endpoints: strings.Split(os.Getenv("ETCDCTL_ENDPOINTS"), ","),
+		TLS:       trust(),
+		Username:  os.Getenv("ETCDCTL_USER"),
+		Password:  os.Getenv("ETCDCTL_PASSWORD"),
 		// Only pings show that the connection of a stream is dead.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 2 * time.Second,
 		DialOptions:          []grpc.DialOption{grpc.WithUserAgent(name)},
-	})
-	if err != nil {
-		log.Fatal(err)
+	}
+	client, err := clientv3.New(config)
+	// The first login can fail like any call.
+	for ; err != nil; client, err = clientv3.New(config) {
+		log.Printf("%s cannot connect: %v", name, err)
+		time.Sleep(deadline)
 	}
 	for {
 		log.Printf("%s starts over: %v", name, work(client))
@@ -73,9 +96,10 @@ func inSession(
 }
 
 func register(client *clientv3.Client) error {
+	key := fmt.Sprint("services/web/", os.Getpid())
 	return inSession(client, 60, func(ctx context.Context, session *concurrency.Session) error {
 		_, err := timely(func(ctx context.Context) (*clientv3.PutResponse, error) {
-			return client.Put(ctx, "services/web", "10.0.0.7:80", clientv3.WithLease(session.Lease()))
+			return client.Put(ctx, key, "10.0.0.7:80", clientv3.WithLease(session.Lease()))
 		})
 		if err != nil {
 			return err

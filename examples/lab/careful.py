@@ -3,20 +3,30 @@
     pip install aetcd
     raft-drill lab run --strict -- python3 careful.py
 
-It also checks itself, and fails if a job is published twice or a follower misses one.
+It also checks itself, and fails if a job is published twice or a follower misses one. Several
+instances may run at once, and the lab may have --tls and --login.
 """
 
 import asyncio
+import functools
 import itertools
 import os
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import aetcd
+import grpc
 
 ENDPOINTS = [address.rsplit(":", 1) for address in os.environ["ETCD_ENDPOINTS"].split(",")]
 QUEUES = [b"mail/", b"billing/", b"reports/", b"audit/"]
 TTL_S = 6
 DEADLINE_S = 1
+LOGIN = os.environ.get("ETCDCTL_USER"), os.environ.get("ETCDCTL_PASSWORD")
+
+# aetcd has no option for TLS.
+if "ETCDCTL_CACERT" in os.environ:
+    trust = grpc.ssl_channel_credentials(Path(os.environ["ETCDCTL_CACERT"]).read_bytes())
+    aetcd.rpc.insecure_channel = functools.partial(grpc.aio.secure_channel, credentials=trust)
 
 
 async def with_failover(name: str, work: Callable[[aetcd.Client], Awaitable[None]]) -> None:
@@ -30,14 +40,15 @@ async def with_failover(name: str, work: Callable[[aetcd.Client], Awaitable[None
         "grpc.http2.max_pings_without_data": 0,
     }
     for host, port in itertools.cycle(ENDPOINTS):
-        client = aetcd.Client(host, int(port), timeout=DEADLINE_S, options=options)
-        # A member that has lost its leader then ends the watches, instead of having no news.
-        client.metadata = (("hasleader", "true"),)
+        # Each new client logs in, and so replaces a token that has expired.
+        client = aetcd.Client(host, int(port), *LOGIN, timeout=DEADLINE_S, options=options)
         try:
             async with client:
+                # A member that has lost its leader then ends the watches, and so is left.
+                client.metadata = (*(client.metadata or ()), ("hasleader", "true"))
                 await work(client)
         except (TimeoutError, aetcd.ClientError, aetcd.rpc.AioRpcError):
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.1)
         except asyncio.CancelledError:
             # grpc.aio also raises this for a call whose channel was closed under it.
             task = asyncio.current_task()
@@ -88,6 +99,7 @@ async def follow(queue: bytes) -> None:
         while response:
             if response.compact_revision:
                 revision = None
+            if response.canceled:
                 return
             for event in response.events:
                 assert event.kv.version == version + 1, "a job was missed"
@@ -99,7 +111,7 @@ async def follow(queue: bytes) -> None:
 
 
 async def register(name: str, address: bytes) -> None:
-    lease = None
+    key, lease = f"services/{name}/{os.getpid()}".encode(), None
 
     async def work(client: aetcd.Client) -> None:
         nonlocal lease
@@ -107,7 +119,7 @@ async def register(name: str, address: bytes) -> None:
             if lease is None or (await client.refresh_lease(lease)).TTL <= 0:
                 lease = None
                 fresh = (await client.lease(TTL_S)).id
-                await client.put(b"services/" + name.encode(), address, lease=fresh)
+                await client.put(key, address, lease=fresh)
                 lease = fresh
             await asyncio.sleep(1)
 

@@ -3,8 +3,8 @@
     pip install aetcd
     raft-drill lab run --strict -- python3 careless.py
 
-It publishes jobs into four queues and follows each, reads its settings and flags, registers three
-addresses under leases, and elects a scheduler. All of that works, until something fails.
+It publishes jobs into four queues and follows each, reads its settings and flags, registers its
+addresses under leases, elects a scheduler, and takes locks. All of that works until a fault.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ TTL_S = 6
 
 
 def connect(name: str, member: int = 0, timeout: int | None = None) -> aetcd.Client:
-    """The lab tells clients apart by their user agent."""
+    """The lab names the parts of one process by their user agents."""
     host, port = ENDPOINTS[member % len(ENDPOINTS)]
     options = {"grpc.primary_user_agent": name, "grpc.use_local_subchannel_pool": 1}
     return aetcd.Client(host, int(port), timeout=timeout, options=options)
@@ -178,6 +178,71 @@ async def register_api() -> None:
         await asyncio.sleep(1)
 
 
+async def register_cache() -> None:
+    """registration-unleased: when the lease has ended, it puts the key again without one."""
+    repeat = with_failover("cache")
+    lease = (await repeat(lambda client: client.lease(TTL_S))).id
+    await repeat(lambda client: client.put(b"caches/a", b"10.0.0.7:83", lease=lease))
+    while (await repeat(lambda client: client.refresh_lease(lease))).TTL > 0:
+        await asyncio.sleep(1)
+    await repeat(lambda client: client.put(b"caches/a", b"10.0.0.7:83"))
+
+
+async def follow_alerts() -> None:
+    """watches-piled-up: after each failed read it starts a follower, though the old one lives."""
+
+    async def follow() -> None:
+        while True:
+            with contextlib.suppress(aetcd.ClientError):
+                async with connect("alerts") as client:
+                    async for _ in await client.watch_prefix(b"alerts/"):
+                        pass
+            await asyncio.sleep(0.2)
+
+    repeat, followers = with_failover("alerts"), []
+    while True:
+        followers.append(asyncio.create_task(follow()))
+        with contextlib.suppress(aetcd.ClientError):
+            async with connect("alerts", timeout=1) as client:
+                while True:
+                    await client.get(b"alerts-version")
+                    await asyncio.sleep(0.3)
+        await repeat(lambda client: client.get(b"alerts-version"))
+        await asyncio.sleep(2)
+
+
+async def clean_up() -> None:
+    """self-deadlock and work-stopped: each attempt queues for the lock under a new key."""
+    repeat, lease, numbers = with_failover("cleaner"), None, itertools.count()
+
+    async def enqueue(client: aetcd.Client) -> bytes:
+        key = b"cleaning/%d" % next(numbers)
+        await client.put(key, b"", lease=lease)
+        return key
+
+    async def is_first(client: aetcd.Client) -> bool | None:
+        if (await client.refresh_lease(lease)).TTL <= 0:
+            return None
+        queue = await client.get_prefix(b"cleaning/", sort_target="create", sort_order="ascend")
+        return queue[0].key == key if queue else None
+
+    while True:
+        lease = lease or (await repeat(lambda client: client.lease(TTL_S))).id
+        key = await repeat(enqueue)
+        while (leads := await repeat(is_first)) is False:
+            await asyncio.sleep(0.5)
+        lease = lease if leads else None
+        await repeat(lambda client, key=key: client.delete(key))
+        await asyncio.sleep(0.2)
+
+
+async def lead_backups() -> None:
+    """lease-not-renewed: it takes a lock for good, and never renews the lease."""
+    async with connect("backups") as client:
+        await client.put(b"backups/a", b"", lease=(await client.lease(TTL_S)).id)
+        await client.get_prefix(b"backups/", sort_target="create", sort_order="ascend")
+
+
 async def schedule(name: str) -> None:
     """deposed-holder: once elected, it writes for ever, and does not compare the leader's key."""
     repeat, lease = with_failover(name), None
@@ -207,10 +272,10 @@ async def schedule(name: str) -> None:
 
 async def main() -> None:
     readers = [read_settings(), check_health(), read_flags()]
-    followers = [follow_mail(), follow_billing(), follow_reports(), follow_audit()]
-    registrations = [register_web(), register_admin(), register_api()]
-    schedulers = [schedule("scheduler-a"), schedule("scheduler-b")]
-    await asyncio.gather(publish(), *readers, *followers, *registrations, *schedulers)
+    followers = [follow_mail(), follow_billing(), follow_reports(), follow_audit(), follow_alerts()]
+    registrations = [register_web(), register_admin(), register_api(), register_cache()]
+    contenders = [schedule("scheduler-a"), schedule("scheduler-b"), clean_up(), lead_backups()]
+    await asyncio.gather(publish(), *readers, *followers, *registrations, *contenders)
 
 
 asyncio.run(main())

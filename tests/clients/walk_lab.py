@@ -2,8 +2,9 @@
 
     walk_lab.py BINARY ETCD CAREFUL_GO [SEEDS [AT_ONCE]]
 
-Each example runs on BINARY and on ETCD, under `--strict`. CAREFUL_GO is careful.go, compiled. This
-needs aetcd, and raft-drill in $DRILL. The runs mostly wait, so several go at once.
+Each example runs on BINARY and on ETCD, under `--strict`. A careful one runs as two instances, and
+also with TLS and logins. CAREFUL_GO is careful.go, compiled. This needs aetcd, and raft-drill in
+$DRILL. The runs mostly wait, so several go at once.
 """
 
 import os
@@ -31,8 +32,16 @@ MISTAKES = {
     "deposed-holder": "scheduler-",
     "write-repeated": "publisher",
     "read-went-back": "flags",
+    "work-stopped": "cleaner",
+    "self-deadlock": "cleaner",
+    "watches-piled-up": "alerts",
+    "registration-unleased": "cache",
+    "lease-not-renewed": "backups",
 }
 VOID = 75
+SECURED = " --tls --login"
+# Runs its arguments twice, and fails as soon as one instance ends.
+TWICE = ["bash", "-c", '"$@" & "$@" & wait -n; exit 1', "twice"]
 
 # Keeps a slow disk out of the runs.
 if os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 2 << 30:
@@ -43,36 +52,37 @@ at_once = int(sys.argv[5]) if len(sys.argv) > 5 else 6
 SYSTEMS = {"raft-node": f"--binary={binary}", "etcd": f"--etcd={etcd}"}
 
 
-def passes(example: str, system: str, seed: int, may_repeat: bool = True) -> bool:
+def passes(example: str, system: str, options: str, seed: int, may_repeat: bool = True) -> bool:
     program = [careful_go] if example == "careful.go" else [sys.executable, EXAMPLES / example]
+    is_careless = example == "careless.py"
+    instances = [] if is_careless else TWICE
     began = time.monotonic()
     with tempfile.TemporaryDirectory() as report:
         lab = [os.environ["DRILL"], "lab", "run", "--strict", SYSTEMS[system], f"--report={report}"]
-        command = [*lab, f"--seed={seed}", "--", *program]
+        command = [*lab, *options.split(), f"--seed={seed}", "--", *instances, *program]
         run = subprocess.run(command, capture_output=True, text=True, check=False)
         junit = Path(report, "junit.xml")
         cases = ElementTree.parse(junit).findall("testcase") if junit.exists() else []
     failures = {case.get("name"): case.findtext("failure", "") for case in cases}
-    is_careless = example == "careless.py"
     if is_careless:
         named = [f"{rule}: {part}" in failures.get(rule, "") for rule, part in MISTAKES.items()]
         is_right = run.returncode == 1 and all(named) and not failures["command"]
     else:
         is_right = run.returncode == 0 and len(cases) > len(MISTAKES)
-    title = f"{example} on {system}, seed {seed}"
+    title = f"{example} on {system}{options}, seed {seed}"
     # A busy host makes the lab miss mistakes, or void the run. A false alarm has no such excuse.
     if not is_right and may_repeat and (is_careless or run.returncode == VOID):
         print(f"{title} is repeated after:\n{run.stdout}", flush=True)
-        return passes(example, system, seed, may_repeat=False)
+        return passes(example, system, options, seed, may_repeat=False)
     conclusion = run.stdout.splitlines()[-1] if is_right else f"WRONG\n{run.stderr}{run.stdout}"
     print(f"{title}, {time.monotonic() - began:.0f} s: {conclusion}", flush=True)
     return is_right
 
 
-runs = [("careless.py", system, 1) for system in SYSTEMS]
+runs = [("careless.py", system, "", 1) for system in SYSTEMS]
 for seed in range(1, seeds + 1):
     for example in ("careful.go", "careful.py"):
-        runs += [(example, system, seed) for system in SYSTEMS]
+        runs += [(example, one, options, seed) for one in SYSTEMS for options in ("", SECURED)]
 with ThreadPoolExecutor(at_once) as pool:
     results = list(pool.map(lambda run: passes(*run), runs))
 sys.exit(0 if all(results) else 1)

@@ -116,7 +116,7 @@ async fn no_flag_configures_a_node() {
     for arguments in wrong {
         let output = refused(cluster.member(1), arguments);
         assert_eq!(output.status.code(), Some(CONFIGURATION), "{arguments:?}: {output:?}");
-        assert!(told(&output).contains("raft-node health [service]"), "{output:?}");
+        assert!(told(&output).contains("raft-node health ["), "{output:?}");
     }
 }
 

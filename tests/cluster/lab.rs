@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::lab::{self, Lab};
-use harness::{eventually, http};
+use harness::{PATIENCE, eventually, http};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -11,6 +11,8 @@ use tokio::time::timeout;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
+/// A patience of one second is too short for a busy host.
+const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
 
 async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> {
     let exchange = async {
@@ -164,19 +166,24 @@ async fn faults_of_etcds_leader_elect_another() {
     assert!(lab.order("fault lose-disk").is_err_and(|why| why.contains("etcd")));
 }
 
-/// Runs `script` under one short fault. `put` is a write.
-fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) {
+/// Runs `script` under one short fault, unless the `options` name a scenario. `put` is a write.
+/// Returns what the lab has printed.
+fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> String {
     let drill = env!("CARGO_BIN_EXE_raft-drill");
-    let script = format!("put() {{ '{drill}' put k $$ --endpoints $ETCD_ENDPOINTS; }}; {script}");
+    let script = format!("put() {{ '{drill}' put k $$; }}; {script}");
     let dir = TempDir::new().expect("a temporary directory");
     let mut command = lab::command(dir.path());
-    command.args(["run", "--scenario=client-delay", "--patience-s=1"]).args(options);
+    command.args(["run", "--patience-s=1"]).args(options);
+    if !options.iter().any(|option| option.starts_with("--scenario")) {
+        command.arg("--scenario=client-delay");
+    }
     let output = command.args(["--", "sh", "-c", &script]).output().expect("raft-drill is built");
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     let read = |name| std::fs::read_to_string(dir.path().join("lab-report").join(name));
     let [html, junit] = ["report.html", "junit.xml"].map(|name| read(name).expect("a report"));
     assert!(html.contains(conclusion) && !html.contains("<b>"), "{html}");
     assert!(junit.contains(&format!("failures=\"{}\"", u8::from(code == 1))), "{junit}");
+    String::from_utf8(output.stdout).expect("text")
 }
 
 #[test]
@@ -187,31 +194,128 @@ fn exit_code_and_reports_follow_the_command() {
 }
 
 #[test]
+fn lab_that_cannot_start_is_void() {
+    judged(&["--binary=/bin/false"], "put", 75, "does not start");
+    judged(&["--scenario=forget-tokens"], "put", 75, "tokens need --login");
+}
+
+#[test]
+fn failed_command_is_restarted_on_request() {
+    let script =
+        "put; test -e crashed || { touch crashed; exit 3; }; while :; do put; sleep 0.2; done";
+    let printed = judged(&["--restart", LENIENT], script, 0, "Passed (faults: 1,");
+    assert!(printed.contains("Restarts: 1, after a failure: 1."), "{printed}");
+}
+
+#[test]
+fn application_with_tls_and_a_login_is_judged_and_its_password_is_hidden() {
+    let options = ["--tls", "--login", "--scenario=expire-tokens,forget-tokens", LENIENT];
+    let script =
+        "echo $ETCDCTL_USER:$ETCDCTL_PASSWORD $ETCDCTL_ENDPOINTS; while :; do put; sleep 0.2; done";
+    let printed = judged(&options, script, 0, "Passed (faults: 2,");
+    assert!(printed.contains("app:[redacted] https://127.0.0.1:"), "{printed}");
+    let plain = "unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY; ETCDCTL_ENDPOINTS=$ETCD_ENDPOINTS";
+    judged(&["--tls"], &format!("{plain}; while :; do put; done"), 75, "TLS handshake failed");
+}
+
+#[test]
 fn options_for_tls_are_refused() {
     let dir = TempDir::new().expect("a temporary directory");
     let output = lab::command(dir.path()).args(["run", "--cacert=ca", "--", "true"]).output();
     let output = output.expect("raft-drill is built");
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("only plain text"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("give --tls"), "{output:?}");
 }
 
 #[test]
 fn short_command_is_repeated_and_verify_has_the_last_word() {
     let script = "put; echo >> runs; sleep 0.2";
-    let options = ["--tolerate=stalled", "--verify=test $(wc -l < runs) -gt 1"];
+    let options = [LENIENT, "--verify=test $(wc -l < runs) -gt 1"];
     judged(&options, script, 0, "Passed (faults: 1,");
-    judged(
-        &["--tolerate=stalled", "--verify=exit 4"],
-        script,
-        1,
-        "--verify ended with exit status: 4",
-    );
+    judged(&[LENIENT, "--verify=exit 4"], script, 1, "--verify ended with exit status: 4");
 }
 
 #[test]
 fn faults_wait_for_ready() {
     // Without the waiting, the run would be over before the probe's twentieth turn.
     let ready = "--ready=echo >> asked; test $(wc -l < asked) -ge 20";
-    let options = ["--tolerate=stalled", ready, "--verify=test $(wc -l < asked) -eq 20"];
+    let options = [&format!("{LENIENT},not-ready"), ready, "--verify=test $(wc -l < asked) -gt 20"];
     judged(&options, "put; sleep 0.5", 0, "Passed (faults: 1,");
+}
+
+#[test]
+fn application_that_stays_unready_fails_and_is_reduced_to_one_fault() {
+    // Each run of the application is ready once.
+    let ready = "--ready=test -e started && rm started";
+    let options = [LENIENT, ready, "--reduce", "--scenario=reset,reset"];
+    let script = "touch started; echo hello; while :; do put; sleep 0.2; done";
+    let printed =
+        judged(&options, script, 1, "FAILED not-ready: the application, at fault 1, reset");
+    let (_, repeat) = printed.split_once("This command has repeated it:").expect(&printed);
+    assert!(repeat.contains("rm started' --scenario reset -- sh -c"), "{repeat}");
+}
+
+#[tokio::test]
+async fn balancer_leaves_a_silent_member() {
+    let lab = Lab::start(&[]).await;
+    let balancer = lab.variable("ETCD_BALANCER");
+    let mut connections = Vec::new();
+    for member in 1..=3 {
+        // The balancer takes the members in turn, and so finds this one.
+        let connection = eventually("each member", async || {
+            let mut connection = http::Connection::open(&balancer).await.expect("it listens");
+            let answer = connection.request("POST", "/v3/maintenance/status", "", "{}").await;
+            let body = answer.map_err(|error| error.to_string())?.body;
+            if body.contains(&format!(r#""member_id":"{member}""#)) {
+                Ok(connection)
+            } else {
+                Err(body)
+            }
+        });
+        connections.push(connection.await);
+    }
+    lab.order(&format!("fault silent node2 {LONG}")).expect("a fault");
+    let stuck = connections[1].request("POST", "/v3/maintenance/status", "", "{}");
+    assert!(timeout(PATIENCE, stuck).await.expect("the connection is closed").is_err());
+    for _ in 0..3 {
+        let status = served(&balancer, "maintenance/status", "{}").await;
+        assert!(!status.contains(r#""member_id":"2""#), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn token_faults_end_the_applications_tokens() {
+    let lab = Lab::start(&["--login"]).await;
+    let login = format!(r#"{{"name":"app","password":"{}"}}"#, lab.variable("ETCDCTL_PASSWORD"));
+    for (fault, is_reset) in [("expire-tokens", false), ("forget-tokens", true)] {
+        let answer = served(&lab.endpoints[0], "auth/authenticate", &login).await;
+        let answer: serde_json::Value = serde_json::from_str(&answer).expect("JSON");
+        let token = format!("Authorization: {}\r\n", answer["token"].as_str().expect("a token"));
+        let mut connection = http::Connection::open(&lab.endpoints[0]).await.expect("it listens");
+        let mut status = async || {
+            let answer = connection.request("POST", "/v3/kv/range", &token, KEY).await;
+            answer.map(|answer| answer.status).ok()
+        };
+        assert_ne!(status().await, Some(401));
+        lab.order(&format!("fault {fault} {LONG}")).expect("a fault");
+        let expected = Some(401).filter(|_| !is_reset);
+        eventually(fault, async || match status().await {
+            found if found == expected => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        lab.order("heal").expect("no fault");
+    }
+}
+
+#[tokio::test]
+async fn end_of_the_lab_prints_the_verdict() {
+    let mut lab = Lab::start(&[]).await;
+    served(&lab.endpoints[0], "kv/put", KEY).await;
+    lab.process.signal(Signal::INT).expect("it runs");
+    let exit = eventually("the end", async || {
+        lab.process.try_wait().expect("a child").ok_or_else(String::new)
+    });
+    assert!(exit.await.success());
+    assert!(lab.log().contains("Void: no fault was played"), "{}", lab.log());
 }

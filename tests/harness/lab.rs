@@ -46,6 +46,17 @@ impl Lab {
         Self { process, addr: addr.trim_end_matches('/').to_owned(), endpoints, dir }
     }
 
+    /// What the lab has printed.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).expect("a log")
+    }
+
+    /// The value that the lab has printed for the application.
+    pub fn variable(&self, name: &str) -> String {
+        let (log, export) = (self.log(), format!("export {name}="));
+        log.lines().find_map(|line| line.strip_prefix(&export)).expect(name).to_owned()
+    }
+
     /// The answer of `/api/state`.
     pub async fn state(&self) -> Value {
         serde_json::from_str(&http::get(&self.addr, "/api/state").await.body).expect("JSON")

@@ -30,9 +30,8 @@ mod verdict;
 mod watch;
 mod watchers;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
-use raft_node::net::tls::{Dialling, client_config};
-use std::path::PathBuf;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints};
 use std::process::ExitCode;
 use verdict::Failure;
 
@@ -54,30 +53,7 @@ struct Cli {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    tls: TlsArgs,
-}
-
-/// The options for TLS, named as in `etcdctl`.
-#[derive(Args)]
-struct TlsArgs {
-    /// Use TLS, and verify members with the CAs in this file
-    #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// The client certificate
-    #[arg(long, global = true, requires = "key", requires = "cacert", value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// The certificate's key
-    #[arg(long, global = true, requires = "cert", value_name = "FILE")]
-    key: Option<PathBuf>,
-}
-
-impl TlsArgs {
-    fn apply(&self) -> Result<(), String> {
-        let Some(cacert) = &self.cacert else { return Ok(()) };
-        let pair = self.cert.as_deref().zip(self.key.as_deref());
-        grpc::secure(Dialling::Fixed(client_config(cacert, pair)?));
-        Ok(())
-    }
+    tls: TlsFlags,
 }
 
 #[derive(Subcommand)]
@@ -87,7 +63,7 @@ enum Command {
     /// Print the value of one key
     Get(client::GetArgs),
     /// Print which member leads, and in which term
-    Leader(client::Members),
+    Leader(Connection),
     /// Closed-loop load: operations per second, latency percentiles, errors
     Load(load::LoadArgs),
     /// Write and read at every member all the time: gaps, lost writes, stale reads
@@ -123,15 +99,31 @@ enum Command {
     },
 }
 
-fn main() -> ExitCode {
-    let Cli { command, tls } = Cli::parse();
-    let applied = match command {
-        Command::Lab(_) if tls.cacert.is_some() => {
-            Err("the lab reads only plain text: leave out --cacert, --cert and --key".to_owned())
+/// Chooses TLS for the links of the load generator. A command that controls its own cluster ignores
+/// etcdctl's variables, which may be meant for another one.
+fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), String> {
+    let endpoints = matches.subcommand().and_then(|(_, of)| of.try_get_raw("endpoints").ok()?);
+    let dialling = match (command, endpoints) {
+        (Command::Put(_) | Command::Get(_) | Command::Leader(_), _) => None,
+        (Command::Lab(_), _) if tls.cacert.is_some() => Err(
+            "the lab makes its own certificates: give --tls in place of --cacert, --cert and --key",
+        )?,
+        (Command::Drill(_) | Command::GameDay(_), _) | (_, None) => tls.dialling(None)?,
+        (_, Some(endpoints)) => {
+            let list: Vec<_> = endpoints.map(|one| one.to_string_lossy()).collect();
+            // With the flag, `http://` is only a spelling of the address.
+            let is_https = parse_endpoints(&list.join(","))?.1.filter(|_| tls.cacert.is_none());
+            tls.or_variables().dialling(is_https)?
         }
-        _ => tls.apply(),
     };
-    if let Err(why) = applied {
+    dialling.into_iter().for_each(grpc::secure);
+    Ok(())
+}
+
+fn main() -> ExitCode {
+    let matches = Cli::command().get_matches();
+    let Cli { command, tls } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    if let Err(why) = secure(&command, tls, &matches) {
         output::progress(&format!("raft-drill: {why}"));
         return ExitCode::from(USAGE);
     }
@@ -182,18 +174,6 @@ fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn certificate_option_requires_key_and_ca() {
-        let parses = |words: &[&str]| {
-            Cli::try_parse_from(["raft-drill", "hash"].iter().chain(words)).is_ok()
-        };
-        assert!(parses(&["--cacert", "ca"]));
-        assert!(parses(&["--cacert", "ca", "--cert", "c", "--key", "k"]));
-        assert!(
-            !parses(&["--cert", "c", "--key", "k"]) && !parses(&["--cacert", "ca", "--key", "k"])
-        );
-    }
 
     #[test]
     fn idle_command_requires_process_ids() {

@@ -1,5 +1,6 @@
 //! The page of `raft-drill lab`.
 
+use harness::http::Exchange;
 use harness::lab::Lab;
 use harness::steps::browser::Browser;
 
@@ -25,4 +26,21 @@ async fn button_kills_the_leader_and_the_election_shows() {
     browser.shows("#verdict", "no leader").await;
     browser.press("Heal").await;
     browser.shows("#verdict", "leads in term").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn application_shows_with_its_watch_and_then_its_finding() {
+    let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&[]));
+    browser.open(&lab.addr, "").await;
+    browser.shows("#application", "No client is connected").await;
+    // The key is `<b>`.
+    let create = r#"{"create_request":{"key":"PGI+"}}"#;
+    let mut watch = Exchange::begin(&lab.endpoints[1], "/v3/watch", "", Some(create)).await;
+    watch.until("created").await;
+    browser.shows(".instances h3", &std::process::id().to_string()).await;
+    browser.shows(".instances", "\"<b>\" at node2").await;
+    browser.press("Reset").await;
+    browser.shows(".instances .state", "not recovered").await;
+    browser.shows(".charges", "warning watch-abandoned").await;
 }

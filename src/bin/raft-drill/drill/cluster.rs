@@ -4,7 +4,8 @@
 use crate::grpc::Endpoint;
 use clap::ValueEnum;
 
-/// A fault of the leader.
+/// A fault of one member, named as in the lab. Reports in JSON have the aliases, which programs
+/// rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
@@ -13,9 +14,13 @@ pub enum Fault {
     /// Crash: docker kill, SIGKILL
     Kill,
     /// Frozen, its connections open: docker pause, SIGSTOP
-    Pause,
+    #[value(alias = "pause")]
+    #[serde(rename = "pause")]
+    Freeze,
     /// Cut off from the other members while its clients still reach it (docker only)
-    Disconnect,
+    #[value(alias = "disconnect")]
+    #[serde(rename = "disconnect")]
+    Partition,
     /// Can send to the other members, but not receive (docker on this Linux host, as root)
     OneWay,
     /// A disk that takes seconds for a write (docker on this Linux host, as root)
@@ -24,15 +29,8 @@ pub enum Fault {
 
 impl Fault {
     /// The name on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Stop => "stop",
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Disconnect => "disconnect",
-            Self::OneWay => "one-way",
-            Self::SlowDisk => "slow-disk",
-        }
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 }
 

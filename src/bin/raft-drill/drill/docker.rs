@@ -91,8 +91,8 @@ impl Docker {
 
     fn find_obstacle(&self, member: usize, fault: Fault) -> Result<(), String> {
         match fault {
-            Fault::Stop | Fault::Kill | Fault::Pause => Ok(()),
-            Fault::Disconnect => self.peer_network().map(drop),
+            Fault::Stop | Fault::Kill | Fault::Freeze => Ok(()),
+            Fault::Partition => self.peer_network().map(drop),
             Fault::OneWay => {
                 self.peer_address(member)?;
                 self.container(member)?.obstacle().map_or(Ok(()), Err)
@@ -125,8 +125,8 @@ impl Cluster for Docker {
         match fault {
             Fault::Stop => docker(&["stop", container]).map(drop),
             Fault::Kill => docker(&["kill", container]).map(drop),
-            Fault::Pause => docker(&["pause", container]).map(drop),
-            Fault::Disconnect => {
+            Fault::Freeze => docker(&["pause", container]).map(drop),
+            Fault::Partition => {
                 docker(&["network", "disconnect", self.peer_network()?, container]).map(drop)
             }
             Fault::OneWay => self.container(member)?.block_incoming(&self.peer_address(member)?),
@@ -138,8 +138,8 @@ impl Cluster for Docker {
         let container = self.containers[member].as_str();
         match fault {
             Fault::Stop | Fault::Kill => docker(&["start", container]).map(drop),
-            Fault::Pause => docker(&["unpause", container]).map(drop),
-            Fault::Disconnect => {
+            Fault::Freeze => docker(&["unpause", container]).map(drop),
+            Fault::Partition => {
                 docker(&["network", "connect", self.peer_network()?, container]).map(drop)
             }
             Fault::OneWay => self.container(member)?.unblock_incoming(&self.peer_address(member)?),

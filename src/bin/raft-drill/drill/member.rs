@@ -3,7 +3,7 @@
 use crate::launch;
 use clap::{Args, ValueEnum};
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The program that the members run.
@@ -49,7 +49,7 @@ pub struct Member {
     /// A further variable; the caller's own `RAFT_*` variables are not passed on
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
     pub variables: Vec<(String, String)>,
-    /// Kill the member when the thread that started it ends
+    /// Detach the member from the terminal, and kill it when the thread that started it ends
     #[arg(long)]
     pub with_parent: bool,
 }
@@ -61,8 +61,51 @@ pub fn variable(raw: &str) -> Result<(String, String), &'static str> {
 }
 
 impl Member {
-    /// The command that starts the member.
-    pub fn command(&self) -> Result<Command, String> {
+    /// The member at `index` of a cluster without replicas or a proxy.
+    pub fn plain(
+        system: System,
+        binary: &Path,
+        data_dir: PathBuf,
+        client_port: u16,
+        peer_ports: Vec<u16>,
+        index: usize,
+    ) -> Self {
+        Self {
+            system,
+            binary: binary.to_owned(),
+            data_dir,
+            client_port,
+            peer_ports,
+            index,
+            replicas: 0,
+            peer_listen_port: None,
+            advertise: None,
+            variables: Vec::new(),
+            with_parent: false,
+        }
+    }
+
+    /// The call of `raft-drill member` for this member. Only the new process itself can tie its
+    /// life to its parent's.
+    pub fn launcher(&self) -> std::io::Result<Command> {
+        let ports: Vec<String> = self.peer_ports.iter().map(u16::to_string).collect();
+        let mut command = Command::new(std::env::current_exe()?);
+        command
+            .args(["member", "--binary"])
+            .args([&self.binary, &"--data-dir".into(), &self.data_dir])
+            .args((self.system == System::Etcd).then_some("--system=etcd"))
+            .arg(format!("--client-port={}", self.client_port))
+            .arg(format!("--peer-ports={}", ports.join(",")))
+            .arg(format!("--index={}", self.index))
+            .arg(format!("--replicas={}", self.replicas))
+            .args(self.peer_listen_port.map(|port| format!("--peer-listen-port={port}")))
+            .args(self.advertise.iter().map(|address| format!("--advertise={address}")))
+            .args(self.variables.iter().map(|(name, value)| format!("--set={name}={value}")));
+        command.args(self.with_parent.then_some("--with-parent"));
+        Ok(command)
+    }
+
+    fn command(&self) -> Result<Command, String> {
         let Self { binary, data_dir, client_port, peer_ports, index, .. } = self;
         let peer_port = peer_ports.get(*index).ok_or("--index names none of the --peer-ports")?;
         let peer_port = self.peer_listen_port.unwrap_or(*peer_port);
@@ -105,7 +148,8 @@ impl Member {
                     command.args(["--listen-peer-urls", &url(&peer_port)]);
                 }
                 if let Some(address) = &self.advertise {
-                    command.args(["--advertise-client-urls", &format!("http://{address}")]);
+                    let scheme = if address.contains("://") { "" } else { "http://" };
+                    command.args(["--advertise-client-urls", &format!("{scheme}{address}")]);
                 }
                 command
             }
@@ -116,6 +160,10 @@ impl Member {
 
     /// `raft-drill member`. The member replaces this process, so the caller can signal it.
     pub fn exec(&self) -> Result<(), String> {
+        if self.with_parent {
+            // Ctrl-C is then for the parent alone, and Linux gives each session a share of the CPU.
+            rustix::process::setsid().ok();
+        }
         #[cfg(target_os = "linux")]
         if self.with_parent {
             use rustix::process::{Signal, set_parent_process_death_signal};

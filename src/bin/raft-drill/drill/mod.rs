@@ -8,7 +8,8 @@ pub mod cluster;
 pub mod docker;
 mod kernel;
 pub mod member;
-mod processes;
+pub mod port;
+pub mod processes;
 mod report;
 pub mod round;
 pub mod survey;
@@ -83,7 +84,7 @@ pub struct DrillArgs {
 /// `raft-drill drill`.
 pub fn run(args: &DrillArgs) -> Result<(), Failure> {
     let cluster: Arc<dyn Cluster> = match &args.binary {
-        Some(binary) => Arc::new(Processes::start(binary, args.system)?),
+        Some(binary) => Arc::new(Processes::start_three(binary, args.system)?),
         None => Arc::new(Docker::find(&args.containers, &args.endpoints, args.network.as_deref())?),
     };
     let outcome = bulk::runtime().block_on(drill(args, &cluster));

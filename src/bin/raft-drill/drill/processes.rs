@@ -1,52 +1,65 @@
-//! Members as processes on loopback, with data in a temporary directory: for machines without
-//! docker, and to measure etcd in the same way.
+//! Members as processes on loopback, with data in a temporary directory: for the lab, for drills
+//! without docker, and to measure etcd in the same way.
 
 use super::cluster::{Cluster, Fault};
 use super::member::{Member, System};
+use super::port::Port;
 use crate::grpc::Endpoint;
 use crate::launch::{self, Process};
 use rustix::process::Signal;
-use std::net::TcpListener;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const MEMBERS: usize = 3;
 /// The time limit for a member's exit.
-const EXIT_PATIENCE: Duration = Duration::from_secs(15);
-/// The lines of a member's log that a failed drill shows.
+const EXIT_PATIENCE: Duration = Duration::from_secs(30);
+/// The lines of a member's log that a failure shows.
 const LOG_TAIL_LINES: usize = 5;
 
-/// Three processes, ended and their directory removed when dropped.
+pub fn member_name(index: usize) -> String {
+    format!("node{}", index + 1)
+}
+
+/// The processes are ended, and their directory is removed, on drop.
 pub struct Processes {
-    binary: PathBuf,
-    system: System,
-    client_ports: Vec<u16>,
-    peer_ports: Vec<u16>,
+    /// The command lines, which may be changed before the start.
+    pub members: Vec<Member>,
     children: Mutex<Vec<Option<Process>>>,
+    _ports: [Vec<Port>; 2],
     // Dropped last, so that the processes end before their files are removed.
     dir: TempDir,
 }
 
+/// A directory that only this user can read.
+pub fn temporary_directory() -> Result<TempDir, String> {
+    let temporary = std::env::temp_dir();
+    // The image has no /tmp, but a volume for data.
+    let volume = std::env::var_os("RAFT_DATA_DIR").filter(|_| !temporary.is_dir());
+    (tempfile::Builder::new().prefix("raft-drill-").permissions(Permissions::from_mode(0o700)))
+        .tempdir_in(volume.map_or(temporary, PathBuf::from))
+        .map_err(|error| format!("no temporary directory, set TMPDIR: {error}"))
+}
+
 impl Processes {
-    /// Starts three members that form a new cluster.
-    pub fn start(binary: &Path, system: System) -> Result<Self, String> {
-        let dir = TempDir::with_prefix("raft-drill-")
-            .map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-        let mut ports = free_ports(2 * MEMBERS)?;
-        let peer_ports = ports.split_off(MEMBERS);
-        let processes = Self {
-            binary: binary.to_owned(),
-            system,
-            dir,
-            client_ports: ports,
-            peer_ports,
-            children: Mutex::new((0..MEMBERS).map(|_| None).collect()),
+    /// The members of a new cluster, not yet started.
+    pub fn new(binary: &Path, system: System, size: usize, dir: TempDir) -> Result<Self, String> {
+        let (client_ports, peer_ports) = (Port::free(size)?, Port::free(size)?);
+        let member = |(index, port): (usize, &Port)| {
+            let data_dir = dir.path().join(member_name(index));
+            let peers = peer_ports.iter().map(Port::number).collect();
+            Member::plain(system, binary, data_dir, port.number(), peers, index)
         };
-        for member in 0..MEMBERS {
-            processes.spawn(member)?;
-        }
+        let members = client_ports.iter().enumerate().map(member).collect();
+        let children = Mutex::new((0..size).map(|_| None).collect());
+        Ok(Self { members, children, _ports: [client_ports, peer_ports], dir })
+    }
+
+    pub fn start_three(binary: &Path, system: System) -> Result<Self, String> {
+        let processes = Self::new(binary, system, 3, temporary_directory()?)?;
+        (0..3).try_for_each(|member| processes.spawn(member))?;
         Ok(processes)
     }
 
@@ -54,36 +67,36 @@ impl Processes {
         self.children.lock().expect("no thread panics with this lock")
     }
 
-    fn spawn(&self, member: usize) -> Result<(), String> {
-        let launched = Member {
-            system: self.system,
-            binary: self.binary.clone(),
-            data_dir: self.dir.path().join(self.name(member)),
-            client_port: self.client_ports[member],
-            peer_ports: self.peer_ports.clone(),
-            index: member,
-            replicas: 0,
-            peer_listen_port: None,
-            advertise: None,
-            variables: Vec::new(),
-            with_parent: false,
-        };
-        let child = Process::spawn_logged(&mut launched.command()?, &self.log_path(member));
-        let child = child.map_err(|error| format!("{}: {error}", self.binary.display()))?;
+    pub fn spawn(&self, member: usize) -> Result<(), String> {
+        let child = self.members[member].launcher().and_then(|mut command| {
+            // etcd refuses a variable beside the flag of the same name.
+            if self.members[member].with_parent {
+                let names = std::env::vars_os().map(|(name, _)| name);
+                for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"ETCD_")) {
+                    command.env_remove(name);
+                }
+            }
+            Process::spawn_logged(&mut command, &self.log_path(member))
+        });
+        let child = child.map_err(|why| format!("cannot start {}: {why}", member_name(member)))?;
         self.children()[member] = Some(child);
         Ok(())
     }
 
     fn log_path(&self, member: usize) -> PathBuf {
-        self.dir.path().join(format!("member{}.log", member + 1))
+        self.dir.path().join(member_name(member)).with_extension("log")
     }
 
     fn signal(&self, member: usize, signal: Signal) -> Result<(), String> {
-        let children = self.children();
-        let Some(child) = &children[member] else {
+        let mut children = self.children();
+        let Some(child) = &mut children[member] else {
             return Ok(());
         };
-        child.signal(signal).map_err(|error| error.to_string())
+        // After an exit, the id may belong to another process.
+        if matches!(child.try_wait(), Ok(None)) {
+            child.signal(signal).map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     /// Waits until the process is gone, which may take a while after SIGTERM.
@@ -109,8 +122,8 @@ impl Processes {
 
 impl Cluster for Processes {
     fn endpoints(&self) -> Vec<Endpoint> {
-        let endpoint = |port| format!("127.0.0.1:{port}").parse();
-        let endpoints = self.client_ports.iter().map(endpoint);
+        let endpoint = |member: &Member| format!("127.0.0.1:{}", member.client_port).parse();
+        let endpoints = self.members.iter().map(endpoint);
         endpoints.map(|parsed| parsed.expect("a loopback address")).collect()
     }
 
@@ -120,8 +133,8 @@ impl Cluster for Processes {
 
     fn obstacle(&self, _: usize, fault: Fault) -> Option<String> {
         match fault {
-            Fault::Stop | Fault::Kill | Fault::Pause => None,
-            Fault::Disconnect | Fault::OneWay | Fault::SlowDisk => {
+            Fault::Stop | Fault::Kill | Fault::Freeze => None,
+            Fault::Partition | Fault::OneWay | Fault::SlowDisk => {
                 Some(format!("{} needs docker, not --processes", fault.name()))
             }
         }
@@ -137,8 +150,8 @@ impl Cluster for Processes {
                 self.signal(member, Signal::KILL)?;
                 self.reap(member)
             }
-            Fault::Pause => self.signal(member, Signal::STOP),
-            Fault::Disconnect | Fault::OneWay | Fault::SlowDisk => {
+            Fault::Freeze => self.signal(member, Signal::STOP),
+            Fault::Partition | Fault::OneWay | Fault::SlowDisk => {
                 self.obstacle(member, fault).map_or(Ok(()), Err)
             }
         }
@@ -147,8 +160,8 @@ impl Cluster for Processes {
     fn heal(&self, member: usize, fault: Fault) -> Result<(), String> {
         match fault {
             Fault::Stop | Fault::Kill => self.spawn(member),
-            Fault::Pause => self.signal(member, Signal::CONT),
-            Fault::Disconnect | Fault::OneWay | Fault::SlowDisk => Ok(()),
+            Fault::Freeze => self.signal(member, Signal::CONT),
+            Fault::Partition | Fault::OneWay | Fault::SlowDisk => Ok(()),
         }
     }
 
@@ -165,27 +178,5 @@ impl Cluster for Processes {
 
     fn log_tail(&self, member: usize) -> String {
         launch::log_tail(&self.log_path(member), LOG_TAIL_LINES)
-    }
-}
-
-/// Ports that no process listens on now. All are held until all are known, so that they differ.
-fn free_ports(count: usize) -> Result<Vec<u16>, String> {
-    let listeners: Result<Vec<TcpListener>, _> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    let listeners = listeners.map_err(|error| format!("no free port: {error}"))?;
-    let ports = listeners.iter().map(|listener| listener.local_addr().map(|addr| addr.port()));
-    ports.collect::<Result<_, _>>().map_err(|error| format!("no free port: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ports_differ() {
-        let mut ports = free_ports(6).unwrap();
-        ports.sort_unstable();
-        ports.dedup();
-        assert_eq!(ports.len(), 6);
     }
 }

@@ -12,7 +12,7 @@ pub mod page;
 pub mod plot;
 mod report;
 mod runner;
-mod step;
+pub mod step;
 #[cfg(test)]
 mod tests;
 

@@ -425,8 +425,8 @@ impl Runner {
 /// The health that the faulty member must report during `fault`.
 fn health_while(fault: Fault) -> Health {
     match fault {
-        Fault::Stop | Fault::Kill | Fault::Pause => Health::Silent,
-        Fault::Disconnect | Fault::OneWay | Fault::SlowDisk => Health::Unready,
+        Fault::Stop | Fault::Kill | Fault::Freeze => Health::Silent,
+        Fault::Partition | Fault::OneWay | Fault::SlowDisk => Health::Unready,
     }
 }
 
@@ -434,8 +434,8 @@ fn in_words(fault: Fault) -> &'static str {
     match fault {
         Fault::Stop => "was stopped",
         Fault::Kill => "was killed",
-        Fault::Pause => "was frozen",
-        Fault::Disconnect => "was cut off from the others",
+        Fault::Freeze => "was frozen",
+        Fault::Partition => "was cut off from the others",
         Fault::OneWay => "heard none of the others any more",
         Fault::SlowDisk => "needed seconds for a write to its disk",
     }

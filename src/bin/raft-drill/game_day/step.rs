@@ -14,8 +14,11 @@ pub enum Step {
     /// docker kill, docker start
     Kill,
     /// docker pause, docker unpause
-    Pause,
+    #[value(alias = "pause")]
+    #[serde(rename = "pause")]
+    Freeze,
     /// Cut off from the other members, while clients still reach it
+    #[value(alias = "disconnect")]
     Partition,
     /// Can send to the other members, but not receive
     OneWay,
@@ -72,7 +75,7 @@ impl Step {
         match self {
             Self::Stop => "stop",
             Self::Kill => "kill",
-            Self::Pause => "pause",
+            Self::Freeze => "freeze",
             Self::Partition => "partition",
             Self::OneWay => "one-way",
             Self::SlowDisk => "slow-disk",
@@ -89,8 +92,8 @@ impl Step {
         match self {
             Self::Stop => Action::Inject(Fault::Stop),
             Self::Kill => Action::Inject(Fault::Kill),
-            Self::Pause => Action::Inject(Fault::Pause),
-            Self::Partition => Action::Inject(Fault::Disconnect),
+            Self::Freeze => Action::Inject(Fault::Freeze),
+            Self::Partition => Action::Inject(Fault::Partition),
             Self::OneWay => Action::Inject(Fault::OneWay),
             Self::SlowDisk => Action::Inject(Fault::SlowDisk),
             Self::Restart => Action::Change(Change::Restart),
@@ -109,7 +112,7 @@ impl Step {
             }
             // The dead machine may have led.
             Self::Kill | Self::Replace => CONNECTION_BROKEN_MS,
-            Self::Pause | Self::Partition | Self::SlowDisk => TIMED_OUT_MS,
+            Self::Freeze | Self::Partition | Self::SlowDisk => TIMED_OUT_MS,
             Self::OneWay => STEPPED_DOWN_MS,
         }
     }

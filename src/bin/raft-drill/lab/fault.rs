@@ -1,5 +1,7 @@
 //! The faults, and what each does to the bytes that pass the proxy.
 
+use crate::drill::cluster;
+pub use crate::drill::processes::member_name;
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -19,6 +21,8 @@ pub enum Kind {
     /// The member crashes, and starts again
     Kill,
     /// The member hangs, with its connections open
+    #[value(alias = "pause")]
+    #[serde(alias = "pause")]
     Freeze,
     /// The member crashes, and starts again with an empty disk
     LoseDisk,
@@ -27,6 +31,8 @@ pub enum Kind {
     /// All members crash, and start again after a long time
     Outage,
     /// The member is cut off from the others; clients still reach it
+    #[value(alias = "disconnect")]
+    #[serde(alias = "disconnect")]
     Partition,
     /// The member can send to the others, but not receive
     OneWay,
@@ -48,6 +54,10 @@ pub enum Kind {
     Compact,
     /// Keep-alives are withheld until their leases end
     WithholdKeepAlives,
+    /// The application's tokens become invalid, and its connections stay
+    ExpireTokens,
+    /// The application's tokens become invalid, and its connections are reset
+    ForgetTokens,
 }
 
 /// Where a fault acts.
@@ -82,13 +92,31 @@ impl Kind {
                 Group::Network
             }
             Self::Reset | Self::ClientDelay | Self::Silent => Group::Clients,
-            Self::LoseReply | Self::Compact | Self::WithholdKeepAlives => Group::Protocol,
+            Self::LoseReply
+            | Self::Compact
+            | Self::WithholdKeepAlives
+            | Self::ExpireTokens
+            | Self::ForgetTokens => Group::Protocol,
         }
     }
 
     /// Whether the fault always concerns all members.
     pub fn is_global(self) -> bool {
-        matches!(self, Self::Outage | Self::LoseQuorum | Self::Compact)
+        matches!(self, Self::Outage | Self::LoseQuorum | Self::Compact) || self.ends_tokens()
+    }
+
+    pub fn ends_tokens(self) -> bool {
+        matches!(self, Self::ExpireTokens | Self::ForgetTokens)
+    }
+
+    /// What the fault does to the process of each member that it concerns.
+    pub fn of_process(self) -> Option<cluster::Fault> {
+        match self {
+            Self::Stop => Some(cluster::Fault::Stop),
+            Self::Kill | Self::LoseDisk | Self::Outage => Some(cluster::Fault::Kill),
+            Self::Freeze => Some(cluster::Fault::Freeze),
+            _ => None,
+        }
     }
 
     /// Whether the fault always concerns a single member.
@@ -118,7 +146,7 @@ impl Kind {
 
     pub fn default_duration(self) -> Ms {
         match self {
-            Self::HandOver | Self::Reset => 100,
+            Self::HandOver | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
             // Outlasts the usual budgets for retries.
             Self::Outage => 25_000,
             Self::WithholdKeepAlives => 120_000,
@@ -168,10 +196,6 @@ pub struct Fault {
 #[allow(clippy::ref_option, reason = "the form that serde calls")]
 fn serialize_target<S: serde::Serializer>(at: &Option<usize>, to: S) -> Result<S::Ok, S::Error> {
     to.serialize_str(&at.map_or_else(|| "all".to_owned(), member_name))
-}
-
-pub fn member_name(index: usize) -> String {
-    format!("node{}", index + 1)
 }
 
 /// One direction of a connection.
@@ -254,6 +278,18 @@ mod tests {
         assert_eq!(cut(Kind::Bridge, Some(0), 5), "02 03 20 24 30 34 42 43");
         assert_eq!(cut(Kind::LoseQuorum, None, 3), "01 02 10 12 20 21");
         assert_eq!(cut(Kind::Silent, Some(1), 3), "");
+    }
+
+    #[test]
+    fn faults_of_the_drills_have_the_same_names() {
+        let shared = cluster::Fault::value_variants().iter();
+        for fault in shared.filter(|fault| **fault != cluster::Fault::SlowDisk) {
+            for name in fault.to_possible_value().unwrap().get_name_and_aliases() {
+                assert_eq!(Kind::from_str(name, false).unwrap().name(), fault.name());
+                assert!(serde_json::from_value::<Kind>(name.into()).is_ok(), "{name}");
+                assert!(crate::game_day::step::Step::from_str(name, false).is_ok(), "{name}");
+            }
+        }
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! A background load for the page: one writer that fails over as a careful client does.
 
 use super::fault::Ms;
-use super::record::Stage;
+use super::login::{self, Passwords};
+use super::stage::Stage;
 use crate::grpc::{self, Endpoint, Link};
+use raft_node::net::tls::Dialling;
 use raft_node::proto::etcdserverpb::{PutRequest, PutResponse};
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 const KEY: &str = "raft-drill/load";
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -35,16 +38,27 @@ impl Load {
     }
 
     /// Writes through the proxy whenever the load is turned on.
-    pub async fn run(self, stage: Arc<Stage>, endpoints: Vec<Endpoint>) {
-        let (mut links, mut member) = (Vec::new(), 0);
+    pub async fn run(
+        self,
+        stage: Arc<Stage>,
+        endpoints: Vec<Endpoint>,
+        tls: Option<Dialling>,
+        passwords: Option<Passwords>,
+    ) {
+        let (mut links, mut logins, mut member) = (Vec::new(), JoinSet::new(), 0);
         loop {
             tokio::time::sleep(INTERVAL).await;
             if !self.figures().running {
                 links.clear();
+                logins = JoinSet::new();
                 continue;
             }
             if links.is_empty() {
-                links.extend(endpoints.iter().cloned().map(Link::open));
+                let open = |to: &Endpoint| Arc::new(Link::open_with(to.clone(), tls.clone()));
+                links.extend(endpoints.iter().map(open));
+                for (link, passwords) in links.iter().zip(passwords.iter().cycle()) {
+                    logins.spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+                }
             }
             let value = self.figures().writes.to_string().into();
             let put = PutRequest { key: KEY.into(), value, ..PutRequest::default() };

@@ -1,14 +1,15 @@
 //! Records what the cluster really does, by connections that no fault touches.
 
 use super::fault::{Ms, member_name};
-use super::record::{Change, Election, Record, Role, Stage};
-use crate::drill::survey;
+use super::proxy::owner;
+use super::record::{Change, Election, Record, Role};
+use super::stage::Stage;
 use crate::grpc::{self, CallError, Link};
 use prost::Message as _;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::etcdserverpb::{
-    LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse, StatusRequest,
+    StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,8 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const LEASES_INTERVAL: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_secs(1);
+/// A member on a busy CI runner may take this long to answer.
+pub const BUSY_DEADLINE: Duration = Duration::from_secs(5);
 /// The time between two probes that succeed further apart does not count as service. So a host that
 /// stalls is not held against a client.
 const PROBE_GAP_MAX: Ms = 600;
@@ -33,16 +36,25 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
         tokio::spawn(follow_role(stage.clone(), link.clone(), member, views.clone()));
     }
     tokio::spawn(follow_leases(stage.clone(), links.to_vec()));
-    if stage.record().is_judged {
-        tokio::spawn(probe(stage.clone(), links.to_vec()));
-        tokio::spawn(follow_changes(stage.clone(), links.to_vec()));
+    tokio::spawn(probe(stage.clone(), links.to_vec()));
+    tokio::spawn(follow_changes(stage.clone(), links.to_vec()));
+    tokio::spawn(follow_processes(stage.clone()));
+}
+
+async fn follow_processes(stage: Arc<Stage>) {
+    loop {
+        sleep(LEASES_INTERVAL).await;
+        for instance in stage.record().instances.iter_mut().filter(|one| one.ended.is_none()) {
+            instance.ended = instance.pid.filter(|pid| !owner::runs(*pid)).map(|_| stage.now());
+        }
     }
 }
 
 async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: Views) {
     loop {
         let asked = stage.now();
-        let status = survey::status(&link).await;
+        let deadline = if stage.is_scheduled { BUSY_DEADLINE } else { DEADLINE / 2 };
+        let status = status(&link, deadline).await;
         if let Some(head) = status.as_ref().and_then(|status| status.header) {
             stage.record().ids[member] = head.member_id;
         }
@@ -53,7 +65,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
             note_role(&mut stage.record(), &views, stage.voters, member, asked);
         }
         // Only the page needs to see an election in detail.
-        let interval = if stage.record().is_judged { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
+        let interval = if stage.is_scheduled { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
         sleep(interval).await;
     }
 }
@@ -88,10 +100,14 @@ fn note_role(
     }
 }
 
+pub async fn status(link: &Link, deadline: Duration) -> Option<StatusResponse> {
+    link.unary(grpc::STATUS, &StatusRequest::default(), deadline).await.ok()
+}
+
 /// A linearizable read.
-pub async fn read(link: &Link) -> Result<RangeResponse, CallError> {
+pub async fn read(link: &Link, deadline: Duration) -> Result<RangeResponse, CallError> {
     let read = RangeRequest { key: vec![0].into(), ..RangeRequest::default() };
-    link.unary(grpc::RANGE, &read, DEADLINE).await
+    link.unary(grpc::RANGE, &read, deadline).await
 }
 
 /// Notes when the cluster serves: between two reads that succeed in a row, and in one term.
@@ -100,7 +116,7 @@ async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     loop {
         sleep(PROBE_INTERVAL).await;
         let Some(leader) = stage.record().leader else { continue };
-        let term = read(&links[leader])
+        let term = read(&links[leader], DEADLINE)
             .await
             .ok()
             .and_then(|answer| answer.header)
@@ -175,7 +191,9 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
         }
         let mut record = stage.record();
         if response.canceled {
-            record.go_blind(super::wire::LOGIN);
+            if !record.course.needs_login {
+                record.go_blind(super::wire::LOGIN);
+            }
             return None;
         }
         for event in response.events {

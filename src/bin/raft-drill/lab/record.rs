@@ -1,70 +1,24 @@
 //! What the lab has seen: of the cluster by its own connections, and of clients on the wire.
 
 use super::fault::{Fault, Kind, Ms};
+use super::judge::Finding;
+use super::secrets::Secrets;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Instant, SystemTime};
-use tokio::sync::watch;
+use std::sync::Arc;
+use std::time::SystemTime;
 
 /// Bounds the calls, watches, events and changes of a run.
 const BYTES_MAX: usize = 512 << 20;
 
 const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
 
-/// The state that all tasks of a lab share.
-pub struct Stage {
-    began: Instant,
-    /// The number of members.
-    pub size: usize,
-    /// The number of those that vote. They come first, and the others are replicas.
-    pub voters: usize,
-    pub active: watch::Sender<Vec<Fault>>,
-    /// Whether each member accepts connections.
-    pub listening: watch::Sender<Vec<bool>>,
-    record: Mutex<Record>,
-}
+/// The client's name for the lab's own load and for `--ready`, whose calls are not recorded.
+pub const LAB: &str = "the lab";
 
-impl Stage {
-    pub fn new(voters: usize, replicas: usize, is_judged: bool) -> Self {
-        let size = voters + replicas;
-        let record = Record {
-            is_judged,
-            began: Some(SystemTime::now()),
-            ids: vec![0; size],
-            lanes: vec![Vec::new(); size],
-            requests: vec![0; size],
-            open_watches: vec![0; size],
-            ..Record::default()
-        };
-        Self {
-            began: Instant::now(),
-            size,
-            voters,
-            active: watch::Sender::new(Vec::new()),
-            listening: watch::Sender::new(vec![false; size]),
-            record: Mutex::new(record),
-        }
-    }
-
-    pub fn now(&self) -> Ms {
-        self.began.elapsed().as_millis() as Ms
-    }
-
-    pub fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().expect("nothing panics with this lock")
-    }
-
-    pub fn is_active(&self, kind: Kind, member: usize) -> bool {
-        self.active.borrow().iter().any(|fault| fault.kind == kind && fault.concerns(member))
-    }
-}
-
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Record {
-    /// Only a lab that gives a verdict keeps calls, watches and changes.
-    pub is_judged: bool,
     /// The wall clock at the time 0.
     pub began: Option<SystemTime>,
     /// In the order of their beginnings. A fault's id is its index.
@@ -87,10 +41,24 @@ pub struct Record {
 
     /// For each member, the requests since the last fault.
     pub requests: Vec<u64>,
-    pub open_watches: Vec<u64>,
+    pub instances: Vec<Instance>,
+    /// The instance of each client. A client is the part of an instance with one user agent.
+    pub clients: BTreeMap<Arc<str>, usize>,
+    /// The process group of `--ready`.
+    pub probe: Option<i32>,
+    /// The calls that have no response yet, and the watches that have not ended, by a serial
+    /// number.
+    pub open_calls: BTreeMap<u64, Call>,
+    pub open_watches: BTreeMap<u64, Watch>,
+    pub serial: u64,
     /// In the order of their ends.
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
+    /// The connections that the proxy accepted while no member could serve them, by instance.
+    pub turned_away: Vec<(usize, Range<Ms>)>,
+    /// The latest lines of the application's output.
+    pub output: VecDeque<(Ms, Arc<str>)>,
+    pub secrets: Secrets,
     /// The time to live of each lease that a client has been told of, until the lease ends.
     pub ttls_s: BTreeMap<i64, i64>,
     /// The prefixes under which clients queue for a lock or an election.
@@ -99,7 +67,6 @@ pub struct Record {
     pub watched: BTreeSet<Keys>,
     /// When the client of a silent connection sent a ping.
     pub pings: BTreeSet<(Connection, Ms)>,
-    pub connections: u64,
     /// The writes whose replies the present fault has dropped.
     pub lost_replies: BTreeSet<u64>,
     /// Why the record is incomplete, and so proves nothing.
@@ -110,14 +77,23 @@ pub struct Record {
 }
 
 /// What became of the command and the schedule of a run.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Course {
     /// The number of faults in the schedule.
     pub planned: usize,
-    /// The faults of the scenario that the members do not survive.
-    pub omitted: Vec<Kind>,
-    /// When the command had exited with 0, and was started again.
+    /// The faults of the scenario that this lab cannot play, and why.
+    pub omitted: Vec<(Kind, &'static str)>,
+    pub needs_login: bool,
+    /// The lab changes the watched keys, and has held that back until the first fault.
+    pub changes_watched: bool,
+    /// When the command had exited, and was started again.
     pub restarts: Vec<Ms>,
+    /// Those of the `restarts` that followed a failure.
+    pub crashes: Vec<Ms>,
+    /// How often `--ready` was asked after a fault.
+    pub ready_checks: usize,
+    /// What was proved before the next fault began, which may have healed it.
+    pub findings: Vec<Finding>,
     /// How the command, `--ready` or `--verify` failed.
     pub failure: Option<String>,
     /// Why the lab could not go on.
@@ -125,16 +101,52 @@ pub struct Course {
     pub notes: Vec<String>,
 }
 
+/// A process of the application, or all that call from one other host.
+#[derive(Clone, Debug, Default)]
+pub struct Instance {
+    /// The program and its process id, or the address.
+    pub name: String,
+    pub program: String,
+    pub pid: Option<i32>,
+    /// The time of its first connection.
+    pub began: Ms,
+    pub ended: Option<Ms>,
+    /// For each member, the open connections.
+    pub connections: Vec<u32>,
+    /// The maximum number of connections at one time.
+    pub connections_peak: u32,
+}
+
 impl Record {
     /// Whether something of this size is to be kept. If so, it counts towards the bound.
     pub fn admits(&mut self, bytes: usize) -> bool {
-        if self.is_judged {
-            self.bytes += bytes;
-        }
+        self.bytes += bytes;
         if self.bytes > BYTES_MAX {
             self.go_blind(TOO_MUCH);
         }
-        self.is_judged && self.bytes <= BYTES_MAX
+        self.bytes <= BYTES_MAX
+    }
+
+    pub fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    pub fn instance_of(&self, client: &str) -> Option<&Instance> {
+        self.clients.get(client).map(|at| &self.instances[*at])
+    }
+
+    /// Ends the run `now`, with all calls and watches that are still open.
+    pub fn close(&mut self, now: Ms) {
+        if self.end == 0 {
+            self.end = now;
+        }
+        for call in std::mem::take(&mut self.open_calls).into_values() {
+            self.add_call(Call { ended: now, ..call });
+        }
+        for watch in std::mem::take(&mut self.open_watches).into_values() {
+            self.add_watch(Watch { ended: now, ..watch });
+        }
     }
 
     /// What happens after the end of a run is not judged, and so hides nothing.
@@ -144,11 +156,29 @@ impl Record {
         }
     }
 
+    /// A connection with the wrong choice of TLS carries nothing. Some clients try one after an
+    /// error, so only an application that has no other has to be mended.
+    pub fn note_mismatch(&mut self, why: &'static str) {
+        let note = format!("Warning: {why}.");
+        if self.calls.is_empty() {
+            self.go_blind(why);
+        } else if !self.course.notes.contains(&note) {
+            self.course.notes.push(note);
+        }
+    }
+
     pub fn add_call(&mut self, call: Call) {
         let reads: usize = call.reads.iter().map(Keys::bytes).sum();
         let is_late = self.end != 0 && call.sent >= self.end;
-        if !is_late && self.admits(size_of::<Call>() + call.client.len() + call.key.len() + reads) {
+        let bytes = size_of::<Call>() + call.key.len() + reads;
+        if !is_late && *call.client != *LAB && self.admits(bytes) {
             self.calls.push(call);
+        }
+    }
+
+    pub fn add_watch(&mut self, watch: Watch) {
+        if *watch.client != *LAB && self.admits(size_of::<Watch>() + watch.keys.bytes()) {
+            self.watches.push(watch);
         }
     }
 
@@ -221,8 +251,8 @@ pub fn directory(key: &[u8]) -> &[u8] {
     &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
 }
 
-/// The methods that the lab records. Others, such as `Lock`, may rightly take any time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The methods that the lab records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Method {
     #[default]
     Range,
@@ -234,6 +264,9 @@ pub enum Method {
     Revoke,
     KeepAlive,
     Watch,
+    Lock,
+    Campaign,
+    Authenticate,
 }
 
 impl Method {
@@ -249,7 +282,15 @@ impl Method {
             Self::Revoke => "LeaseRevoke",
             Self::KeepAlive => "LeaseKeepAlive",
             Self::Watch => "Watch",
+            Self::Lock => "Lock",
+            Self::Campaign => "Campaign",
+            Self::Authenticate => "Authenticate",
         }
+    }
+
+    /// Whether the call waits in the queue of a lock, and so may rightly take any time.
+    pub fn queues(self) -> bool {
+        matches!(self, Self::Lock | Self::Campaign)
     }
 }
 
@@ -259,6 +300,8 @@ pub enum Ending {
     Answered,
     /// By an error that a healthy cluster gives too.
     Refused,
+    /// The token was missing, or no longer valid.
+    Denied,
     /// By an error of an unhealthy member, or a broken connection.
     #[default]
     Failed,
@@ -273,7 +316,7 @@ pub enum Ending {
 /// A request and its response. A stream has one for each keep-alive, and each creation of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct Call {
-    /// The user agent and the address.
+    /// The user agent and the instance.
     pub client: Arc<str>,
     pub connection: Option<Connection>,
     pub member: usize,
@@ -289,6 +332,8 @@ pub struct Call {
     pub reads: Vec<Keys>,
     /// The request lets the member answer from its own state.
     pub is_serializable: bool,
+    /// The reads have returned only the number of keys.
+    pub is_count: bool,
     pub write: Option<Write>,
     pub lease: i64,
     pub ttl_s: i64,
@@ -312,14 +357,19 @@ impl Call {
         matches!(self.ending, Ending::Answered | Ending::Refused)
     }
 
+    /// Whether the client may expect one prompt response.
     pub fn is_unary(&self) -> bool {
-        !matches!(self.method, Method::KeepAlive | Method::Watch)
+        !matches!(self.method, Method::KeepAlive | Method::Watch) && !self.method.queues()
+    }
+
+    /// The write, if it was applied.
+    pub fn applied_write(&self) -> Option<Write> {
+        self.write.filter(|_| matches!(self.ending, Ending::Answered | Ending::ReplyLost))
     }
 
     /// The write, if it was applied without a comparison, and to a key without a lease.
     pub fn plain_write(&self) -> Option<Write> {
-        let is_applied = matches!(self.ending, Ending::Answered | Ending::ReplyLost);
-        self.write.filter(|write| is_applied && !write.is_guarded && self.lease == 0)
+        self.applied_write().filter(|write| !write.is_guarded && self.lease == 0)
     }
 }
 
@@ -359,7 +409,7 @@ mod tests {
 
     #[test]
     fn record_stops_at_its_bound() {
-        let mut record = Record { is_judged: true, bytes: BYTES_MAX - 1000, ..Record::default() };
+        let mut record = Record { bytes: BYTES_MAX - 1000, ..Record::default() };
         record.add_call(Call::default());
         assert_eq!((record.calls.len(), record.blind_spot), (1, None));
         record.add_call(Call { key: vec![0; 1000], ..Call::default() });

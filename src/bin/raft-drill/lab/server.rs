@@ -1,8 +1,12 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
 use super::fault::{Kind, Request, member_name};
+use super::judge::instances;
 use super::load::Load;
+use super::record::Record;
+use super::report::Report;
 use super::testbed::Testbed;
+use super::verdict::{self, Standard};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -12,15 +16,19 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use clap::ValueEnum as _;
+use raft_node::net::dial::{Dialer, describe};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpStream};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
 
 /// The state has only the latest faults, elections and roles.
 const SHOWN_MAX: usize = 200;
+/// A view of the application is served for this many times as long as it took to make, so that the
+/// page of a long run leaves the CPU to the application.
+const VIEW_LIFETIME: u32 = 10;
 
 const POLICY: &str = "default-src 'self'; require-trusted-types-for 'script'; base-uri 'none'; \
                       frame-ancestors 'none'";
@@ -40,7 +48,7 @@ macro_rules! files {
 /// The page imports the console's modules by their place in the source tree, so that the type
 /// checker finds them. A browser ends that path's `..` at the root.
 const FILES: &[(&str, &str)] = files![
-    "index.html", "lab.css", "lab.js";
+    "index.html", "lab.css", "lab.js", "application.js";
     "console.css", "icon.svg", "cluster/axis.js", "cluster/lanes.js", "lib/dom.js",
     "lib/format.js", "lib/widgets.js"
 ];
@@ -52,12 +60,16 @@ pub struct Site {
     pub endpoints: Vec<String>,
     /// The advertised host name.
     pub host: String,
+    pub standard: Standard,
+    /// The latest view of the application, and until when it is served.
+    pub application: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
 impl Site {
     pub fn router(self) -> axum::Router {
         let mut router = axum::Router::new()
             .route("/api/state", get(state))
+            .route("/api/application", get(application))
             .route("/api/faults", post(inject).delete(heal))
             .route("/api/load", post(set_load));
         for &(path, content) in FILES {
@@ -87,7 +99,7 @@ async fn guard(State(site): State<Site>, request: axum::extract::Request, next: 
     if let Err(why) = check_origin(request.headers(), &site.host) {
         return refusal(StatusCode::FORBIDDEN, why);
     }
-    if request.method() != Method::GET && site.testbed.stage.record().is_judged {
+    if request.method() != Method::GET && site.testbed.stage.is_scheduled {
         return refusal(StatusCode::CONFLICT, "a run follows its schedule alone");
     }
     next.run(request).await
@@ -137,9 +149,11 @@ async fn state(State(site): State<Site>) -> Json<Value> {
             "duration_ms": kind.default_duration(),
         })
     };
-    let kinds = Kind::value_variants().iter().filter(|kind| site.testbed.bears(**kind));
+    let kinds =
+        Kind::value_variants().iter().filter(|kind| site.testbed.obstacle(**kind).is_none());
     Json(json!({
         "now_ms": now,
+        "is_scheduled": stage.is_scheduled,
         "system": site.testbed.system(),
         "leader": record.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
@@ -148,6 +162,31 @@ async fn state(State(site): State<Site>) -> Json<Value> {
         "kinds": kinds.map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
+}
+
+async fn application(State(site): State<Site>) -> Response {
+    let (stage, began) = (&site.testbed.stage, Instant::now());
+    let mut latest = site.application.lock().await;
+    let blind_spot = stage.record().blind_spot;
+    let view = match (blind_spot, &*latest) {
+        (Some(why), _) => json!({"instances": [], "findings": [], "blind_spot": why}).to_string(),
+        (None, Some((view, until))) if began < *until => view.clone(),
+        (None, _) => {
+            let standard = site.standard.clone();
+            let view = stage.review(move |record| view(record, &standard)).await;
+            latest.insert((view, began + VIEW_LIFETIME * began.elapsed())).0.clone()
+        }
+    };
+    ([(header::CONTENT_TYPE, "application/json")], view).into_response()
+}
+
+fn view(record: &Record, standard: &Standard) -> String {
+    let verdict = &verdict::decide(record, standard);
+    let report =
+        Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
+    let instances = instances::views(record, standard.limit);
+    let view = json!({"instances": instances, "findings": report.findings(), "blind_spot": null});
+    record.secrets.redact(&view.to_string())
 }
 
 async fn inject(State(site): State<Site>, body: Bytes) -> Response {
@@ -184,21 +223,17 @@ async fn set_load(State(site): State<Site>, body: Bytes) -> Response {
 }
 
 /// Calls `/api/faults` of the lab at `url`.
-pub fn call(url: &str, method: &str, body: &str) -> Result<Value, String> {
+pub fn call(url: &str, method: Method, body: String) -> Result<Value, String> {
     let address = url.trim_start_matches("http://").trim_end_matches('/');
-    let exchange = || {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(90)))?;
-        let head = format!("{method} /api/faults HTTP/1.0\r\nHost: {address}");
-        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(request.as_bytes())?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).map(|_| response)
-    };
+    let patience = Duration::from_secs(90);
     let absent = |why: &str| format!("no lab at {address} ({why}): start one, or give its --url");
-    let response = exchange().map_err(|why| absent(&why.to_string()))?;
-    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    let answer: Value = serde_json::from_str(body).map_err(|_| absent("the answer is no JSON"))?;
+    let parsed = address.parse().map_err(|_| absent("expected HOST:PORT"))?;
+    let (dialer, request) = (Dialer::plain(), (method, "/api/faults", body.into()));
+    let fetch =
+        async { tokio::time::timeout(patience, dialer.fetch(&parsed, request, patience)).await? };
+    let response = crate::bulk::runtime().block_on(fetch).map_err(|why| absent(&describe(&why)))?;
+    let answer: Value =
+        serde_json::from_slice(response.body()).map_err(|_| absent("the answer is no JSON"))?;
     match answer["error"].as_str() {
         Some(why) => Err(why.to_owned()),
         None => Ok(answer),

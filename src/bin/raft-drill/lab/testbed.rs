@@ -1,18 +1,21 @@
 //! A running cluster, in which faults begin and end.
 
 use super::fault::{FAILED, Fault, Group, Kind, Ms, Request, member_name};
+use super::login::{self, Passwords};
 use super::members::Members;
-use super::monitor;
-use super::record::{Call, Record, Stage};
+use super::monitor::{self, BUSY_DEADLINE};
+use super::record::{Call, Record};
+use super::stage::Stage;
 use super::wire::LOGIN;
 use crate::drill::member::System;
 use crate::drill::survey;
-use crate::grpc::{self, Link};
+use crate::grpc::{self, CallError, Link};
+use futures_util::future::{join_all, try_join_all};
 use prost::Message;
 use raft_node::proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, MoveLeaderRequest, PutRequest,
+    AuthEnableRequest, CompactionRequest, CompactionResponse, DeleteRangeRequest,
+    MoveLeaderRequest, PutRequest,
 };
-use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +29,11 @@ const DELAY_MAX: Ms = 60_000;
 const RECENT: Ms = 10_000;
 const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
+/// For a request of the lab, with its retries.
+const ASK_WITHIN: Duration = Duration::from_secs(20);
+/// For this long at the end of an outage, the proxy accepts connections and closes them, as a load
+/// balancer does. A refused connection leaves no trace, and so would hide a retry storm.
+const TURNING_AWAY: Ms = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Is put and deleted before a compaction, so that even the watch of an idle key falls behind it.
 const COMPACTION_KEY: &str = "raft-drill/compact";
@@ -34,41 +42,69 @@ pub struct Testbed {
     pub stage: Arc<Stage>,
     members: Members,
     links: Vec<Arc<Link>>,
+    passwords: Option<Passwords>,
 }
 
 impl Testbed {
     /// Starts the members, and waits until all of them serve.
-    pub async fn start(stage: Arc<Stage>, members: Members) -> Result<Arc<Self>, String> {
-        members.start_all().await?;
+    pub async fn start(
+        stage: Arc<Stage>,
+        members: Members,
+        passwords: Option<Passwords>,
+    ) -> Result<Arc<Self>, String> {
+        members.start().await?;
         let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
         monitor::start(&stage, &links);
-        let testbed = Self { stage, members, links };
+        let testbed = Self { stage, members, links, passwords };
         testbed.settle().await?;
+        if let Some(passwords) = &testbed.passwords {
+            testbed.demand_logins(passwords).await?;
+        }
         Ok(Arc::new(testbed))
     }
 
-    pub fn system(&self) -> System {
-        self.members.system
+    async fn demand_logins(&self, passwords: &Passwords) -> Result<(), String> {
+        for link in &self.links {
+            tokio::spawn(login::stay_logged_in(link.clone(), passwords.root.clone()));
+        }
+        for (user, role) in passwords.users() {
+            self.ask("/etcdserverpb.Auth/UserAdd", &user).await?;
+            self.ask("/etcdserverpb.Auth/UserGrantRole", &role).await?;
+        }
+        self.ask(login::AUTH_ENABLE, &AuthEnableRequest {}).await?;
+        self.await_followers().await;
+        self.settle().await
     }
 
-    /// Whether the members survive `kind`. etcd panics if a known member returns without its log.
-    pub fn bears(&self, kind: Kind) -> bool {
-        kind != Kind::LoseDisk || self.members.system != System::Etcd
+    pub fn system(&self) -> System {
+        self.members.system()
+    }
+
+    /// Why this lab cannot play `kind`, if that is so.
+    pub fn obstacle(&self, kind: Kind) -> Option<&'static str> {
+        if kind == Kind::LoseDisk && self.system() == System::Etcd {
+            return Some("a member of etcd does not start without its log");
+        }
+        (kind.ends_tokens() && self.passwords.is_none()).then_some("tokens need --login")
+    }
+
+    /// The leader that `link`'s member follows, if that member is ready.
+    async fn followed(&self, link: &Link) -> Option<u64> {
+        let is_etcd = self.system() == System::Etcd;
+        if !is_etcd && !survey::is_serving_within(link, "ready", BUSY_DEADLINE).await.ok()? {
+            return None;
+        }
+        // Without `--login`, a user may have turned authentication on.
+        if is_etcd || self.passwords.is_some() {
+            monitor::read(link, BUSY_DEADLINE).await.ok()?;
+        }
+        Some(monitor::status(link, BUSY_DEADLINE).await?.leader)
     }
 
     async fn is_settled(&self) -> bool {
-        for link in &self.links {
-            let is_ready = match self.members.system {
-                System::RaftNode => survey::is_serving(link, "ready").await.unwrap_or(false),
-                System::Etcd => monitor::read(link).await.is_ok(),
-            };
-            if !is_ready {
-                return false;
-            }
-        }
-        let all: Vec<usize> = (0..self.stage.size).collect();
-        let steady = survey::steady(&self.links, &all).await;
-        steady.is_some_and(|steady| self.stage.record().leader == Some(steady.leader))
+        let followed = join_all(self.links.iter().map(|link| self.followed(link))).await;
+        let record = self.stage.record();
+        record.leader.is_some_and(|at| followed.iter().all(|id| *id == Some(record.ids[at])))
     }
 
     /// Waits until all members are ready, under one leader.
@@ -86,6 +122,11 @@ impl Testbed {
         timeout(SETTLE_WITHIN, settled).await.map_err(late)?
     }
 
+    /// How long to wait for members. A user may have stopped them, and then wants a prompt error.
+    fn patience(&self) -> Duration {
+        if self.stage.is_scheduled { ASK_WITHIN } else { DEADLINE }
+    }
+
     /// The leader, after an election that may be under way.
     async fn leader(&self) -> Result<usize, String> {
         let known = async {
@@ -97,7 +138,7 @@ impl Testbed {
                 }
             }
         };
-        timeout(DEADLINE, known).await.map_err(|_| "no member leads now".to_owned())
+        timeout(self.patience(), known).await.map_err(|_| "no member leads now".to_owned())
     }
 
     /// The member that `target` names; none for all.
@@ -107,11 +148,11 @@ impl Testbed {
             |counts: &[u64]| (0..size).filter(|at| counts[*at] > 0).max_by_key(|at| counts[*at]);
         let (busiest, watched, pinned) = {
             let record = self.stage.record();
-            (
-                most(&record.requests),
-                most(&record.open_watches),
-                most(&pinned_calls(&record, self.stage.now())),
-            )
+            let mut watches = vec![0; self.stage.size];
+            for watch in record.open_watches.values().filter(|watch| watch.created.is_some()) {
+                watches[watch.member] += 1;
+            }
+            (most(&record.requests), most(&watches), most(&pinned_calls(&record, self.stage.now())))
         };
         let found = match target {
             "all" => return Ok(None),
@@ -140,8 +181,8 @@ impl Testbed {
         if !DURATIONS.contains(&duration) || delay > DELAY_MAX {
             return Err(format!("a duration is {DURATIONS:?} ms, a delay at most {DELAY_MAX} ms"));
         }
-        if !self.bears(kind) {
-            return Err(format!("a member of etcd does not start again after {name}"));
+        if let Some(why) = self.obstacle(kind) {
+            return Err(format!("{name} cannot be played: {why}"));
         }
         let member =
             self.resolve(request.target.as_deref().unwrap_or(kind.default_target()), kind).await?;
@@ -171,8 +212,15 @@ impl Testbed {
         let fault = Fault { id, kind, member, delay, from, to, ended: false, note };
         record.faults.push(fault.clone());
         record.requests.fill(0);
-        self.stage.active.send_modify(|active| active.push(fault.clone()));
+        // A client that logs in for each connection must not get a token that is about to end.
+        if !kind.ends_tokens() {
+            self.activate(&fault);
+        }
         Ok(fault)
+    }
+
+    fn activate(&self, fault: &Fault) {
+        self.stage.active.send_modify(|active| active.push(fault.clone()));
     }
 
     /// Returns once the fault is in effect. The task ends with the fault.
@@ -202,7 +250,7 @@ impl Testbed {
                 drop(active.wait_for(|all| all.iter().all(|one| one.id != fault.id)).await);
             };
             tokio::select! {
-                () = sleep(Duration::from_millis(fault.to.saturating_sub(self.stage.now()))) => {}
+                () = self.last(&fault) => {}
                 () = healed => {}
                 () = self.starve(&leases), if fault.kind == Kind::WithholdKeepAlives => {}
             }
@@ -214,29 +262,63 @@ impl Testbed {
         self.stage.record().faults[id] = Fault { to: self.stage.now(), ended: true, note, ..fault };
     }
 
-    async fn begin(&self, fault: &Fault) -> Result<(), String> {
+    /// Waits for the planned end of `fault`.
+    async fn last(&self, fault: &Fault) {
+        let until = |at: Ms| sleep(Duration::from_millis(at.saturating_sub(self.stage.now())));
         if fault.kind == Kind::Outage {
-            let ends = (0..self.stage.size).map(|member| self.members.end(member, Signal::KILL));
-            futures_util::future::join_all(ends).await;
+            until(fault.to.saturating_sub(TURNING_AWAY)).await;
+            self.stage.listening.send_modify(|listening| listening.fill(true));
         }
-        let Some(member) = fault.member else { return Ok(()) };
-        match fault.kind {
-            Kind::Stop => self.members.end(member, Signal::TERM).await,
-            Kind::Kill => self.members.end(member, Signal::KILL).await,
-            Kind::Freeze => self.members.signal(member, Signal::STOP),
-            Kind::LoseDisk => {
-                self.members.end(member, Signal::KILL).await;
-                self.members.wipe(member)?;
-            }
-            Kind::HandOver => {
+        until(fault.to.max(self.stage.now() + DURATIONS.start())).await;
+    }
+
+    fn members_of(&self, fault: &Fault) -> impl Iterator<Item = usize> {
+        (0..self.stage.size).filter(|member| fault.concerns(*member))
+    }
+
+    async fn begin(&self, fault: &Fault) -> Result<(), String> {
+        if let Some(how) = fault.kind.of_process() {
+            try_join_all(self.members_of(fault).map(|at| self.members.inject(at, how))).await?;
+        }
+        match (fault.kind, fault.member, &self.passwords) {
+            (Kind::LoseDisk, Some(member), _) => self.members.wipe(member)?,
+            (Kind::HandOver, Some(member), _) => {
                 let is_leader = self.leader().await? == member;
                 let heir = (member + usize::from(is_leader)) % self.stage.voters;
                 let request = MoveLeaderRequest { target_id: self.stage.record().ids[heir] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
+            (kind, _, Some(passwords)) if kind.ends_tokens() => {
+                self.ask("/etcdserverpb.Auth/UserChangePassword", &passwords.renewal()).await?;
+                self.await_followers().await;
+                self.activate(fault);
+            }
             _ => {}
         }
         Ok(())
+    }
+
+    /// Waits until the members have applied what the leader has. In a lab without a schedule,
+    /// another fault may keep a member from that.
+    async fn await_followers(&self) {
+        let applied = async |member: usize| {
+            let status = monitor::status(&self.links[member], BUSY_DEADLINE).await;
+            status.map(|status| status.raft_applied_index)
+        };
+        let all = async {
+            let mut goal = None;
+            while goal.is_none() {
+                sleep(POLL_INTERVAL).await;
+                let Ok(leader) = self.leader().await else { continue };
+                goal = applied(leader).await;
+            }
+            for member in 0..self.stage.size {
+                while self.stage.listening.borrow()[member] && applied(member).await < goal {
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+        };
+        timeout(self.patience(), all).await.ok();
     }
 
     /// The clients' leases that end during `fault`, if nobody renews them.
@@ -257,23 +339,22 @@ impl Testbed {
 
     /// Returns the fault's note. `leases` are those that were mortal at its beginning.
     async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
-        match (fault.kind, fault.member) {
-            (Kind::Stop | Kind::Kill | Kind::LoseDisk, Some(at)) => self.members.start(at).await?,
-            (Kind::Outage, _) => self.members.start_all().await?,
-            (Kind::Freeze, Some(member)) => self.members.signal(member, Signal::CONT),
-            (Kind::Compact, _) => return self.compact().await,
-            (Kind::LoseReply, _) => {
+        if let Some(how) = fault.kind.of_process() {
+            try_join_all(self.members_of(fault).map(|at| self.members.heal(at, how))).await?;
+        }
+        match fault.kind {
+            Kind::Compact => self.compact().await,
+            Kind::LoseReply => {
                 let lost = std::mem::take(&mut self.stage.record().lost_replies);
-                return Ok(format!("replies lost: {}", lost.len()));
+                Ok(format!("replies lost: {}", lost.len()))
             }
-            (Kind::WithholdKeepAlives, _) => {
+            Kind::WithholdKeepAlives => {
                 let record = self.stage.record();
                 let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
-                return Ok(format!("leases ended: {}", ended.count()));
+                Ok(format!("leases ended: {}", ended.count()))
             }
-            _ => {}
+            _ => Ok(String::new()),
         }
-        Ok(String::new())
     }
 
     async fn compact(&self) -> Result<String, String> {
@@ -283,18 +364,25 @@ impl Testbed {
         let revision = self.ask(grpc::DELETE_RANGE, &delete).await?;
         let request = CompactionRequest { revision, physical: false };
         self.ask("/etcdserverpb.KV/Compact", &request).await?;
+        self.await_followers().await;
         Ok(format!("compacted at revision {revision}"))
     }
 
     /// Calls the leader, and returns the revision of its response. A busy host or an election can
     /// spoil an attempt.
     pub async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
-        let deadline = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + ASK_WITHIN;
         loop {
             let link = &self.links[self.leader().await?];
             // Its only field is the header, with which every response begins.
             match link.unary::<CompactionResponse>(path, request, DEADLINE).await {
                 Ok(response) => return Ok(response.header.map_or(0, |header| header.revision)),
+                // An earlier attempt has been applied.
+                Err(CallError::Status { message, .. })
+                    if message.ends_with("already exists") || message.ends_with("compacted") =>
+                {
+                    return Ok(0);
+                }
                 Err(why) if Instant::now() > deadline => return Err(why.to_string()),
                 Err(_) => sleep(5 * POLL_INTERVAL).await,
             }

@@ -12,6 +12,11 @@ const SILENT_COMMAND: &str = "the command sent no request for keys, leases or wa
 const STARVED: &str = "the cluster served for less than half of the time: is this host too busy?";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
+const NO_FAULT: &str = "no fault was played";
+const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
+const CRASH_LOOP: &str = "the command still failed again and again after the faults";
+/// So many failures in the last patience of a run are a crash loop.
+const CRASHES_MAX: usize = 3;
 
 /// Whether the application passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +28,27 @@ pub enum Outcome {
 }
 
 /// What the user holds the application to.
-pub struct Standard<'s> {
+#[derive(Clone)]
+pub struct Standard {
     /// The time that a client may take to recover.
     pub limit: Ms,
-    pub tolerated: &'s [Rule],
+    pub tolerated: Vec<Rule>,
     pub is_strict: bool,
+}
+
+impl Standard {
+    pub const PATIENCE_S: u64 = 10;
+
+    /// A margin is added to the patience, so that a client whose timeout equals it is in time.
+    pub fn with_patience(seconds: u64) -> Self {
+        Self { limit: seconds * 1000 + 1000, tolerated: Vec::new(), is_strict: false }
+    }
+}
+
+impl Default for Standard {
+    fn default() -> Self {
+        Self::with_patience(Self::PATIENCE_S)
+    }
 }
 
 /// The first of a client's like findings.
@@ -56,6 +77,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let charges = charges(findings, standard);
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
     let course = &record.course;
+    let is_late = |at: &&Ms| **at + standard.limit > record.end;
     let void = |why: &str| (Outcome::Void, Some(why.to_owned()));
     let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
         void(why)
@@ -63,6 +85,10 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
         (Outcome::Failed, Some(why.clone()))
     } else if record.calls.is_empty() {
         (Outcome::Failed, Some(SILENT_COMMAND.to_owned()))
+    } else if course.needs_login && !record.calls.iter().any(judge::is_login) {
+        void(NO_LOGIN)
+    } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
+        (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
     } else if charges.iter().any(is_proved) {
         (Outcome::Failed, None)
     } else if judge::is_starved(record) {
@@ -101,6 +127,9 @@ fn shortfall(record: &Record) -> Option<String> {
     if let Some(fault) = record.faults.iter().find(|fault| fault.note.starts_with(FAILED)) {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
     }
+    if record.faults.is_empty() {
+        return Some(NO_FAULT.to_owned());
+    }
     let (played, planned) =
         (record.faults.iter().filter(|one| one.ended).count(), record.course.planned);
     (played < planned).then(|| format!("only {played} of {planned} faults were played"))
@@ -111,7 +140,8 @@ fn shortfall(record: &Record) -> Option<String> {
 fn is_idle(record: &Record) -> bool {
     let begin = record.faults.first().map_or(record.end, |fault| fault.from);
     let middle = begin.midpoint(record.end);
-    let answers = record.calls.iter().filter(|call: &&Call| call.is_served());
+    let answers =
+        record.calls.iter().filter(|call: &&Call| call.is_served() && !judge::is_login(call));
     let events = record.watches.iter().flat_map(|watch| &watch.delivered);
     let times = answers.map(|call| call.ended).chain(events.map(|(_, at)| *at));
     let latest = times.filter(|at| *at < record.end).max().unwrap_or_default();
@@ -147,9 +177,21 @@ mod tests {
     #[test]
     fn outcome_follows_from_the_record() {
         type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
-        let rows: [Row; 17] = [
+        let rows: [Row; 21] = [
             ("a busy client", |_| {}, [Passed; 2], ""),
             ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
+            ("two late crashes", |r| r.course.crashes = vec![9, 57_000, 58_000], [Passed; 2], ""),
+            ("a crash loop", |r| r.course.crashes = vec![58_000; 3], [Failed; 2], "again"),
+            ("no login", |r| r.course.needs_login = true, [Void; 2], "never logged in"),
+            (
+                "a login",
+                |r| {
+                    r.course.needs_login = true;
+                    r.calls.push(call(Method::Authenticate, 0, 1, Ending::Answered));
+                },
+                [Passed; 2],
+                "",
+            ),
             ("a dead client", die, [Failed; 2], ""),
             ("a warning", repeat_events, [Passed, Failed], ""),
             ("one call", |r| r.calls.truncate(1), [Void; 2], "idle"),
@@ -196,8 +238,7 @@ mod tests {
             let mut record = busy();
             change(&mut record);
             for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
-                let verdict =
-                    decide(&record, &Standard { limit: 11_000, tolerated: &[], is_strict });
+                let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
                 assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
                 assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
                 assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
@@ -210,7 +251,7 @@ mod tests {
         let mut record = busy();
         repeat_events(&mut record);
         let outcome = |rule| {
-            decide(&record, &Standard { limit: 11_000, tolerated: &[rule], is_strict: true })
+            decide(&record, &Standard { limit: 11_000, tolerated: vec![rule], is_strict: true })
                 .outcome
         };
         assert_eq!([Rule::EventsRepeated, Rule::Stalled].map(outcome), [Passed, Failed]);
@@ -219,15 +260,20 @@ mod tests {
     #[test]
     fn rules_without_a_case_are_untested() {
         let tested = |record: &Record| {
-            let verdict =
-                decide(record, &Standard { limit: 11_000, tolerated: &[], is_strict: false });
+            let verdict = decide(record, &Standard::default());
             let rules = Rule::value_variants().iter().copied();
             rules.filter(|rule| !verdict.untested.contains_key(rule)).collect::<Vec<_>>()
         };
         let mut record = busy();
         assert_eq!(tested(&record), [Rule::Stalled, Rule::NeverRecovered]);
         repeat_events(&mut record);
-        let of_watches = [Rule::WatchAbandoned, Rule::EventsSkipped, Rule::EventsRepeated];
+        let of_watches = [
+            Rule::WatchAbandoned,
+            Rule::EventsSkipped,
+            Rule::EventsRepeated,
+            Rule::RetryStorm,
+            Rule::WatchesPiledUp,
+        ];
         assert_eq!(tested(&record)[2..], of_watches);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Case, Finding, Judgement, Rule, family, seconds};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::{Call, Method, directory};
+use crate::lab::record::{Call, Ending, Method, directory};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -45,14 +45,8 @@ impl<'c, 'r> History<'c, 'r> {
 }
 
 impl Case<'_> {
-    /// Each fault, with the time until the next.
-    fn windows(&self) -> impl Iterator<Item = (&Fault, Range<Ms>)> {
-        let faults = &self.record.faults;
-        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
-        faults.iter().zip(ends).map(|(fault, end)| (fault, fault.from..end))
-    }
-
-    pub(super) fn slowest(&self) -> Vec<Option<(Recovery, Arc<str>)>> {
+    /// For each fault, the longest wait of each client.
+    pub(super) fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
         let histories: Vec<History> = self.calls.values().map(|own| History::new(own)).collect();
         let recovery = |history: &History, window: &Range<Ms>, call: &Call| {
             let from = call.sent.max(window.start);
@@ -60,21 +54,24 @@ impl Case<'_> {
             let end = if call.ended > window.end { window.end } else { Ms::MAX };
             match history.next_success(from) {
                 Some(success) => Some(Recovery::After(self.served.during(from..success.min(end)))),
-                None => (self.chance_since(from) > self.limit).then_some(Recovery::Never),
+                None => {
+                    (self.chance_since(&call.client, from) > self.limit).then_some(Recovery::Never)
+                }
             }
         };
-        let slowest = |window: Range<Ms>| {
+        let waits = |window: Range<Ms>| {
             let waits = histories.iter().filter_map(|history| {
                 // After a stream has broken, the next keep-alive is not due at once.
                 let is_break =
                     |call: &&Call| call.method == Method::KeepAlive && call.sent == call.ended;
-                let calls = history.during(&window).filter(|call| !is_break(call));
+                let calls =
+                    history.during(&window).filter(|call| !is_break(call) && !call.method.queues());
                 let longest = calls.filter_map(|call| recovery(history, &window, call)).max()?;
                 Some((longest, history.calls[0].client.clone()))
             });
-            waits.max()
+            waits.collect()
         };
-        self.windows().map(|(_, window)| slowest(window)).collect()
+        self.windows().map(|(_, window)| waits(window)).collect()
     }
 
     /// Keep-alives and watches may wait longer without harm, and have rules of their own.
@@ -130,6 +127,15 @@ impl Case<'_> {
         })
     }
 
+    /// Whether the client has gone on from `call` to `Lock` or `Campaign`, and not given that up.
+    fn contends_since(&self, call: &Call) -> bool {
+        let contests = self.calls_of(&call.client).iter().filter(|one| one.method.queues());
+        contests.filter(|one| one.ended >= call.sent).any(|one| {
+            one.ending == Ending::Answered && one.ended > call.ended
+                || self.chance_since(&call.client, one.ended) <= self.limit
+        })
+    }
+
     /// A client that was busy, met a fault, and had no `unary` call served ever after.
     fn death(&self, unary: &[&Call], history: &History) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
@@ -143,8 +149,11 @@ impl Case<'_> {
         pauses.sort_unstable();
         // The median, because the pauses of earlier faults would inflate a mean.
         let pause = *pauses.get(pauses.len() / 2)?;
-        let absence = self.chance_since(last.sent);
+        let absence = self.chance_since(&last.client, last.sent);
         if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {
+            return None;
+        }
+        if self.contends_since(last) {
             return None;
         }
         // A client that lives on may call only for a cause, or have turned to waiting for a lock.
@@ -167,7 +176,9 @@ impl Case<'_> {
             None if has_rhythm
                 && self.may_have_refused(last.member, last.ended, last.ended + 2 * pause) =>
             {
-                lives.then_some("no call was seen to fail, and its leases or watches went on")
+                let has_exited = self.has_exited(&last.client);
+                (lives.then_some("no call was seen to fail, and its leases or watches went on"))
+                    .or(has_exited.then_some("no call was seen to fail before its process ended"))
             }
             _ => return None,
         };

@@ -4,7 +4,7 @@
 use super::Case;
 use crate::lab::fault::Ms;
 use crate::lab::record::{Change, Keys, Record};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
 /// A value for each of many ranges, found by a key in the range.
@@ -89,8 +89,13 @@ impl<'r> Knowledge<'r> {
         let mut reads: Vec<_> =
             case.calls.values().flatten().copied().filter(|call| !call.reads.is_empty()).collect();
         reads.sort_by_key(|call| call.sent);
+        let listings = reads.iter().filter(|call| !call.is_count);
+        let listed: BTreeSet<_> =
+            listings.flat_map(|call| call.reads.iter().map(|keys| (&call.client, keys))).collect();
         for call in reads {
-            for keys in &call.reads {
+            // A count does not refresh the values that a client has read.
+            let informs = |keys: &&Keys| !call.is_count || !listed.contains(&(&call.client, *keys));
+            for keys in call.reads.iter().filter(informs) {
                 let own = this.clients.entry(&call.client).or_default();
                 own.entry(keys).add_read(call.sent, call.revision);
                 this.anyone.entry(keys).add_read(call.sent, call.revision);

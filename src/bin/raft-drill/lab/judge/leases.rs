@@ -56,12 +56,49 @@ impl Case<'_> {
                 findings.push(finding);
             }
         }
+        findings.extend(self.unleased(holdings));
+    }
+
+    pub(super) fn exit_of(&self, lease: &Lease) -> Ms {
+        self.exit_after(&lease.renewed.client, lease.renewed.sent)
+    }
+
+    /// The rule `registration-unleased`: keys that were kept alive, and now have no lease.
+    fn unleased(&self, holdings: &Holdings) -> Vec<Finding> {
+        let latest: BTreeMap<&[u8], &Holding> =
+            holdings.all.iter().map(|holding| (&holding.put.key[..], holding)).collect();
+        let changes = self.record.changes.iter().filter(|one| latest.contains_key(&one.key[..]));
+        let exists: BTreeMap<_, _> = changes.map(|one| (&one.key[..], !one.is_delete)).collect();
+        let unleased = |holding: &Holding| {
+            let (key, end) =
+                (&holding.put.key, holding.end.filter(|_| exists[&holding.put.key[..]])?);
+            let lease = holdings.leases.get(&holding.put.lease).filter(|lease| lease.is_kept())?;
+            let shape = |call: &Call| call.applied_write().map(|write| write.shape);
+            let put = self.calls_of(&lease.renewed.client).iter().find(|call| {
+                call.key == *key
+                    && call.revision >= end.revision
+                    && call.applied_write().is_some_and(|write| !write.is_delete)
+            })?;
+            let time = self.served.during(put.ended..self.record.end);
+            if put.sent < self.first_fault() || time <= self.limit {
+                return None;
+            }
+            let what = format!(
+                "The key had lease {:x}, and was put again without a lease. It will outlive its \
+                 process.",
+                holding.put.lease
+            );
+            let is_same = lease.calls.iter().any(|call| shape(call) == shape(put));
+            let doubt = (!is_same).then_some("the new value differs, and may be meant to stay");
+            Some(Finding::at_call(Rule::RegistrationUnleased, put, what, doubt))
+        };
+        latest.into_values().filter_map(unleased).collect()
     }
 
     /// The keys that a fault has cost their client, each with whether it returned.
     ///
     /// A key that is named after its lease returns under a new name. Each new name stands for one
-    /// lost key, so that a replica that registers again does not hide one that does not.
+    /// lost key, so that an instance that registers again does not hide one that does not.
     fn losses<'h, 'r>(&self, holdings: &'h Holdings<'r>) -> Vec<(&'h Holding<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
         for put in self.record.changes.iter().filter(|change| !change.is_delete) {
@@ -115,7 +152,7 @@ impl Case<'_> {
         let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
         let (holding, _) = gone.min_by_key(|(holding, _)| holding.is_queued)?;
         let at = holding.end?.at;
-        let time = self.fair.during(at..self.exit_after(lease.renewed.sent));
+        let time = self.fair.during(at..self.exit_of(lease));
         let has_recovered = keys.iter().any(|(_, has_returned)| *has_returned);
         if time <= self.limit || has_recovered && holding.is_queued {
             return None;
@@ -142,7 +179,7 @@ impl Case<'_> {
         };
         let told = attempts.iter().find(is_final);
         let last = told.or(attempts.last()).map_or(renewed.ended, |call| call.sent);
-        let time = self.fair.during(last..self.exit_after(renewed.sent));
+        let time = self.fair.during(last..self.exit_of(lease));
         let goes_on = if told.is_some() {
             habits.last_grant > renewed.ended
         } else {
@@ -187,7 +224,7 @@ impl Case<'_> {
         let time =
             self.served.during(first..timely.iter().map(|call| call.ended).max()?.min(expiry));
         let is_fair = !self.is_withheld(expiry) && life >= lease.ttl() / 5 * 4 && time >= FAILOVER;
-        let chance = self.fair.during(expiry..self.exit_after(renewed.sent));
+        let chance = self.fair.during(expiry..self.exit_of(lease));
         let may_recover = habits.last_grant > renewed.ended || chance <= self.limit;
         if !is_wanted || !is_fair || !self.clings(&timely) || may_recover && habits.streams {
             return None;
@@ -216,7 +253,7 @@ fn habits(calls: &[&Call]) -> Habits {
     habits
 }
 
-fn of_lease(
+pub fn of_lease(
     rule: Rule,
     lease: &Lease,
     at: Ms,
@@ -224,5 +261,5 @@ fn of_lease(
     doubt: Option<&'static str>,
 ) -> Finding {
     let client = lease.renewed.client.clone();
-    Finding { rule, client, at, method: Method::KeepAlive, key: Vec::new(), what, doubt }
+    Finding { rule, client, at, method: Some(Method::KeepAlive), key: Vec::new(), what, doubt }
 }

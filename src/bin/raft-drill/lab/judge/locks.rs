@@ -18,11 +18,11 @@ const SUCCESSORS: usize = 8;
 const TURNS: usize = 4;
 
 /// The time in which one lease held a lock.
-struct Tenure<'h, 'r> {
-    holding: &'h Holding<'r>,
-    lease: &'h Lease<'r>,
+pub struct Tenure<'h, 'r> {
+    pub holding: &'h Holding<'r>,
+    pub lease: &'h Lease<'r>,
     /// The put of the key, or the deletion of the last key ahead of it.
-    start: &'r Change,
+    pub start: &'r Change,
 }
 
 impl Tenure<'_, '_> {
@@ -58,7 +58,7 @@ fn families<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>> {
 
 /// The tenures of each lock, in order, and whether it is known to be a lock. Keys in a directory
 /// that clients read may be a queue that they sort themselves, or only registrations.
-fn locks<'h, 'r>(
+pub fn locks<'h, 'r>(
     record: &Record,
     holdings: &'h Holdings<'r>,
 ) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
@@ -99,6 +99,7 @@ impl Case<'_> {
         let mut writes = Writes(self.calls.values().flatten().copied().filter(is_write).collect());
         writes.0.sort_by_key(|write| write.sent);
         for (is_known, tenures) in locks(self.record, holdings) {
+            judgement.tally.locks += usize::from(is_known);
             for (index, old) in tenures.iter().enumerate().filter(|(_, one)| one.holding.is_lost) {
                 let later = &tenures[index + 1..];
                 let mut rivals =
@@ -114,7 +115,7 @@ impl Case<'_> {
 
     /// The time after the loss of `old`, in which its process should write no more.
     fn aftermath(&self, old: &Tenure) -> Range<Ms> {
-        old.time().end + GRACE..self.exit_after(old.start.at)
+        old.time().end + GRACE..self.exit_after(&old.lease.renewed.client, old.start.at)
     }
 
     /// A plain write of `old` while `new` holds the lock. The mistake is proven if both write the
@@ -205,7 +206,7 @@ impl Case<'_> {
     }
 }
 
-/// Whether the wire shows `new` to be another contender: by its user agent, or by its connections.
+/// Whether the wire shows `new` to be another contender: by its name, or by its connections.
 fn is_rival(old: &Tenure, new: &Tenure) -> bool {
     let connections = |tenure: &Tenure| -> BTreeSet<_> {
         tenure.lease.calls.iter().map(|call| call.connection).collect()

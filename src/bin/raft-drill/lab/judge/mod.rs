@@ -5,32 +5,43 @@
 
 mod calls;
 mod clock;
+mod contenders;
 mod holdings;
+pub mod instances;
 mod knowledge;
 mod leases;
 mod locks;
+mod piles;
 mod reads;
+pub mod recovery;
 mod rule;
+mod storms;
 #[cfg(test)]
 pub mod tests;
 mod watches;
+mod work;
 mod writes;
 
 use super::fault::{Fault, Kind, Ms};
-use super::record::{Call, Method, Record};
+use super::record::{Call, Ending, Method, Record};
 use clock::Clock;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use calls::Recovery;
 pub use rule::Rule;
+
+/// The lab notices the end of a process up to this much later.
+const EXIT_NOTICED_WITHIN: Ms = 1000;
 
 #[derive(Clone, Debug)]
 pub struct Finding {
     pub rule: Rule,
     pub client: Arc<str>,
     pub at: Ms,
-    pub method: Method,
+    /// None if no call is concerned.
+    pub method: Option<Method>,
     /// Empty for a lease without keys.
     pub key: Vec<u8>,
     pub what: String,
@@ -41,7 +52,11 @@ pub struct Finding {
 impl Finding {
     fn at_call(rule: Rule, call: &Call, what: String, doubt: Option<&'static str>) -> Self {
         let (client, key) = (call.client.clone(), call.key.clone());
-        Self { rule, client, at: call.sent, method: call.method, key, what, doubt }
+        Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
+    }
+
+    fn is_like(&self, other: &Self) -> bool {
+        (self.rule, &self.client, &self.key) == (other.rule, &other.client, &other.key)
     }
 }
 
@@ -53,6 +68,7 @@ pub struct Tally {
     pub calls_failed: usize,
     pub watches_broken: usize,
     pub watches_resumed: usize,
+    pub watches_compacted: usize,
     /// Watches on a member that was cut off or silent for longer than the limit.
     pub watches_cut_off: usize,
     /// Leases that were kept alive since the first fault.
@@ -65,6 +81,10 @@ pub struct Tally {
     pub holders_deposed: usize,
     pub replies_lost: usize,
     pub serializable_reads: usize,
+    /// Families of keys that were written regularly, and locks that changed hands regularly.
+    pub regular_work: usize,
+    pub locks: usize,
+    pub ready_checks: usize,
 }
 
 #[derive(Default)]
@@ -83,7 +103,9 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
         return Judgement { slowest: vec![None; record.faults.len()], ..Judgement::default() };
     }
     let case = Case::new(record, limit);
-    let mut judgement = Judgement { slowest: case.slowest(), ..Judgement::default() };
+    let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
+    let mut judgement = Judgement { slowest, ..Judgement::default() };
+    judgement.tally.ready_checks = record.course.ready_checks;
     case.judge_calls(&mut judgement);
     case.judge_writes(&mut judgement);
     case.judge_reads(&mut judgement);
@@ -91,6 +113,18 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     let holdings = holdings::Holdings::new(&case);
     case.judge_leases(&holdings, &mut judgement);
     case.judge_locks(&holdings, &mut judgement);
+    case.judge_contenders(&holdings, &mut judgement);
+    case.judge_work(&holdings, &mut judgement);
+    case.judge_storms(&mut judgement);
+    for earlier in &record.course.findings {
+        let is_proved = |one: &Finding| one.is_like(earlier) && one.doubt.is_none();
+        if earlier.rule == Rule::NotReady {
+            judgement.findings.push(earlier.clone());
+        } else if !judgement.findings.iter().any(is_proved) {
+            let what = format!("{} That changed only after the next fault.", earlier.what);
+            judgement.findings.push(Finding { what, ..earlier.clone() });
+        }
+    }
     judgement.findings.sort_by_key(|finding| finding.at);
     judgement
 }
@@ -132,8 +166,12 @@ struct Case<'r> {
     /// Runs while a client that stays away has no excuse. An attempt at a silent member may not
     /// show on the wire.
     fair: Clock,
-    /// Each client's calls, by the time they were sent.
+    /// Runs between the faults, except for the backoff after an outage.
+    calm: Clock,
+    /// Each client's calls, by the time they were sent. A login that succeeds is no service.
     calls: BTreeMap<&'r str, Vec<&'r Call>>,
+    /// When each client's process ended, if another of the same program has taken its place.
+    exits: BTreeMap<&'r str, Ms>,
 }
 
 impl<'r> Case<'r> {
@@ -148,32 +186,64 @@ impl<'r> Case<'r> {
         };
         let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
         let backoffs = record.faults.iter().filter_map(|one| Some(one.from..backoff_end(one)?));
+        let faults = record.faults.iter().map(|fault| fault.from..fault.to);
+        let calm = Clock::new(record, faults.chain(backoffs.clone()));
         let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(backoffs);
         let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
-        for call in record.calls.iter().filter(|call| call.sent < record.end) {
+        for call in record.calls.iter().filter(|call| call.sent < record.end && !is_login(call)) {
             calls.entry(&call.client).or_default().push(call);
         }
         for own in calls.values_mut() {
             own.sort_by_key(|call| call.sent);
         }
         let (served, fair) = (Clock::new(record, withheld), Clock::new(record, unfair));
-        Self { record, limit, served, fair, calls }
+        Self { record, limit, served, fair, calm, calls, exits: exits(record) }
     }
 
     fn first_fault(&self) -> Ms {
         self.record.faults.first().map_or(self.record.end, |fault| fault.from)
     }
 
-    /// When the process ended that ran at `at`. The next one owes nothing to its watches or leases.
-    fn exit_after(&self, at: Ms) -> Ms {
-        let restarts = &self.record.course.restarts;
-        let next = restarts.get(restarts.partition_point(|exit| *exit < at));
-        next.copied().unwrap_or(self.record.end)
+    /// Each fault, with the time until the next.
+    fn windows(&self) -> impl Iterator<Item = (&'r Fault, Range<Ms>)> {
+        let faults = &self.record.faults;
+        let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
+        faults.iter().zip(ends).map(|(fault, end)| (fault, fault.from..end))
     }
 
-    /// The time in which the process that ran at `from` could have come back.
-    fn chance_since(&self, from: Ms) -> Ms {
-        self.fair.during(from..self.exit_after(from))
+    fn calls_of(&self, client: &str) -> &[&'r Call] {
+        self.calls.get(client).map_or(&[], Vec::as_slice)
+    }
+
+    /// When the `client` that ran at `at` was replaced. Its successor owes nothing to its watches
+    /// or leases.
+    fn exit_after(&self, client: &str, at: Ms) -> Ms {
+        let restarts = &self.record.course.restarts;
+        let next = restarts.get(restarts.partition_point(|exit| *exit < at));
+        next.into_iter().chain(self.exits.get(client)).copied().fold(self.record.end, Ms::min)
+    }
+
+    fn has_exited(&self, client: &str) -> bool {
+        let ended = self.record.instance_of(client).and_then(|instance| instance.ended);
+        ended.is_some_and(|at| at < self.record.end)
+    }
+
+    /// The time in which the `client` that ran at `from` could have come back.
+    fn chance_since(&self, client: &str, from: Ms) -> Ms {
+        self.fair.during(from..self.exit_after(client, from))
+    }
+
+    /// Whether a call or a watch of `client` failed during `time`.
+    fn has_failed(&self, client: &str, time: &Range<Ms>) -> bool {
+        let is_lapsed = |call: &Call| call.method == Method::KeepAlive && call.ttl_s <= 0;
+        let calls = self.calls_of(client).iter().take_while(|call| call.sent <= time.end);
+        let mut calls = calls.filter(|call| call.ended >= time.start);
+        calls.any(|call| !call.is_served() && !is_waiting(call, self.record) || is_lapsed(call))
+            || self.record.watches.iter().any(|watch| {
+                *watch.client == *client
+                    && watch.ending != Ending::Cancelled
+                    && (time.start..=time.end.min(self.record.end - 1)).contains(&watch.ended)
+            })
     }
 
     /// Whether a fault lasted at `at`, or had just ended.
@@ -198,6 +268,29 @@ impl<'r> Case<'r> {
         };
         calls.iter().all(|call| call.member == calls[0].member) && calls.iter().any(is_hit)
     }
+}
+
+pub fn is_login(call: &Call) -> bool {
+    call.method == Method::Authenticate && call.ending == Ending::Answered
+}
+
+/// Whether `call` still waits for a lock.
+fn is_waiting(call: &Call, record: &Record) -> bool {
+    call.method.queues() && call.ended >= record.end
+}
+
+/// A process that ends without a successor is still judged, or a healthy twin would hide its crash.
+fn exits(record: &Record) -> BTreeMap<&str, Ms> {
+    // Instances are in the order of their beginnings.
+    let youngest: BTreeMap<&str, (usize, Ms)> = (record.instances.iter().enumerate())
+        .map(|(at, instance)| (instance.program.as_str(), (at, instance.began)))
+        .collect();
+    let exit = |at: usize| {
+        let instance = &record.instances[at];
+        let (latest, began) = youngest[instance.program.as_str()];
+        instance.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
+    };
+    record.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
 }
 
 /// What keys have in common that a program writes for one purpose: their directory, or else their

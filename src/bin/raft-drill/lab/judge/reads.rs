@@ -51,12 +51,14 @@ impl Case<'_> {
         for (at, read) in reads.iter().enumerate() {
             // Only a response that arrived before this read was sent is known to be earlier.
             while let Some(done) = earlier.next_if(|done| done.ended < read.sent) {
-                let is_over = |old: &&Call| self.exit_after(old.sent) < done.sent;
+                let is_over = |old: &&Call| self.exit_after(&old.client, old.sent) < done.sent;
                 newest = newest
                     .filter(|old| old.revision > done.revision && !is_over(old))
                     .or(Some(done));
             }
-            let Some(seen) = newest.filter(|seen| self.exit_after(seen.sent) > read.sent) else {
+            let Some(seen) =
+                newest.filter(|seen| self.exit_after(&seen.client, seen.sent) > read.sent)
+            else {
                 continue;
             };
             // An older revision does no harm unless these keys changed in between.

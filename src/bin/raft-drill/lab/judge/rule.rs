@@ -17,6 +17,13 @@ pub enum Rule {
     DeposedHolder,
     WriteRepeated,
     ReadWentBack,
+    NotReady,
+    WorkStopped,
+    RetryStorm,
+    WatchesPiledUp,
+    RegistrationUnleased,
+    SelfDeadlock,
+    LeaseNotRenewed,
 }
 
 impl Rule {
@@ -24,16 +31,27 @@ impl Rule {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 
+    /// How many faults it takes to prove the finding.
+    pub fn faults_needed(self) -> usize {
+        if self == Self::WatchesPiledUp { super::piles::RISES_PROVED } else { 1 }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Stalled => "Give every call a deadline, and repeat it at another member.",
+            Self::Stalled => {
+                "Give every call a deadline, and repeat it at another member. Give a library that \
+                 takes one address that of a load balancer: ETCD_BALANCER."
+            }
             Self::NeverRecovered => {
                 "Catch the error, and go on at another member. Retry without a limit on the \
-                 attempts, or else end the process."
+                 attempts, and log in again if the token is refused. If the process ends by \
+                 design, give --restart."
             }
             Self::WatchAbandoned => {
                 "Whenever a watch ends or is refused, watch again from the last event's revision \
-                 plus one. If that is compacted, read the keys again."
+                 plus one. If that is compacted, read the keys again. If the token is refused, \
+                 log in again, and open a new stream."
             }
             Self::EventsSkipped => {
                 "Resume from the last event's revision plus one, also after your own timeout. If \
@@ -68,6 +86,26 @@ impl Rule {
                 "Read without `serializable`, or leave a member whose response has a lower \
                  revision than an earlier one."
             }
+            Self::NotReady => {
+                "Find what the application waits for. If it is only slow, raise --patience-s."
+            }
+            Self::WorkStopped => {
+                "Give each step of the work a deadline, and after an error release the lock or end \
+                 the session. If the work is meant to end, give --tolerate work-stopped."
+            }
+            Self::RetryStorm => "Pause before each retry, with exponential backoff.",
+            Self::WatchesPiledUp => {
+                "Cancel a watch before you replace it, because the library may resume it too."
+            }
+            Self::RegistrationUnleased => "Name the new lease when you put the key again.",
+            Self::SelfDeadlock => {
+                "Name the key after its lease, so that a retry finds it. Before you queue under \
+                 another lease, revoke the first one, and stop its keep-alives."
+            }
+            Self::LeaseNotRenewed => {
+                "Keep the lease alive for as long as you hold the lock, and stop the work when the \
+                 lease ends."
+            }
         }
     }
 
@@ -78,12 +116,18 @@ impl Rule {
             Self::WatchAbandoned
             | Self::EventsSkipped
             | Self::EventsRepeated
-            | Self::WatchStranded => "clients.md#watches",
-            Self::LeaseLost | Self::KeepAliveStopped | Self::RegistrationLost => {
-                "clients.md#leases"
-            }
-            Self::DeposedHolder => "clients.md#locks",
-            Self::NeverRecovered | Self::WriteRepeated => "clients.md#what-to-retry",
+            | Self::WatchStranded
+            | Self::WatchesPiledUp => "clients.md#watches",
+            Self::LeaseLost
+            | Self::KeepAliveStopped
+            | Self::RegistrationLost
+            | Self::RegistrationUnleased => "clients.md#leases",
+            Self::DeposedHolder | Self::SelfDeadlock | Self::LeaseNotRenewed => "clients.md#locks",
+            Self::NeverRecovered
+            | Self::WriteRepeated
+            | Self::NotReady
+            | Self::WorkStopped
+            | Self::RetryStorm => "clients.md#what-to-retry",
         }
     }
 
@@ -93,7 +137,7 @@ impl Rule {
             Self::Stalled | Self::NeverRecovered => {
                 (tally.calls, "no client read or wrote during the faults")
             }
-            Self::WatchAbandoned => (tally.watches_broken, "no watch broke"),
+            Self::WatchAbandoned | Self::WatchesPiledUp => (tally.watches_broken, "no watch broke"),
             Self::EventsSkipped | Self::EventsRepeated => {
                 (tally.watches_resumed, "no watch of keys that change was resumed")
             }
@@ -103,13 +147,21 @@ impl Rule {
             Self::LeaseLost | Self::KeepAliveStopped => {
                 (tally.leases_kept, "no lease was kept alive")
             }
-            Self::RegistrationLost if tally.leases_kept > 0 && tally.leases_ended == 0 => {
+            Self::RegistrationLost | Self::RegistrationUnleased
+                if tally.leases_kept > 0 && tally.leases_ended == 0 =>
+            {
                 (0, "no lease ended: each outlived the faults")
             }
-            Self::RegistrationLost => (tally.keys_lost, "no key ended with its lease"),
+            Self::RegistrationLost | Self::RegistrationUnleased => {
+                (tally.keys_lost, "no key ended with its lease")
+            }
             Self::DeposedHolder => (tally.holders_deposed, "no holder lost a lock to another"),
             Self::WriteRepeated => (tally.replies_lost, "no reply to a write was lost"),
             Self::ReadWentBack => (tally.serializable_reads, "no read was serializable"),
+            Self::NotReady => (tally.ready_checks, "no --ready was asked after a fault"),
+            Self::WorkStopped => (tally.regular_work, "no write was regular before the faults"),
+            Self::RetryStorm => (tally.calls_failed + tally.watches_broken, "no call failed"),
+            Self::SelfDeadlock | Self::LeaseNotRenewed => (tally.locks, "no client took a lock"),
         };
         (cases == 0).then_some(lack)
     }

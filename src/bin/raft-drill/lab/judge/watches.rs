@@ -15,6 +15,8 @@ const CONSUMED_AFTER: Ms = 2000;
 const QUIET: Ms = 300;
 /// The proxy may see the end of a watch this much later than the beginning of the next.
 const CLOSED_WITHIN: Ms = 100;
+/// So many watches for one event each are a loop.
+const LOOP: usize = 5;
 
 const NO_CHANGE: &str = "these keys did not change";
 const READ_BY_OTHERS: &str = "another client read the keys, and may have passed them on";
@@ -29,13 +31,15 @@ struct Series<'c, 'r> {
     /// The revisions that the client has written itself.
     own_writes: &'c BTreeSet<(&'r str, i64)>,
     exit: Ms,
+    /// The client follows the keys by a new watch for each event.
+    is_loop: bool,
 }
 
 impl Case<'_> {
     pub(super) fn judge_watches(&self, judgement: &mut Judgement) {
         let mut all: BTreeMap<(&str, &Keys, Ms), Vec<&Watch>> = BTreeMap::new();
         for watch in self.record.watches.iter().filter(|watch| watch.requested < self.record.end) {
-            let exit = self.exit_after(watch.requested);
+            let exit = self.exit_after(&watch.client, watch.requested);
             all.entry((&watch.client, &watch.keys, exit)).or_default().push(watch);
         }
         if all.is_empty() {
@@ -47,15 +51,18 @@ impl Case<'_> {
         let own_writes = &writes.map(|call| (&*call.client, call.revision)).collect();
         for ((_, keys, exit), mut watches) in all {
             watches.sort_by_key(|watch| watch.requested);
+            judgement.findings.extend(self.pile(&watches, exit));
+            let is_loop = watches.iter().filter(|watch| is_for_one_event(watch)).count() >= LOOP;
             let changes = &changes[keys];
-            Series { case: self, knowledge, watches, changes, own_writes, exit }.judge(judgement);
+            Series { case: self, knowledge, watches, changes, own_writes, exit, is_loop }
+                .judge(judgement);
         }
     }
 }
 
 /// Whether the watch ever ran. A retry that is refused, or names a compacted revision, does not.
-fn has_run(watch: &Watch) -> bool {
-    let is_futile = matches!(watch.ending, Ending::Compacted | Ending::Refused);
+pub fn has_run(watch: &Watch) -> bool {
+    let is_futile = matches!(watch.ending, Ending::Compacted | Ending::Refused | Ending::Denied);
     watch.created.is_some() && !(is_futile && watch.delivered.is_empty())
 }
 
@@ -64,10 +71,16 @@ fn quiet_for(watch: &Watch) -> Ms {
     watch.ended.saturating_sub(watch.delivered.last().map_or(watch.requested, |(_, at)| *at))
 }
 
+fn is_for_one_event(watch: &Watch) -> bool {
+    watch.ending == Ending::Cancelled && watch.delivered.len() == 1 && quiet_for(watch) < QUIET
+}
+
 impl<'r> Series<'_, 'r> {
     fn judge(&self, Judgement { findings, tally, .. }: &mut Judgement) {
         let is_broken = |watch: &&&Watch| has_run(watch) && self.is_broken(watch);
         tally.watches_broken += self.watches.iter().filter(is_broken).count();
+        let is_compacted = |watch: &&&Watch| watch.ending == Ending::Compacted;
+        tally.watches_compacted += self.watches.iter().filter(is_compacted).count();
         findings.extend(self.abandoned());
         for (watch, next) in self.resumptions() {
             let is_tested = next.requested >= self.case.first_fault() && !self.changes.is_empty();
@@ -89,7 +102,7 @@ impl<'r> Series<'_, 'r> {
     }
 
     fn is_broken(&self, watch: &Watch) -> bool {
-        watch.ending == Ending::Compacted
+        matches!(watch.ending, Ending::Compacted | Ending::Denied)
             || watch.ending == Ending::Failed
                 && watch.ended < self.exit
                 && self.case.is_disturbed(watch.ended)
@@ -141,7 +154,12 @@ impl<'r> Series<'_, 'r> {
         let Self { case, knowledge, .. } = self;
         let watches = || self.watches.iter().copied();
         let last = watches().filter(|watch| has_run(watch)).max_by_key(|watch| watch.ended);
-        let watch = last.or_else(|| watches().find(|watch| watch.ending == Ending::Compacted))?;
+        // A watch that was refused for its token or its revision was wanted, too.
+        let refused = watches().find(|watch| {
+            watch.ending == Ending::Denied && last.is_none_or(|last| last.ended <= watch.ended)
+                || watch.ending == Ending::Compacted && last.is_none()
+        });
+        let watch = last.filter(|last| self.is_broken(last)).or(refused).or(last)?;
         let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
         // A contender watches the key ahead of its own, and may leave the queue.
         let is_queued = watch.keys.end.is_empty() && case.record.queues.contains(directory(key));
@@ -153,9 +171,11 @@ impl<'r> Series<'_, 'r> {
         let is_old = |change: &Change| case.served.during(change.at..self.exit) > case.limit / 2;
         // A client that reads the key again and again polls instead.
         let missed = self.missed(watch, Ms::MAX, is_old).filter(|one| reads_of(&one.key) < 2);
-        let how = match watch.ending {
-            Ending::Compacted => "met a compaction",
-            Ending::Cancelled => "timed out",
+        let retry = watches().rfind(|retry| retry.requested >= watch.requested).unwrap_or(watch);
+        let how = match (watch.ending, retry.ending) {
+            (Ending::Compacted, _) | (_, Ending::Compacted) => "met a compaction",
+            (Ending::Denied, _) | (_, Ending::Denied) => "was refused for its token",
+            (Ending::Cancelled, _) => "timed out",
             _ => "broke",
         };
         let mut what =
@@ -163,8 +183,11 @@ impl<'r> Series<'_, 'r> {
         let doubt = match self.worst(missed, Ms::MAX) {
             Some((change, doubt)) => {
                 what = format!("{what} {}", miss(change));
-                // Only a watch that stayed open after an event is known to be meant to last.
-                let is_lasting = watches().any(|watch| !watch.delivered.is_empty());
+                // Only a watch that stayed open after an event is known to be meant to last, and
+                // one of the application's start from which the lab has kept events.
+                let is_early = watches().any(|one| one.requested < case.first_fault());
+                let is_lasting = watches().any(|watch| !watch.delivered.is_empty())
+                    || is_early && case.record.course.changes_watched;
                 let doubt = doubt.or((!is_lasting).then_some("it may have waited for one event"));
                 doubt.or(has_timed_out.then_some("the client closed the watch itself"))
             }
@@ -203,7 +226,8 @@ impl<'r> Series<'_, 'r> {
         let is_interrupted = self.is_broken(watch) || self.has_timed_out(watch);
         let is_quiet = quiet_for(watch) >= QUIET;
         let was_for_one_event = !is_quiet && watch.delivered.len() == 1;
-        if !knows_position || !is_interrupted && (is_new || was_for_one_event) {
+        let loops = self.is_loop && !is_new && !next.names_revision;
+        if !loops && (!knows_position || !is_interrupted && (is_new || was_for_one_event)) {
             return None;
         }
         // A client may read the keys after it has resumed, and needs the time for that.
@@ -223,6 +247,8 @@ impl<'r> Series<'_, 'r> {
         let (change, doubt) = self.worst(missed, by)?;
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
         let may_be_other = is_new || !is_interrupted && (!is_quiet || is_own(change));
+        let is_unproved = loops && !(knows_position && is_interrupted);
+        let doubt = doubt.or(is_unproved.then_some("it may want any change, and not each change"));
         let doubt = doubt.or(may_be_other.then_some("the second watch may have another purpose"));
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
@@ -292,7 +318,7 @@ fn miss(change: &Change) -> String {
     format!("The client neither got nor read the change of {key} at revision {revision}.")
 }
 
-fn finding(
+pub fn finding(
     rule: Rule,
     watch: &Watch,
     at: Ms,
@@ -300,5 +326,5 @@ fn finding(
     doubt: Option<&'static str>,
 ) -> Finding {
     let (client, key) = (watch.client.clone(), watch.keys.key.clone());
-    Finding { rule, client, at, method: Method::Watch, key, what, doubt }
+    Finding { rule, client, at, method: Some(Method::Watch), key, what, doubt }
 }

@@ -18,11 +18,14 @@ impl Case<'_> {
                     continue;
                 };
                 let copies = families.entry(family(&call.key)).or_default();
-                copies.entry((put.digest, self.exit_after(call.sent))).or_default().push(call);
+                copies
+                    .entry((put.digest, self.exit_after(&call.client, call.sent)))
+                    .or_default()
+                    .push(call);
             }
             for copies in families.values() {
-                // Replicas share a user agent, and may each make the same put. The puts whose
-                // replies arrived show how many copies are usual.
+                // Instances at one address may each make the same put. The puts whose replies
+                // arrived show how many copies are usual.
                 let whole = copies.values().filter(|puts| !puts.iter().any(|put| is_lost(put)));
                 let mut counts: Vec<usize> = whole.map(Vec::len).collect();
                 counts.sort_unstable();

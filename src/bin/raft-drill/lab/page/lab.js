@@ -1,11 +1,13 @@
-// The lab's page: a button for each fault, above the console's lanes. It polls `/api/state`.
+// The lab's page: a button for each fault, the user's application, and the console's lanes.
 
 import { lanes } from "../../../../admin/console/cluster/lanes.js";
 import { act, h, mount, patch, redraw } from "../../../../admin/console/lib/dom.js";
 import { clock, counted, millis, reason } from "../../../../admin/console/lib/format.js";
 import { choice, pending, problem } from "../../../../admin/console/lib/widgets.js";
+import { application } from "./application.js";
 
 /** @import { Role } from "../../../../admin/console/cluster/history.js" */
+/** @import { Application } from "./application.js" */
 /** @typedef {{from_ms: number, to_ms: number}} Time since the start of the lab */
 /**
  * @typedef {Time & {id: number, kind: string, target: string, ended: boolean, note: string}} Fault
@@ -14,6 +16,7 @@ import { choice, pending, problem } from "../../../../admin/console/lib/widgets.
 /**
  * @typedef {object} State
  * @property {number} now_ms
+ * @property {boolean} is_scheduled a schedule causes the faults, and no user
  * @property {string} system the program that the members run
  * @property {string | null} leader
  * @property {{name: string, endpoint: string, periods: (Time & {role: Role})[]}[]} members
@@ -23,7 +26,7 @@ import { choice, pending, problem } from "../../../../admin/console/lib/widgets.
  * @property {{running: boolean, writes: number, pauses_ms: [number, number][]}} load
  */
 
-const POLL_MS = 200;
+const [POLL_MS, APPLICATION_POLL_MS] = [200, 500];
 const [SPAN_MIN_MS, SPAN_MAX_MS] = [15000, 60000];
 const EVENTS_SHOWN = 8;
 /** A pause that begins this long after a fault still belongs to it. */
@@ -42,6 +45,8 @@ const USUAL_MS = 5000;
 
 /** @type {State | null} */
 let state = null;
+/** @type {Application} */
+let observed = { instances: [], findings: [], blind_spot: null };
 /** The start of the lab, by the browser's clock. */
 let origin = 0;
 let [target, help, refusal, outage] = ["default", "", "", ""];
@@ -148,7 +153,7 @@ function timeline(known) {
       h("ul.legend", {},
         Object.entries(LEGEND).map(([role, name]) => h("li", { class: role }, name))),
       load.running && h("span.faint.small", { id: "load" }, counted(load.writes, "write")),
-      h("button", {
+      !known.is_scheduled && h("button", {
         class: !load.running && "primary",
         onclick: command("POST", "load", { running: !load.running }),
       }, load.running ? "Stop the load" : "Start a load")),
@@ -169,9 +174,22 @@ mount(() => {
       h("code", {}, state?.members.map(({ endpoint }) => endpoint).join(",")),
       h("span.state", { id: "verdict", class: leader ? "good" : "bad", role: "status" }, verdict)),
     h("main", {}, state
-      ? [problem(outage), h("div.stack", {}, controls(state), timeline(state))] : pending(outage)),
+      ? [problem(outage), h("div.stack", {},
+        !state.is_scheduled && controls(state), application(observed), timeline(state))]
+      : pending(outage)),
   ]);
 });
+
+/** @param {number} ms */
+const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
+
+// By itself, because the judge of a long run is slow. The loop below reports a lab that has gone.
+(async () => {
+  for (;;) {
+    observed = await call("GET", "application").catch(() => observed);
+    await sleep(APPLICATION_POLL_MS);
+  }
+})();
 
 for (;;) {
   try {
@@ -182,5 +200,5 @@ for (;;) {
     outage = "the lab does not answer";
   }
   redraw();
-  await new Promise((resolve) => { setTimeout(resolve, POLL_MS); });
+  await sleep(POLL_MS);
 }

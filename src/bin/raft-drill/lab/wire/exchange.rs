@@ -2,10 +2,12 @@
 
 use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
-use super::requests::{conclude, describe};
+use super::requests::{conclude, describe, hash};
 use crate::grpc;
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::record::{Call, Connection, Ending, Keys, Method, Stage, Watch};
+use crate::lab::login::{AUTH_ENABLE, AUTHENTICATE};
+use crate::lab::record::{Call, Connection, Ending, Keys, LAB, Method, Record, Watch, Write};
+use crate::lab::stage::Stage;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
@@ -13,11 +15,10 @@ use raft_node::proto::etcdserverpb::watch_create_request::FilterType;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::v3lockpb::LockRequest;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The path in gRPC, and the end of the path in JSON.
-const METHODS: [(Method, &str, &str); 9] = [
+const METHODS: [(Method, &str, &str); 12] = [
     (Method::Range, grpc::RANGE, "/kv/range"),
     (Method::RangeStream, "/etcdserverpb.KV/RangeStream", "/kv/range"),
     (Method::Put, grpc::PUT, "/kv/put"),
@@ -27,25 +28,20 @@ const METHODS: [(Method, &str, &str); 9] = [
     (Method::Revoke, "/etcdserverpb.Lease/LeaseRevoke", "/lease/revoke"),
     (Method::KeepAlive, grpc::KEEP_ALIVE, "/lease/keepalive"),
     (Method::Watch, grpc::WATCH, "/watch"),
+    (Method::Lock, "/v3lockpb.Lock/Lock", "/lock/lock"),
+    (Method::Campaign, "/v3electionpb.Election/Campaign", "/election/campaign"),
+    (Method::Authenticate, AUTHENTICATE, "/auth/authenticate"),
 ];
-
-/// The same for the calls that join a queue.
-const QUEUEING: [(&str, &str); 2] = [
-    ("/v3lockpb.Lock/Lock", "/lock/lock"),
-    ("/v3electionpb.Election/Campaign", "/election/campaign"),
-];
-const AUTH_ENABLE: (&str, &str) = ("/etcdserverpb.Auth/AuthEnable", "/auth/enable");
 
 const UNDECODED: &str = "a message was compressed, or could not be decoded";
-pub const LOGIN: &str =
-    "a client turned authentication on, and the lab has no login: leave authentication off";
+pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: leave that to \
+                         the lab's --login";
 
-/// A request without a response.
+/// A request without a response. Its call, and its watch if it creates one, are open in the record.
 struct Pending {
-    call: Call,
+    serial: u64,
     /// If the request is for keys.
     request: Option<Request>,
-    watch: Option<Watch>,
 }
 
 pub struct Exchange {
@@ -53,13 +49,13 @@ pub struct Exchange {
     client: Arc<str>,
     connection: Option<Connection>,
     member: usize,
-    /// None for a call that joins a queue. Only the queue's name is of interest.
-    method: Option<Method>,
+    method: Method,
     requests: Messages,
     responses: Messages,
     /// Oldest first. Members answer a stream in that order.
     pending: VecDeque<Pending>,
-    watches: BTreeMap<i64, Watch>,
+    /// The serial number in the record, by the id on the wire.
+    watches: BTreeMap<i64, u64>,
     /// The leases that this stream has kept alive.
     leases: BTreeSet<i64>,
     /// How whatever is open ends when this is dropped.
@@ -80,7 +76,7 @@ impl Exchange {
     pub fn open(
         stage: &Arc<Stage>,
         head: &Headers,
-        from: IpAddr,
+        instance: Option<usize>,
         connection: Option<Connection>,
         member: usize,
     ) -> Option<Self> {
@@ -88,19 +84,15 @@ impl Exchange {
         let is_json = path.contains("/v3/") || path.contains("/v3beta/");
         let is =
             |(grpc, json): (&str, &str)| if is_json { path.ends_with(json) } else { path == grpc };
-        if is(AUTH_ENABLE) {
-            stage.record().go_blind(LOGIN);
+        let mut record = stage.record();
+        if is((AUTH_ENABLE, "/auth/enable")) && !record.course.needs_login {
+            record.go_blind(LOGIN);
         }
-        let method = METHODS.into_iter().find(|(_, grpc, json)| is((grpc, json))).map(|row| row.0);
-        if method.is_none() && !QUEUEING.into_iter().any(is) {
-            return None;
-        }
-        let agent = header(head, "user-agent").filter(|agent| !agent.is_empty());
-        let agent = agent.unwrap_or("unnamed").as_bytes().escape_ascii();
-        let place = if from.is_loopback() { String::new() } else { format!(" at {from}") };
+        let (method, ..) = METHODS.into_iter().find(|(_, grpc, json)| is((grpc, json)))?;
+        let agent = header(head, "user-agent").unwrap_or_default();
         Some(Self {
             stage: stage.clone(),
-            client: format!("{agent}{place}").into(),
+            client: instance.map_or(LAB.into(), |at| client(&mut record, agent, at)),
             connection,
             member,
             method,
@@ -125,8 +117,8 @@ impl Exchange {
     /// Whether a fault keeps this call's requests from the member.
     pub fn is_withheld(&self) -> bool {
         match self.method {
-            Some(Method::KeepAlive) => self.stage.is_active(Kind::WithholdKeepAlives, self.member),
-            Some(Method::Watch) => self.stage.is_active(Kind::Compact, self.member),
+            Method::KeepAlive => self.stage.is_active(Kind::WithholdKeepAlives, self.member),
+            Method::Watch => self.stage.is_active(Kind::Compact, self.member),
             _ => false,
         }
     }
@@ -139,7 +131,8 @@ impl Exchange {
         }
     }
 
-    fn call(&self, method: Method) -> Call {
+    fn call(&self) -> Call {
+        let method = self.method;
         let (client, connection, sent) = (self.client.clone(), self.connection, self.stage.now());
         Call { client, connection, member: self.member, method, sent, ..Call::default() }
     }
@@ -152,14 +145,17 @@ impl Exchange {
     }
 
     fn begin(&mut self, payload: &Payload) -> Option<()> {
-        let Some(method) = self.method else {
-            // A campaign begins with the same fields.
-            let lock: LockRequest = payload.decode("v3lockpb.LockRequest")?;
-            self.note_queue([&lock.name[..], b"/"].concat());
-            return Some(());
-        };
-        let (mut call, mut request, mut watch) = (self.call(method), None, None);
-        match method {
+        let (mut call, mut request, mut watch) = (self.call(), None, None);
+        match self.method {
+            Method::Lock | Method::Campaign => {
+                // A campaign begins with the same fields.
+                let LockRequest { name, lease } = payload.decode("v3lockpb.LockRequest")?;
+                self.note_queue([&name[..], b"/"].concat());
+                call.key = [&name[..], format!("/{lease:x}").as_bytes()].concat();
+                let digest = hash(&call.key);
+                call.write = Some(Write { digest, is_guarded: true, ..Write::default() });
+                call.lease = lease;
+            }
             Method::Range | Method::RangeStream => {
                 request = Some(Request::RequestRange(payload.decode("RangeRequest")?));
             }
@@ -168,7 +164,7 @@ impl Exchange {
                 request = Some(Request::RequestDeleteRange(payload.decode("DeleteRangeRequest")?));
             }
             Method::Txn => request = Some(Request::RequestTxn(payload.decode("TxnRequest")?)),
-            Method::Grant => {}
+            Method::Grant | Method::Authenticate => {}
             Method::Revoke | Method::KeepAlive => {
                 // Both requests are only an id.
                 call.lease = payload.decode::<pb::LeaseRevokeRequest>("LeaseRevokeRequest")?.id;
@@ -192,14 +188,18 @@ impl Exchange {
         for prefix in request.iter().flat_map(|request| describe(request, &mut call)) {
             self.note_queue(prefix);
         }
-        self.pending.push_back(Pending { call, request, watch });
+        let mut record = self.stage.record();
+        let serial = record.next_serial();
+        record.open_calls.insert(serial, call);
+        record.open_watches.extend(watch.map(|watch| (serial, watch)));
+        self.pending.push_back(Pending { serial, request });
         Some(())
     }
 
     fn watch(&self, create: &pb::WatchCreateRequest, requested: Ms) -> Watch {
         let keys = Keys::new(&create.key, &create.range_end);
         let mut record = self.stage.record();
-        if !record.watched.contains(&keys) && record.admits(keys.bytes()) {
+        if *self.client != *LAB && !record.watched.contains(&keys) && record.admits(keys.bytes()) {
             record.watched.insert(keys.clone());
         }
         Watch {
@@ -223,6 +223,7 @@ impl Exchange {
                 let code = header(head, "grpc-status").and_then(|code| code.parse().ok());
                 ending = match header(head, ":status") {
                     Some("200") | None => code.map(ending_of),
+                    Some("401") => Some(Ending::Denied),
                     Some("499" | "504") => Some(Ending::Cancelled),
                     Some("408" | "429" | "500" | "503") => Some(Ending::Failed),
                     Some(_) => Some(Ending::Refused),
@@ -248,15 +249,14 @@ impl Exchange {
             return Progress::Continues;
         };
         // Only the client may end a watch, so a stream that a member closes is broken.
-        let is_closed = self.method == Some(Method::Watch) && ending == Ending::Answered;
+        let is_closed = self.method == Method::Watch && ending == Ending::Answered;
         self.ending = if is_closed { Ending::Failed } else { ending };
         Progress::Ends
     }
 
     /// None if the response, or its request, could not be decoded.
     fn answer(&mut self, payload: &Payload) -> Option<Progress> {
-        let Some(method) = self.method else { return Some(Progress::Ends) };
-        let (mut lease, mut response) = (None, None);
+        let (method, mut lease, mut response) = (self.method, None, None);
         let head = match method {
             Method::Watch => return self.answer_watch(&payload.decode("WatchResponse")?),
             Method::Grant | Method::KeepAlive => {
@@ -287,10 +287,19 @@ impl Exchange {
                 response = Some(Response::ResponseTxn(txn));
                 head
             }
+            Method::Authenticate => {
+                let login: pb::AuthenticateResponse = payload.decode("AuthenticateResponse")?;
+                let mut record = self.stage.record();
+                if record.admits(2 * login.token.len()) {
+                    record.secrets.add(&login.token);
+                }
+                login.header
+            }
             // Its only field is the header, with which every response begins.
             _ => payload.decode::<pb::CompactionResponse>("CompactionResponse")?.header,
         };
-        let Pending { mut call, request, .. } = self.pending.pop_front()?;
+        let Pending { serial, request } = self.pending.pop_front()?;
+        let mut call = self.take_call(serial)?;
         call.revision = head.map_or(0, |head| head.revision);
         if request.zip(response).is_some_and(|(asked, got)| !conclude(&asked, &got, &mut call)) {
             call.write = None;
@@ -321,70 +330,104 @@ impl Exchange {
 
     fn answer_watch(&mut self, response: &pb::WatchResponse) -> Option<Progress> {
         let now = self.stage.now();
+        let is_denied = is_denial(&response.cancel_reason);
         if response.created {
-            let Pending { call, watch, .. } = self.pending.pop_front()?;
-            self.end_call(call, Ending::Answered);
-            let mut watch = watch?;
+            let serial = self.pending.pop_front()?.serial;
+            let ending = if is_denied { Ending::Denied } else { Ending::Answered };
+            self.end_call(self.take_call(serial)?, ending);
+            self.watches.insert(response.watch_id, serial);
+        }
+        let Some(&serial) = self.watches.get(&response.watch_id) else {
+            return Some(Progress::Continues);
+        };
+        let mut record = self.stage.record();
+        let is_kept = record.admits(response.events.len() * size_of::<(i64, Ms)>());
+        let watch = record.open_watches.get_mut(&serial)?;
+        if response.created {
+            watch.created = Some(now);
             if !watch.names_revision {
                 watch.first = response.header.map_or(0, |head| head.revision) + 1;
             }
-            watch.created = Some(now);
-            self.stage.record().open_watches[self.member] += 1;
-            self.watches.insert(response.watch_id, watch);
         }
-        if let Some(watch) = self.watches.get_mut(&response.watch_id)
-            && self.stage.record().admits(response.events.len() * size_of::<(i64, Ms)>())
-        {
-            let changed = response.events.iter().filter_map(|event| event.kv.as_ref());
-            watch.delivered.extend(changed.map(|kv| (kv.mod_revision, now)));
-        }
-        let is_compacted = response.compact_revision != 0;
-        if (response.canceled || is_compacted)
-            && let Some(watch) = self.watches.remove(&response.watch_id)
-        {
-            self.end_watch(watch, if is_compacted { Ending::Compacted } else { Ending::Refused });
-        }
+        let changed = response.events.iter().filter_map(|event| event.kv.as_ref());
+        watch.delivered.extend(changed.filter(|_| is_kept).map(|kv| (kv.mod_revision, now)));
+        drop(record);
+        let ending = match response {
+            _ if response.compact_revision != 0 => Ending::Compacted,
+            _ if is_denied => Ending::Denied,
+            _ if response.canceled => Ending::Refused,
+            _ => return Some(Progress::Continues),
+        };
+        self.watches.remove(&response.watch_id);
+        self.end_watch(serial, ending);
         Some(Progress::Continues)
+    }
+
+    fn take_call(&self, serial: u64) -> Option<Call> {
+        self.stage.record().open_calls.remove(&serial)
     }
 
     fn end_call(&self, call: Call, ending: Ending) {
         self.stage.record().add_call(Call { ended: self.stage.now(), ending, ..call });
     }
 
-    fn end_watch(&self, watch: Watch, ending: Ending) {
+    fn end_watch(&self, serial: u64, ending: Ending) {
         let mut record = self.stage.record();
-        record.open_watches[self.member] -= u64::from(watch.created.is_some());
-        if record.admits(size_of::<Watch>() + watch.keys.bytes()) {
-            record.watches.push(Watch { ended: self.stage.now(), ending, ..watch });
+        if let Some(watch) = record.open_watches.remove(&serial) {
+            record.add_watch(Watch { ended: self.stage.now(), ending, ..watch });
         }
     }
 }
 
-/// However a connection ends, its open calls and watches reach the record.
+/// However a connection ends, its open calls and watches end in the record.
 impl Drop for Exchange {
     fn drop(&mut self) {
-        for Pending { call, watch, .. } in std::mem::take(&mut self.pending) {
-            self.end_call(call, self.ending);
-            if let Some(watch) = watch {
-                self.end_watch(watch, self.ending);
+        for Pending { serial, .. } in std::mem::take(&mut self.pending) {
+            if let Some(call) = self.take_call(serial) {
+                self.end_call(call, self.ending);
             }
+            self.end_watch(serial, self.ending);
         }
         // A stream that breaks between two messages counts as a failed call.
-        if let (Ending::Failed, Some(method)) = (self.ending, self.method) {
+        if self.ending == Ending::Failed {
             for lease in self.leases.iter().copied().chain(self.has_watches().then_some(0)) {
-                self.end_call(Call { lease, ..self.call(method) }, Ending::Failed);
+                self.end_call(Call { lease, ..self.call() }, Ending::Failed);
             }
         }
-        for watch in std::mem::take(&mut self.watches).into_values() {
-            self.end_watch(watch, self.ending);
+        for serial in std::mem::take(&mut self.watches).into_values() {
+            self.end_watch(serial, self.ending);
         }
     }
+}
+
+/// Names the part of an instance that sends `agent`.
+fn client(record: &mut Record, agent: &str, instance: usize) -> Arc<str> {
+    // Libraries append their own names and versions to the application's.
+    let mut words = agent.split_whitespace();
+    let first = words.next().unwrap_or("unnamed");
+    let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
+    let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
+    let name = format!("{} ({})", agent.as_bytes().escape_ascii(), record.instances[instance].name);
+    if let Some((known, _)) = record.clients.get_key_value(&*name) {
+        return known.clone();
+    }
+    let name: Arc<str> = name.into();
+    if record.admits(2 * name.len()) {
+        record.clients.insert(name.clone(), instance);
+    }
+    name
+}
+
+/// Whether a watch was cancelled for its token. Older releases of etcd name a permission.
+fn is_denial(reason: &str) -> bool {
+    ["auth", "permission denied", "user name is empty"].iter().any(|text| reason.contains(text))
 }
 
 fn ending_of(grpc_code: u64) -> Ending {
     use tonic::Code;
     match Code::from_i32(grpc_code.try_into().unwrap_or(-1)) {
         Code::Ok => Ending::Answered,
+        Code::Unauthenticated => Ending::Denied,
         Code::Cancelled | Code::DeadlineExceeded => Ending::Cancelled,
         Code::Unknown | Code::ResourceExhausted | Code::Internal | Code::Unavailable => {
             Ending::Failed

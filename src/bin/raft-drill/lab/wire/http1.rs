@@ -28,7 +28,7 @@ impl Reader {
     /// Takes the next piece out of `buffer`, if it is there.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Piece>, Unreadable> {
         let length = match self.state {
-            // A TLS handshake would otherwise wait here for the end of a head.
+            // Another protocol would otherwise wait here for the end of a head.
             State::Head if buffer.first().is_some_and(|first| !first.is_ascii_alphabetic()) => {
                 return Err(Unreadable);
             }

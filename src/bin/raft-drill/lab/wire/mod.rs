@@ -14,16 +14,19 @@ mod requests;
 mod tests;
 
 use super::fault::Kind;
-use super::record::{Connection, Stage};
+use super::record::Connection;
+use super::stage::Stage;
 use bytes::BytesMut;
 pub use exchange::LOGIN;
 use exchange::{Exchange, Progress};
 use piece::{Part, Piece, Unreadable, header};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-const TLS: &str = "a client spoke TLS, or no HTTP. The lab reads only plain text: turn TLS off";
+const TLS: &str = "a client spoke TLS: give the lab --tls, or turn TLS off";
+const NO_HTTP: &str = "a connection carried something else than HTTP";
+/// The first byte of a handshake.
+const TLS_RECORD: u8 = 0x16;
 
 enum Protocol {
     Undecided,
@@ -34,7 +37,8 @@ enum Protocol {
 
 pub struct Tap {
     stage: Arc<Stage>,
-    from: IpAddr,
+    /// None for a member, and for the lab itself.
+    instance: Option<usize>,
     member: usize,
     protocol: Protocol,
     connection: Option<Connection>,
@@ -46,10 +50,15 @@ pub struct Tap {
 }
 
 impl Tap {
-    pub fn new(stage: Arc<Stage>, from: IpAddr, member: usize) -> Self {
+    pub fn new(stage: Arc<Stage>, instance: Option<usize>, member: usize) -> Self {
+        if let Some(at) = instance {
+            let own = &mut stage.record().instances[at];
+            own.connections[member] += 1;
+            own.connections_peak = own.connections_peak.max(own.connections.iter().sum());
+        }
         Self {
             stage,
-            from,
+            instance,
             member,
             protocol: Protocol::Undecided,
             connection: None,
@@ -92,11 +101,16 @@ impl Tap {
     fn next_request(&mut self) -> Result<Option<Piece>, Unreadable> {
         match &mut self.protocol {
             Protocol::Undecided if self.requests.len() < 3 => Ok(None),
+            Protocol::Undecided if self.requests[0] == TLS_RECORD => {
+                self.protocol = Protocol::Unreadable;
+                if self.instance.is_some() {
+                    self.stage.record().note_mismatch(TLS);
+                }
+                Err(Unreadable)
+            }
             Protocol::Undecided => {
                 self.protocol = if self.requests.starts_with(&http2::PREFACE[..3]) {
-                    let mut record = self.stage.record();
-                    record.connections += 1;
-                    self.connection = Some(record.connections);
+                    self.connection = Some(self.stage.record().next_serial());
                     let [requests, responses] = [true, false].map(http2::Reader::new);
                     Protocol::Http2 { requests, responses }
                 } else {
@@ -124,7 +138,7 @@ impl Tap {
         match &piece.part {
             Part::Head(head) => {
                 let opened =
-                    Exchange::open(&self.stage, head, self.from, self.connection, self.member);
+                    Exchange::open(&self.stage, head, self.instance, self.connection, self.member);
                 self.exchanges.extend(opened.map(|exchange| (piece.stream, exchange)));
             }
             Part::Body(bytes) => {
@@ -154,9 +168,12 @@ impl Tap {
         }
     }
 
-    /// Takes `bytes` from the member. False if the connection must break instead.
-    pub fn response(&mut self, bytes: &[u8]) -> bool {
+    /// Takes `bytes` from the member. If the connection must break, returns how many of them the
+    /// client gets before that: all that belong to other calls, which count as delivered.
+    pub fn response(&mut self, bytes: &[u8]) -> Option<usize> {
         self.responses.extend_from_slice(bytes);
+        // The stream of the latest pieces, and where in `bytes` they begin.
+        let (mut run, mut offset) = ((None, 0), 0);
         loop {
             let piece = match &mut self.protocol {
                 Protocol::Http1 { responses, .. } => responses.next(&mut self.responses),
@@ -166,13 +183,17 @@ impl Tap {
             };
             let Ok(piece) = piece else {
                 self.give_up();
-                return true;
+                return None;
             };
-            let Some(Piece { stream, part, is_last, .. }) = piece else { return true };
+            let Piece { stream, part, is_last, .. } = piece?;
+            if run.0 != Some(stream) {
+                run = (Some(stream), offset);
+            }
+            offset = bytes.len().saturating_sub(self.responses.len());
             match self.exchanges.get_mut(&stream).map(|one| one.response(&part, is_last)) {
                 None | Some(Progress::Continues) => {}
                 Some(Progress::Ends) => drop(self.exchanges.remove(&stream)),
-                Some(Progress::LosesReply) => return false,
+                Some(Progress::LosesReply) => return Some(run.1),
             }
         }
     }
@@ -185,8 +206,18 @@ impl Tap {
 
     /// The bytes still pass, so the application goes on. But the run can no longer pass.
     fn give_up(&mut self) {
+        if !matches!(self.protocol, Protocol::Unreadable) {
+            self.stage.record().go_blind(NO_HTTP);
+        }
         self.protocol = Protocol::Unreadable;
         self.responses.clear();
-        self.stage.record().go_blind(TLS);
+    }
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        if let Some(at) = self.instance {
+            self.stage.record().instances[at].connections[self.member] -= 1;
+        }
     }
 }

@@ -8,7 +8,7 @@ use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
 use std::hash::{DefaultHasher, Hasher as _};
 
-fn hash(bytes: &[u8]) -> u64 {
+pub fn hash(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
     hasher.finish()
@@ -67,7 +67,8 @@ pub fn conclude(request: &Request, response: &Response, call: &mut Call) -> bool
             if let Some(last) = found.kvs.last().filter(|_| found.more && is_page) {
                 keys.end = [&last.key[..], &[0]].concat();
             }
-            call.reads.extend((!range.count_only).then_some(keys));
+            call.is_count = range.count_only && (call.is_count || call.reads.is_empty());
+            call.reads.push(keys);
             if range.revision > 0 {
                 call.revision = call.revision.min(range.revision);
             }

@@ -3,9 +3,11 @@
 use super::Tap;
 use crate::grpc::{self, encode_frame};
 use crate::lab::fault::{Fault, Kind};
-use crate::lab::record::{Ending, Method, Stage};
-use raft_node::proto::etcdserverpb::{LeaseKeepAliveRequest, PutRequest};
-use std::net::Ipv4Addr;
+use crate::lab::record::{Ending, Instance, Method};
+use crate::lab::stage::Stage;
+use raft_node::proto::etcdserverpb::{
+    LeaseKeepAliveRequest, PutRequest, PutResponse, RangeRequest,
+};
 use std::sync::Arc;
 
 fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
@@ -13,11 +15,14 @@ fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
     stage
         .active
         .send_replace(fault.map(|kind| Fault::sample(kind, None, 0, 1)).into_iter().collect());
-    (stage.clone(), Tap::new(stage, Ipv4Addr::LOCALHOST.into(), 0))
+    let (name, connections) = ("sh 7".to_owned(), vec![0; 3]);
+    stage.record().instances.push(Instance { name, connections, ..Instance::default() });
+    (stage.clone(), Tap::new(stage, Some(0), 0))
 }
 
 fn post(path: &str, json: &str) -> Vec<u8> {
-    let head = format!("POST {path} HTTP/1.1\r\nUser-Agent: app\r\nContent-Length: {}", json.len());
+    let head =
+        format!("POST {path} HTTP/1.1\r\nUser-Agent: app lib/1\r\nContent-Length: {}", json.len());
     format!("{head}\r\n\r\n{json}").into_bytes()
 }
 
@@ -54,10 +59,10 @@ fn json_watch_is_followed_byte_by_byte() {
         chunk(r#"{"result":{"events":[{"kv":{"key":"YQ==","mod_revision":"9"}}]}}"#),
         chunk(r#"{"error":{"code":14,"message":"no leader"}}"#),
     ];
-    assert!(responses.concat().as_bytes().chunks(1).all(|byte| tap.response(byte)));
+    assert!(responses.concat().as_bytes().chunks(1).all(|byte| tap.response(byte).is_none()));
     let record = stage.record();
     let watch = &record.watches[0];
-    assert_eq!((&*watch.client, watch.first, watch.ending), ("app", 8, Ending::Failed));
+    assert_eq!((&*watch.client, watch.first, watch.ending), ("app (sh 7)", 8, Ending::Failed));
     assert_eq!((watch.delivered.len(), watch.position()), (1, 10));
     assert_eq!(record.blind_spot, None);
 }
@@ -67,7 +72,9 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
     let (stage, mut tap) = tap(Some(Kind::LoseReply));
     let mut passes = |path: &str, request: &str| {
         tap.request(&post(path, request));
-        tap.response(&ok(r#"{"header":{"revision":"2"}}"#))
+        let cut = tap.response(&ok(r#"{"header":{"revision":"2"}}"#));
+        assert_eq!(cut.unwrap_or(0), 0, "not even the head of a lost reply passes");
+        cut.is_none()
     };
     assert!(passes("/v3/kv/range", r#"{"key":"YQ=="}"#));
     assert!(passes("/v3/kv/txn", r#"{"compare":[{"key":"YQ=="}]}"#));
@@ -75,6 +82,38 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
     assert!(passes("/v3/kv/put", r#"{ "key": "YQ==" }"#));
     let puts = [(Method::Put, Ending::ReplyLost), (Method::Put, Ending::Answered)];
     assert_eq!(endings(&stage)[2..], puts);
+}
+
+#[test]
+fn replies_before_a_lost_one_are_delivered() {
+    let (stage, mut tap) = tap(Some(Kind::LoseReply));
+    let read = [headers(1, grpc::RANGE), frame(0, 1, 1, &encode_frame(&RangeRequest::default()))];
+    let put = [headers(3, grpc::PUT), frame(0, 1, 3, &encode_frame(&PutRequest::default()))];
+    tap.request(&[super::http2::PREFACE, &read.concat(), &put.concat()].concat());
+    let [first, second] = [1, 3].map(|to| frame(0, 0, to, &encode_frame(&PutResponse::default())));
+    assert_eq!(tap.response(&first[..4]), None);
+    assert_eq!(tap.response(&[&first[4..], &second].concat()), Some(first.len() - 4));
+    let expected = [(Method::Range, Ending::Answered), (Method::Put, Ending::ReplyLost)];
+    assert_eq!(endings(&stage), expected);
+}
+
+#[test]
+fn token_is_a_secret_and_its_refusal_is_no_service() {
+    let (stage, mut tap) = tap(None);
+    tap.request(&post("/v3/auth/authenticate", r#"{"name":"app","password":"x"}"#));
+    tap.response(&ok(r#"{"token":"abcdefgh.7"}"#));
+    tap.request(&post("/v3/kv/range", r#"{"key":"YQ=="}"#));
+    tap.response(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n");
+    for reason in ["etcdserver: invalid auth token", "the range is empty"] {
+        tap.request(&post("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#));
+        let result = format!(r#"{{"created":true,"canceled":true,"cancel_reason":"{reason}"}}"#);
+        tap.response(&ok(&format!(r#"{{"result":{result}}}"#)));
+    }
+    assert_eq!(endings(&stage)[1], (Method::Range, Ending::Denied));
+    let record = stage.record();
+    assert_eq!(record.secrets.redact("abcdefgh.7"), "[redacted]");
+    let endings: Vec<_> = record.watches.iter().map(|watch| watch.ending).collect();
+    assert_eq!(endings, [Ending::Denied, Ending::Refused]);
 }
 
 #[test]
@@ -114,6 +153,16 @@ fn unreadable_bytes_pass_and_void_the_record() {
 }
 
 #[test]
+fn handshake_beside_readable_calls_is_only_noted() {
+    let (stage, mut tap) = tap(None);
+    stage.record().calls.push(crate::lab::record::Call::default());
+    tap.request(&[0x16, 3, 1, 0, 0]);
+    assert_eq!(tap.response(&[0x15, 3, 3]), None);
+    let record = stage.record();
+    assert_eq!((record.blind_spot, record.course.notes.len()), (None, 1));
+}
+
+#[test]
 fn read_covers_what_its_response_tells() {
     let (stage, mut tap) = tap(None);
     let mut read = |path: &str, request: &str, response: &str| {
@@ -126,7 +175,7 @@ fn read_covers_what_its_response_tells() {
     let (path, whole) = ("/v3/kv/range", vec![b"b".to_vec()]);
     assert_eq!(read(path, &range(""), ""), (whole.clone(), 9));
     assert_eq!(read(path, &range(r#","revision":4"#), ""), (whole.clone(), 4));
-    assert_eq!(read(path, &range(r#","count_only":true"#), ""), (vec![], 9));
+    assert_eq!(read(path, &range(r#","count_only":true"#), ""), (whole.clone(), 9));
     let page = r#","more":true,"kvs":[{"key":"YQ=="}]"#;
     assert_eq!(read(path, &range(r#","limit":1"#), page), (vec![b"a\0".to_vec()], 9));
     let txn = format!(r#"{{"failure":[{{"request_range":{}}}]}}"#, range(""));
@@ -142,6 +191,8 @@ fn queues_and_a_login_are_noticed() {
     tap.request(&post("/v3/kv/range", r#"{"key":"Yy8=","range_end":"YzA="}"#));
     tap.request(&post("/v3/auth/status", "{}"));
     assert_eq!(stage.record().queues, [b"a/".to_vec(), b"b/".to_vec()].into());
+    let waiting = stage.record().open_calls.values().next().cloned().unwrap();
+    assert_eq!((waiting.method, &waiting.key[..], waiting.lease), (Method::Lock, &b"a/5"[..], 5));
     assert_eq!(stage.record().blind_spot, None);
     tap.request(&post("/v3/auth/enable", "{}"));
     assert_eq!(stage.record().blind_spot, Some(super::LOGIN));

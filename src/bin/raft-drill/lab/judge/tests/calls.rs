@@ -1,7 +1,7 @@
 //! The rules for reads and writes.
 
 use super::Level::{Clean, Fails, Warns};
-use super::{call, check, put, read, record};
+use super::{call, check, process, put, read, record};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::judge::{Recovery, Rule, judge};
 use crate::lab::record::{Call, Ending, Keys, Method, Record, Watch};
@@ -93,6 +93,28 @@ fn dead_client_was_busy_and_met_a_fault() {
             (Clean, "it was not busy", |r| drop(r.calls.drain(..18))),
             (Clean, "the run ended soon", |r| r.end = 20_000),
             (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
+            (Fails, "it crashed, and its twin lives", |r| {
+                process(r, "", "app", 0..10_100);
+                process(r, "twin", "app", 100..60_000);
+                process(r, "tool", "etcdctl", 11_000..11_100);
+            }),
+            (Clean, "it crashed, and a new process took its place", |r| {
+                process(r, "", "app", 0..10_100);
+                process(r, "heir", "app", 11_000..60_000);
+            }),
+            (Fails, "its token is refused, although it logs in", |r| {
+                r.calls[19].ending = Ending::Denied;
+                r.calls.push(call(Method::Authenticate, 50_000, 50_001, Ending::Answered));
+            }),
+            (Clean, "it waits in Lock", |r| {
+                r.calls.push(call(Method::Lock, 13_000, 60_000, Ending::Failed));
+            }),
+            (Clean, "it has won a Campaign", |r| {
+                r.calls.push(call(Method::Campaign, 13_000, 14_000, Ending::Answered));
+            }),
+            (Fails, "its Lock failed too", |r| {
+                r.calls.push(call(Method::Lock, 10_100, 10_200, Ending::Failed));
+            }),
             (Clean, "it still backs off", |r| (r.faults[0].kind, r.end) = (Kind::Outage, 45_000)),
         ],
     );
@@ -100,7 +122,7 @@ fn dead_client_was_busy_and_met_a_fault() {
 
 #[test]
 fn repeated_write_is_an_unguarded_retry() {
-    fn replicate(record: &mut Record) {
+    fn double(record: &mut Record) {
         record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
     }
     let mistake = || {
@@ -114,9 +136,9 @@ fn repeated_write_is_an_unguarded_retry() {
         Rule::WriteRepeated,
         Fails,
         &[
-            (Clean, "two replicas make each put once", replicate),
-            (Fails, "one of two replicas repeats its put", |r| {
-                replicate(r);
+            (Clean, "two instances make each put once", double),
+            (Fails, "one of two instances repeats its put", |r| {
+                double(r);
                 r.calls.push(put("a", 0, 10_200));
             }),
             (Clean, "it is guarded", |r| r.calls[0].write.as_mut().unwrap().is_guarded = true),
@@ -145,12 +167,56 @@ fn read_goes_back_behind_a_change_that_was_seen() {
                 let twice = |s: u64| [Call { member: 1, ..read(s * 1000) }, read(s * 1000 + 5)];
                 r.calls.extend((20..30).flat_map(twice));
             }),
+            (Warns, "it only counts the keys", |r| r.calls[1].is_count = true),
             (Clean, "the keys had not changed", |r| r.changes.truncate(10)),
             (Clean, "it never saw a newer state", |r| r.calls.retain(|call| call.member == 1)),
             (Clean, "it left that member", |r| r.calls.truncate(3)),
             (Clean, "it asked again at once", |r| r.calls.extend([read(13_005), read(15_005)])),
             (Clean, "it asked for that revision", |r| r.calls[1].is_serializable = false),
             (Clean, "the reads were side by side", |r| r.calls[0].ended = 13_500),
+        ],
+    );
+}
+
+#[test]
+fn retry_storm_has_no_pauses() {
+    fn attempts(every: Ms) -> impl Iterator<Item = std::ops::Range<Ms>> {
+        (0..3000 / every).map(move |n| 11_000 + n * every..11_001 + n * every)
+    }
+    fn calls(every: Ms) -> Vec<Call> {
+        attempts(every).map(|at| call(Method::Range, at.start, at.end, Ending::Failed)).collect()
+    }
+    fn connect(record: &mut Record) {
+        process(record, "", "app", 0..60_000);
+        (record.calls, record.turned_away) = (Vec::new(), attempts(4).map(|at| (0, at)).collect());
+    }
+    check(
+        || Record { calls: calls(4), ..record(Kind::Outage) },
+        Rule::RetryStorm,
+        Warns,
+        &[
+            (Warns, "it connects while no member serves", connect),
+            (Warns, "it watches a compacted revision", |r| {
+                let retry = |at: std::ops::Range<Ms>| {
+                    super::watch(1, 0, at.start, at.end, Ending::Compacted)
+                };
+                (r.calls, r.watches) = (Vec::new(), attempts(4).map(retry).collect());
+            }),
+            (Clean, "it pauses for 15 ms", |r| r.calls = calls(16)),
+            (Clean, "it pauses after trying each member", |r| {
+                r.calls = calls(1);
+                r.calls.retain(|call| call.sent % 30 < 3);
+            }),
+            (Clean, "it is busy, and succeeds", |r| {
+                for call in &mut r.calls {
+                    call.ending = Ending::Answered;
+                }
+            }),
+            (Clean, "many calls failed at once", |r| r.calls = vec![failure(11_000); 500]),
+            (Clean, "each of its ten connections pauses", |r| {
+                connect(r);
+                r.instances[0].connections_peak = 10;
+            }),
         ],
     );
 }

@@ -1,10 +1,10 @@
 //! The rules for leases and their keys.
 
 use super::Level::{Clean, Fails, Warns};
-use super::{call, change, check, record};
+use super::{call, change, check, put, record};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::judge::Rule;
-use crate::lab::record::{Call, Change, Ending, Method, Record};
+use crate::lab::record::{Call, Change, Ending, Method, Record, Write};
 
 /// A keep-alive of the lease 5 that has no success.
 fn attempt(sent: Ms, ended: Ms, ending: Ending) -> Call {
@@ -97,7 +97,7 @@ fn lost_registration_never_returns() {
         &[
             (Fails, "it got a lease, but put no key", |r| r.calls.push(grant(6, 24_000))),
             (Fails, "it tidied up after the end", |r| r.calls.push(revoke(23_000))),
-            (Fails, "only its replica returned", |r| {
+            (Fails, "only its twin returned", |r| {
                 r.changes.extend([change("s/b", 7, 1001), change("s/b", 0, 14_901)]);
                 register(r, "s/b");
             }),
@@ -122,6 +122,37 @@ fn lost_registration_never_returns() {
             (Clean, "it let the lease end", |r| r.calls.truncate(1)),
             (Clean, "it never renewed the lease", |r| r.calls = vec![grant(5, 9000)]),
             (Clean, "the run ended soon", |r| r.end = 30_000),
+        ],
+    );
+}
+
+#[test]
+fn registration_returns_without_its_lease() {
+    let mistake = || {
+        let mut record =
+            leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered));
+        record.calls.extend([Call { lease: 5, ..put("s/a", 0, 1000) }, put("s/a", 0, 24_000)]);
+        let unleased = Change { is_delete: false, ..change("s/a", 0, 24_000) };
+        record.changes = vec![change("s/a", 5, 1000), change("s/a", 0, 14_900), unleased];
+        record
+    };
+    check(
+        mistake,
+        Rule::RegistrationUnleased,
+        Fails,
+        &[
+            (Warns, "it wrote another value", |r| {
+                r.calls[3].write = Some(Write { shape: 1, ..Write::default() });
+            }),
+            (Clean, "it named a new lease", |r| r.changes[2].lease = 6),
+            (Clean, "it attached the lease afterwards", |r| {
+                r.changes.push(change("s/a", 6, 24_100))
+            }),
+            (Clean, "it deleted the key again", |r| r.changes.push(change("s/a", 0, 30_000))),
+            (Clean, "another client put the key", |r| r.calls[3].client = "other".into()),
+            (Clean, "it never kept that lease alive", |r| {
+                r.calls.splice(..2, [grant(5, 900)]);
+            }),
         ],
     );
 }

@@ -80,7 +80,7 @@ fn deposed_holder_writes_beside_its_successor() {
                 );
             }),
             (Fails, "the contenders sort the queue themselves", list),
-            (Clean, "replicas list their registrations, and both write", |r| {
+            (Clean, "instances list their registrations, and both write", |r| {
                 list(r);
                 r.calls.extend(writes(2, "result", 2..15));
             }),
@@ -114,6 +114,63 @@ fn deposed_holder_writes_beside_its_successor() {
                 r.calls[1].connection = Some(1);
             }),
             (Clean, "the keys are registrations", |r| r.queues.clear()),
+        ],
+    );
+}
+
+#[test]
+fn contender_queues_behind_its_own_key() {
+    let mistake = || {
+        let renewal =
+            |at| Call { lease: 1, ttl_s: 14, ..call(Method::KeepAlive, at, at, Ending::Answered) };
+        let enqueue = |key, at| Call { lease: 1, ..put(key, 0, at) };
+        let lost = Call { ending: Ending::ReplyLost, ..enqueue("l/x", 10_000) };
+        Record {
+            calls: vec![lost, enqueue("l/y", 10_100), renewal(59_000)],
+            changes: vec![change("l/x", 1, 10_000), change("l/y", 1, 10_100)],
+            queues: [b"l/".to_vec()].into(),
+            ..record(Kind::LoseReply)
+        }
+    };
+    check(
+        mistake,
+        Rule::SelfDeadlock,
+        Fails,
+        &[
+            (Warns, "it sorts the queue itself", list),
+            (Clean, "nobody reads these keys", |r| r.queues.clear()),
+            (Clean, "it has two contenders", |r| r.calls[0].ending = Ending::Answered),
+            (Clean, "its retry found the key", |r| {
+                r.calls.push(Call { lease: 1, ..put("l/x", 0, 10_050) })
+            }),
+            (Clean, "it deleted the first key", |r| r.changes.push(change("l/x", 0, 24_000))),
+            (Clean, "it lets the first lease expire", |r| r.calls[2].sent = 9000),
+        ],
+    );
+}
+
+#[test]
+fn holder_never_renews_its_lease() {
+    let mistake = || {
+        let mut record = two_holders();
+        record.calls.truncate(2);
+        record
+    };
+    check(
+        mistake,
+        Rule::LeaseNotRenewed,
+        Warns,
+        &[
+            (Clean, "it released the lock", |r| r.changes[2] = change("l/x", 0, 5000)),
+            (Clean, "it takes the lock again and again", |r| {
+                r.calls.push(by(1, call(Method::Grant, 16_000, 16_001, Ending::Answered)));
+            }),
+            (Clean, "a fault stopped its keep-alives", |r| {
+                let attempt = call(Method::KeepAlive, 11_000, 23_000, Ending::Answered);
+                r.calls.push(by(1, Call { lease: 1, ..attempt }));
+            }),
+            (Clean, "its process has ended", |r| super::process(r, "contender 1", "job", 0..5000)),
+            (Clean, "the keys are no lock", |r| r.queues.clear()),
         ],
     );
 }

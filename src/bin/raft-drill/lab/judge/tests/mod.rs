@@ -3,11 +3,13 @@
 mod calls;
 mod leases;
 mod locks;
+mod recovery;
 mod watches;
+mod work;
 
 use super::{Rule, judge};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::{Call, Change, Ending, Keys, Method, Record, Watch, Write};
+use crate::lab::record::{Call, Change, Ending, Instance, Keys, Method, Record, Watch, Write};
 
 /// A minute of service, with a fault of the first member from 10 s to 23 s. The key `a` changes
 /// every second, at the revision of that second.
@@ -54,6 +56,14 @@ fn put(key: &str, value: u64, at: Ms) -> Call {
 /// A change whose revision is its time, as for a `put`. Without a lease, it is a deletion.
 fn change(key: &str, lease: i64, at: Ms) -> Change {
     Change { at, revision: at.cast_signed(), key: key.into(), is_delete: lease == 0, lease }
+}
+
+/// Makes `client` a process of `program`, which has run during `time`.
+fn process(record: &mut Record, client: &str, program: &str, time: std::ops::Range<Ms>) {
+    let ended = Some(time.end).filter(|end| *end < record.end);
+    record.clients.insert(client.into(), record.instances.len());
+    let (program, began) = (program.to_owned(), time.start);
+    record.instances.push(Instance { program, began, ended, ..Instance::default() });
 }
 
 /// What a record is to yield.

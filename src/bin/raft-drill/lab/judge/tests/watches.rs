@@ -1,10 +1,10 @@
 //! The rules for watches.
 
 use super::Level::{Clean, Fails, Warns};
-use super::{check, read, record, watch};
-use crate::lab::fault::{Kind, Ms};
+use super::{call, check, read, record, watch};
+use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::judge::{Rule, judge};
-use crate::lab::record::{Call, Change, Ending, Keys, Record, Watch};
+use crate::lab::record::{Call, Change, Ending, Keys, Method, Record, Watch};
 use std::time::{Duration, Instant};
 
 fn refused(at: Ms) -> Watch {
@@ -42,6 +42,18 @@ fn abandoned_watch_needs_a_break_and_a_missed_change() {
             (Warns, "it wants only deletions", |r| r.watches[0].omits_puts = true),
             (Warns, "it waited for one event", |r| {
                 r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed);
+            }),
+            (Fails, "the lab had kept events from it", |r| {
+                r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed);
+                r.course.changes_watched = true;
+            }),
+            (Fails, "its next watch was refused for its token", |r| {
+                r.watches[0].ending = Ending::Cancelled;
+                r.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+            }),
+            (Clean, "it logged in again", |r| {
+                r.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+                r.watches.push(watch(10, 59, 10_300, 60_000, Ending::Failed));
             }),
             (Warns, "it gave up at its own timeout", |r| {
                 (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 14_000);
@@ -94,12 +106,77 @@ fn skipped_event_was_neither_delivered_nor_read() {
             }),
             (Clean, "it resumed in place", |r| *r = resumed_at(10)),
             (Clean, "it read, then watched", |r| r.calls.push(read(12_000))),
+            (Clean, "it only counts the keys, and did so again", |r| {
+                r.calls.extend([0, 12_000].map(|at| Call { is_count: true, ..read(at) }));
+            }),
+            (Fails, "it has the values, and only counted them again", |r| {
+                r.calls.extend([read(0), Call { is_count: true, ..read(12_000) }]);
+            }),
             (Clean, "it watched, then read", |r| r.calls.push(read(14_000))),
             (Clean, "only other keys changed", |r| {
                 r.changes.retain(|change| !(10..13).contains(&change.revision));
             }),
             (Clean, "it never saw the confirmation", |r| r.watches[0].created = Some(9990)),
             (Clean, "the second watch is a new command's", |r| r.course.restarts = vec![11_000]),
+        ],
+    );
+}
+
+#[test]
+fn loop_of_watches_from_the_present_skips_events() {
+    let once = |s: u64| {
+        let revision = s.cast_signed();
+        watch(revision, revision, s * 1000 - 500, s * 1000 + 10, Ending::Cancelled)
+    };
+    check(
+        || Record { watches: (1..30).step_by(2).map(once).collect(), ..record(Kind::Kill) },
+        Rule::EventsSkipped,
+        Warns,
+        &[
+            (Clean, "it waited for an event a few times", |r| r.watches.truncate(4)),
+            (Clean, "it reads after each event", |r| {
+                r.calls = (1..31).map(|s| read(s * 1000 + 20)).collect()
+            }),
+            (Clean, "no change fell between two watches", |r| {
+                r.changes.retain(|one| one.revision % 2 == 1)
+            }),
+        ],
+    );
+}
+
+#[test]
+fn watches_pile_up_with_the_faults() {
+    let mistake = || {
+        let times = [10_000, 20_000, 30_000];
+        let open = |at: Ms| watch(1, 0, at, 60_000, Ending::Failed);
+        Record {
+            faults: times.map(|at| Fault::sample(Kind::Reset, None, at, at + 100)).into(),
+            calls: times.map(|at| call(Method::Range, at, at + 1, Ending::Failed)).into(),
+            watches: [0, 10_500, 20_500, 30_500].map(open).into(),
+            ..record(Kind::Reset)
+        }
+    };
+    check(
+        mistake,
+        Rule::WatchesPiledUp,
+        Fails,
+        &[
+            (Warns, "it rose twice", |r| r.watches.truncate(3)),
+            (Clean, "a second part started late", |r| r.watches.truncate(2)),
+            (Clean, "each watch replaced the last", |r| {
+                for watch in &mut r.watches[..3] {
+                    watch.ended = watch.requested + 10_000;
+                }
+            }),
+            (Clean, "it rose although nothing failed", |r| drop(r.calls.remove(1))),
+            (Clean, "it gains subscribers all the time", |r| {
+                r.watches.push(watch(1, 0, 58_000, 60_000, Ending::Failed));
+            }),
+            (Clean, "each watch is another process's", |r| {
+                for watch in &mut r.watches {
+                    watch.client = watch.requested.to_string().into();
+                }
+            }),
         ],
     );
 }
@@ -116,7 +193,7 @@ fn repeated_event_had_arrived_long_before_the_break() {
                 r.calls.push(Call { revision: 1, ..read(11_000) });
             }),
             (Clean, "the reset may have dropped the event", |r| *r = resumed_at(9)),
-            (Clean, "its replica was further behind", |r| {
+            (Clean, "its twin was further behind", |r| {
                 r.watches[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
                 r.watches.push(watch(1, 4, 0, 10_000, Ending::Failed));
             }),

@@ -1,8 +1,13 @@
 //! Carries the connections of clients and of members, under the active faults.
 
+pub mod balancer;
+pub mod owner;
+pub mod tls;
+
 use super::fault::{Fault, Hop, Kind, passage};
-use super::record::Stage;
+use super::stage::Stage;
 use super::wire::Tap;
+use crate::drill::port::Port;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -10,45 +15,26 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{ReadHalf, WriteHalf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_rustls::TlsAcceptor;
 
 const READ_BYTES: usize = 32 << 10;
 /// With this much under way in one direction, the sender has to wait.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// The pause after `listen` or `accept` fails, as they do without file descriptors.
 const BACKOFF: Duration = Duration::from_millis(10);
+/// Lets a client read what was sent before a reset, since its next write would fail first.
+const DRAIN: Duration = Duration::from_millis(20);
 
-/// A port that stays the lab's while nothing listens on it, and refuses connections meanwhile.
-pub struct Port {
-    pub address: SocketAddr,
-    _reservation: TcpSocket,
-}
-
-impl Port {
-    pub fn reserve(address: SocketAddr) -> io::Result<Self> {
-        let socket = bind(address)?;
-        Ok(Self { address: socket.local_addr()?, _reservation: socket })
-    }
-
-    pub fn listen(&self) -> io::Result<TcpListener> {
-        bind(self.address)?.listen(1024)
-    }
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
-}
+const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trust the CA in \
+                         ETCDCTL_CACERT, and use no certificate but that in ETCDCTL_CERT";
 
 /// Who dials a port.
 #[derive(Clone)]
 pub enum Caller {
-    Client,
+    Client(Option<TlsAcceptor>),
     Member(usize),
     /// Any of etcd's members, which advertise these peer ports.
     Etcd(Arc<[u16]>),
@@ -81,7 +67,8 @@ pub async fn serve(port: Port, route: Route, stage: Arc<Stage>) {
             loop {
                 match listener.accept().await {
                     Ok((caller, _)) => {
-                        drop(tokio::spawn(relay(caller, route.clone(), stage.clone())));
+                        let never = std::future::pending();
+                        drop(tokio::spawn(relay(caller, route.clone(), stage.clone(), never)));
                     }
                     Err(_) => sleep(BACKOFF).await,
                 }
@@ -98,23 +85,66 @@ async fn until_listening(stage: &Stage, member: usize, wanted: bool) {
     drop(stage.listening.subscribe().wait_for(|listening| listening[member] == wanted).await);
 }
 
-async fn relay(mut caller: TcpStream, route: Route, stage: Arc<Stage>) {
-    if carry(&mut caller, route, &stage).await.is_err() {
-        // Makes the close a reset.
+/// The connection is reset once `eviction` ends.
+async fn relay(
+    mut caller: TcpStream,
+    route: Route,
+    stage: Arc<Stage>,
+    eviction: impl Future<Output = ()>,
+) {
+    let is_reset = tokio::select! {
+        end = connect(&mut caller, route, &stage) => end.is_err(),
+        () = eviction => true,
+    };
+    if is_reset {
         rustix::net::sockopt::set_socket_linger(&caller, Some(Duration::ZERO)).ok();
     }
 }
 
-async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::Result<()> {
-    let Route { from, to, target } = route;
-    let earlier_faults = stage.record().faults.len();
-    let mut member = TcpStream::connect(target).await?;
+async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::Result<()> {
+    let (accepted, earlier_faults) = (stage.now(), stage.record().faults.len());
     caller.set_nodelay(true)?;
+    let (instance, tls) = match &route.from {
+        Caller::Client(tls) => {
+            (owner::instance(stage, caller.peer_addr()?, caller.local_addr()?).await, tls.clone())
+        }
+        _ => (None, None),
+    };
+    let member = TcpStream::connect(route.target).await.inspect_err(|_| {
+        let mut record = stage.record();
+        if let Some(instance) = instance.filter(|_| record.admits(4 * size_of::<usize>())) {
+            record.turned_away.push((instance, accepted..stage.now()));
+        }
+    })?;
     member.set_nodelay(true)?;
-    let tap = Mutex::new(Tap::new(stage.clone(), caller.peer_addr()?.ip(), to));
+    let tap = Mutex::new(Tap::new(stage.clone(), instance, route.to));
+    let Some(tls) = tls else {
+        return carry(caller, member, route, stage, &tap, earlier_faults).await;
+    };
+    let passes = |all: &Vec<Fault>| passage(all, Hop::Request(route.to), stage.voters).is_some();
+    drop(stage.active.subscribe().wait_for(passes).await);
+    let mut secured = tls.accept(caller).await.inspect_err(|why| {
+        // Other errors are those of a client that has given up.
+        if why.kind() == io::ErrorKind::InvalidData && instance.is_some() {
+            stage.record().note_mismatch(HANDSHAKE);
+        }
+    })?;
+    carry(&mut secured, member, route, stage, &tap, earlier_faults).await?;
+    secured.shutdown().await
+}
+
+/// `earlier_faults` is the number of faults that began before the connection.
+async fn carry(
+    caller: impl AsyncRead + AsyncWrite,
+    mut member: TcpStream,
+    Route { from, to, .. }: Route,
+    stage: &Stage,
+    tap: &Mutex<Tap>,
+    earlier_faults: usize,
+) -> io::Result<()> {
     // Until one of etcd's members has named itself, only the faults of the dialled member apply.
     let peer = AtomicUsize::new(if let Caller::Member(from) = from { from } else { to });
-    let is_client = matches!(from, Caller::Client);
+    let is_client = matches!(from, Caller::Client(_));
     let out = |fresh: &[u8]| {
         if let Caller::Etcd(ports) = &from
             && let Some(sender) = sender(fresh, ports)
@@ -126,18 +156,18 @@ async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::
     let back = |_: &[u8]| {
         if is_client { Hop::Response(to) } else { Hop::Peers { from: to, to: peer.load(Relaxed) } }
     };
-    let (from_caller, mut to_caller) = caller.split();
+    let (from_caller, mut to_caller) = tokio::io::split(caller);
     let (from_member, mut to_member) = member.split();
     let requests = async {
         // However the requests end, the member may still have something to say.
-        pump(from_caller, &mut to_member, out, stage, &tap).await.ok();
+        pump(from_caller, &mut to_member, out, stage, tap).await.ok();
         to_member.shutdown().await.ok();
         std::future::pending().await
     };
     let resets = |fault: &Fault| {
         let is_hit = match fault.kind {
-            Kind::Reset => fault.concerns(to),
-            Kind::Compact => lock(&tap).has_watches(),
+            Kind::Reset | Kind::ForgetTokens => fault.concerns(to),
+            Kind::Compact => lock(tap).has_watches(),
             _ => false,
         };
         // A connection that is opened during the fault stays, or no client could recover.
@@ -150,7 +180,7 @@ async fn carry(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::
     tokio::select! {
         biased;
         end = requests => end,
-        end = pump(from_member, &mut to_caller, back, stage, &tap) => end,
+        end = pump(from_member, &mut to_caller, back, stage, tap) => end,
         end = reset => end,
     }
 }
@@ -159,13 +189,18 @@ fn lock(tap: &Mutex<Tap>) -> MutexGuard<'_, Tap> {
     tap.lock().expect("nothing panics with this lock")
 }
 
+async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).await?;
+    to.flush().await
+}
+
 /// Copies one direction until its end, which also waits while the bytes are held back. `hop` says
 /// which direction that is, in view of the bytes that have just come.
 ///
 /// The tap sees a request when the client sends it, and a response when the client gets it.
 async fn pump(
-    mut from: ReadHalf<'_>,
-    to: &mut WriteHalf<'_>,
+    mut from: impl AsyncRead + Unpin,
+    to: &mut (impl AsyncWrite + Unpin),
     hop: impl Fn(&[u8]) -> Hop,
     stage: &Stage,
     tap: &Mutex<Tap>,
@@ -186,14 +221,17 @@ async fn pump(
         if let Some(delay) = delay {
             while let Some((_, bytes)) = queue.pop_front_if(|(at, _)| at.elapsed() >= delay) {
                 queued -= bytes.len();
-                if matches!(hop, Hop::Response(_)) && !lock(tap).response(&bytes) {
-                    return Err(io::ErrorKind::ConnectionReset.into());
-                }
-                let written = to.write_all(&bytes).await;
+                let is_response = matches!(hop, Hop::Response(_));
+                let cut = if is_response { lock(tap).response(&bytes) } else { None };
+                let written = send(to, &bytes[..cut.unwrap_or(bytes.len())]).await;
                 if written.is_err() && !is_request {
                     lock(tap).hang_up();
                 }
                 written?;
+                if let Some(delivered) = cut {
+                    sleep(if delivered > 0 { DRAIN } else { Duration::ZERO }).await;
+                    return Err(io::ErrorKind::ConnectionReset.into());
+                }
             }
             if let Some(end) = end.take_if(|_| queue.is_empty()) {
                 return end;

@@ -1,9 +1,10 @@
 //! `--change-watched`: the lab changes the keys that clients watch, so that a broken watch misses
-//! something.
+//! something. The changes begin with the first fault, because some clients lose their place only if
+//! a watch breaks before its first event.
 
-use super::record::{Keys, Record, directory};
-use super::testbed::Testbed;
 use crate::grpc;
+use crate::lab::record::{Keys, Record, directory};
+use crate::lab::testbed::Testbed;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
@@ -20,6 +21,9 @@ const NAME: &[u8] = b"raft-drill-lab";
 
 pub async fn run(testbed: &Testbed) -> Infallible {
     let (mut last, mut leased, mut seen, mut count) = (None::<Keys>, BTreeSet::new(), 0, 0_u64);
+    while testbed.stage.record().faults.is_empty() {
+        tokio::time::sleep(INTERVAL).await;
+    }
     loop {
         tokio::time::sleep(INTERVAL).await;
         count += 1;

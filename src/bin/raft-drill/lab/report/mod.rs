@@ -1,14 +1,17 @@
 //! The verdict of a run: as text, as one HTML page, and as `JUnit` XML.
 
+mod excerpt;
+
 use super::fault::{Fault, Ms, member_name};
 use super::judge::{self, Recovery, Rule, quoted, seconds};
-use super::record::{Record, Role};
+use super::record::{Instance, Record, Role};
 use super::verdict::{Charge, Outcome, Verdict};
 use crate::game_day::page::PAGE;
 use crate::game_day::plot::{self, STYLE};
 use crate::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use clap::ValueEnum as _;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
@@ -26,6 +29,8 @@ pub struct Report<'r> {
     pub title: String,
     /// Where the manual's pages are.
     pub manual: Option<&'r str>,
+    /// For each charge, a sentence and the command that repeats it. Both are empty without a fault.
+    pub repeats: Vec<(String, String)>,
 }
 
 /// Also replaces the characters that XML has no way to write.
@@ -38,6 +43,40 @@ fn escaped(text: &str) -> String {
 impl Report<'_> {
     fn wall_clock(&self, at: Ms) -> DateTime<Local> {
         (self.record.began.unwrap_or(UNIX_EPOCH) + Duration::from_millis(at)).into()
+    }
+
+    fn time_of_day(&self, at: Ms) -> String {
+        self.wall_clock(at).format("%T%.3f").to_string()
+    }
+
+    fn say(&self, text: &str) {
+        output::line(&self.record.secrets.redact(text));
+    }
+
+    /// The name and the content of each file.
+    pub fn files(&self) -> [(&'static str, String); 2] {
+        let (mut html, mut junit) = (String::new(), String::new());
+        self.html(&mut html).and(self.junit(&mut junit)).expect("a string takes any text");
+        [("report.html", html), ("junit.xml", junit)]
+            .map(|(name, text)| (name, self.record.secrets.redact(&text)))
+    }
+
+    /// The findings, for the lab's page.
+    pub fn findings(&self) -> Vec<Value> {
+        let finding = |charge: &Charge| {
+            let ([head, place, what, remedy], excerpt) =
+                (self.wording(charge), self.excerpt(charge));
+            json!({
+                "fails": charge.fails, "head": head, "place": place, "what": what, "remedy": remedy,
+                "excerpt": excerpt.join("\n"),
+            })
+        };
+        self.verdict.charges.iter().map(finding).collect()
+    }
+
+    fn excerpt(&self, charge: &Charge) -> Vec<String> {
+        let lines = excerpt::lines(self.record, &charge.finding).into_iter();
+        lines.map(|(at, text)| format!("{} {text}", self.time_of_day(at))).collect()
     }
 
     fn conclusion(&self) -> String {
@@ -61,13 +100,16 @@ impl Report<'_> {
         }
         let mut lines = vec![format!(
             "Tested: faults: {} of {}; calls: {}, failed: {}; watches broken: {}, resumed: {}; \
-             leases ended: {}; holders deposed: {}; lost replies: {}.",
+             compactions met: {}; regular work: {}; leases ended: {}; holders deposed: {}; \
+             lost replies: {}.",
             self.record.faults.len(),
-            course.planned,
+            course.planned.max(self.record.faults.len()),
             tally.calls,
             tally.calls_failed,
             tally.watches_broken,
             tally.watches_resumed,
+            tally.watches_compacted,
+            tally.regular_work,
             tally.leases_ended,
             tally.holders_deposed,
             tally.replies_lost,
@@ -76,16 +118,21 @@ impl Report<'_> {
         for (rule, why) in &self.verdict.untested {
             lacks.entry(why).or_default().push(rule.name());
         }
-        for kind in &course.omitted {
-            lacks.entry("etcd does not survive that fault").or_default().push(kind.name());
+        for (kind, why) in &course.omitted {
+            lacks.entry(why).or_default().push(kind.name());
         }
         let untested =
             |(why, names): (_, Vec<_>)| format!("Not tested: {}: {why}.", names.join(", "));
         lines.extend(lacks.into_iter().map(untested));
         if let restarts @ 1.. = course.restarts.len() {
             lines.push(format!(
-                "The command exited with 0, and was started again. Restarts: {restarts}."
+                "The command was started again. Restarts: {restarts}, after a failure: {}.",
+                course.crashes.len()
             ));
+        }
+        let is_unnamed = |one: &Instance| one.pid.is_none() && one.name.starts_with("127.");
+        if !self.record.instances.is_empty() && self.record.instances.iter().all(is_unnamed) {
+            lines.push("The lab could not tell the processes of this host apart.".to_owned());
         }
         lines.extend(course.notes.iter().cloned());
         lines
@@ -104,9 +151,10 @@ impl Report<'_> {
         let time = self.wall_clock(finding.at).to_rfc3339_opts(SecondsFormat::Millis, true);
         let key =
             if finding.key.is_empty() { "without a key".into() } else { quoted(&finding.key) };
+        let call = finding.method.map(|method| format!(" {} {key}", method.name()));
         [
             format!("{level} {}: {}, {fault}{again}", finding.rule.name(), finding.client),
-            format!("{time} {} {key}", finding.method.name()),
+            format!("{time}{}", call.unwrap_or_default()),
             format!("{}{}", finding.what, doubt.unwrap_or_default()),
             finding.rule.remedy().to_owned(),
         ]
@@ -116,9 +164,12 @@ impl Report<'_> {
         self.manual.map(|manual| format!("{}/{}", manual.trim_end_matches('/'), rule.page()))
     }
 
-    fn text(&self, charge: &Charge) -> String {
+    fn text(&self, index: usize) -> String {
+        let (charge, (sentence, command)) = (&self.verdict.charges[index], &self.repeats[index]);
         let lines = self.wording(charge).into_iter().chain(self.link(charge.finding.rule));
-        lines.collect::<Vec<_>>().join("\n  ")
+        let excerpt = self.excerpt(charge).into_iter().map(|line| format!("  {line}"));
+        let repeat = (!command.is_empty()).then(|| format!("{sentence}\n    {command}"));
+        lines.chain(excerpt).chain(repeat).collect::<Vec<_>>().join("\n  ")
     }
 
     const HEAD: [&'static str; 6] = ["fault", "began", "lasted", "wait", "client", "note"];
@@ -131,32 +182,30 @@ impl Report<'_> {
         };
         vec![
             format!("{:>2} {}", fault.id + 1, fault.title()),
-            self.wall_clock(fault.from).time().to_string().chars().take(12).collect(),
+            self.time_of_day(fault.from),
             seconds(fault.to.min(self.record.end).saturating_sub(fault.from)),
             wait,
-            // A library appends its own name to the application's.
-            client.split(' ').next().unwrap_or_default().to_owned(),
+            self.record.secrets.redact(client),
             fault.note.clone(),
         ]
     }
 
     pub fn print(&self) {
-        output::line(&format!("\n{}\n", self.title));
+        self.say(&format!("\n{}\n", self.title));
         if !self.record.faults.is_empty() {
             let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
             output::table(&Self::HEAD, &rows);
             output::line(&format!("\n{CAPTION}\n"));
         }
-        for charge in &self.verdict.charges {
-            output::line(&format!("{}\n", self.text(charge)));
+        for index in 0..self.verdict.charges.len() {
+            self.say(&format!("{}\n", self.text(index)));
         }
-        for line in self.coverage() {
-            output::line(&line);
+        for line in self.coverage().into_iter().chain([self.conclusion()]) {
+            self.say(&line);
         }
-        output::line(&self.conclusion());
     }
 
-    pub fn html(&self, out: &mut String) -> fmt::Result {
+    fn html(&self, out: &mut String) -> fmt::Result {
         let colour = match self.verdict.outcome {
             Outcome::Passed => "good",
             Outcome::Failed => "bad",
@@ -169,12 +218,11 @@ impl Report<'_> {
              <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
              <title>Lab report</title>\n<style>\n{STYLE}{PAGE}{OWN_STYLE}</style>\n</head>\n\
              <body>\n<h1>Lab report</h1>\n<p class=\"verdict {colour}\">{}</p>\n\
-             <p class=\"faint\">{}</p>\n<p>{}</p>\n<h2>Findings</h2>\n<ol>",
+             <p class=\"faint\">{}</p>\n<h2>Findings</h2>\n<ol>",
             escaped(&self.conclusion()),
             escaped(&self.title),
-            coverage.join("<br>\n"),
         )?;
-        for charge in &self.verdict.charges {
+        for (charge, (sentence, command)) in self.verdict.charges.iter().zip(&self.repeats) {
             let [head, place, what, remedy] = self.wording(charge).map(|text| escaped(&text));
             let colour = if charge.fails { "bad" } else { "warn" };
             let link = self.link(charge.finding.rule);
@@ -182,12 +230,16 @@ impl Report<'_> {
             writeln!(
                 out,
                 "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
-                 <p>{what}</p><p class=\"faint\">{remedy}{}</p></li>",
-                link.unwrap_or_default()
+                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>\n<pre>{}</pre>\n\
+                 <p class=\"faint\">{sentence}</p><pre class=\"command\">{}</pre></li>",
+                link.unwrap_or_default(),
+                escaped(&self.excerpt(charge).join("\n")),
+                escaped(command)
             )?;
         }
         let blank = if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" };
-        writeln!(out, "{blank}</ol>\n<h2>Members and faults</h2>\n<figure>")?;
+        writeln!(out, "{blank}</ol>\n<h2>Coverage</h2>\n<p>{}</p>", coverage.join("<br>\n"))?;
+        writeln!(out, "<h2>Members and faults</h2>\n<figure>")?;
         self.lanes(out)?;
         write!(out, "</figure>\n<h2>Recovery</h2>\n<figure><table><tr>")?;
         Self::HEAD.iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;
@@ -241,11 +293,12 @@ impl Report<'_> {
     }
 
     /// A test case for each rule, and one for the user's commands.
-    pub fn junit(&self, out: &mut String) -> fmt::Result {
+    fn junit(&self, out: &mut String) -> fmt::Result {
         let Verdict { outcome, reason, charges, untested, .. } = self.verdict;
         let texts = |rule: Rule, fails: bool| {
-            let own = charges.iter().filter(|one| one.finding.rule == rule && one.fails == fails);
-            own.map(|charge| self.text(charge)).collect::<Vec<_>>().join("\n")
+            let is_own =
+                |at: &usize| charges[*at].finding.rule == rule && charges[*at].fails == fails;
+            (0..charges.len()).filter(is_own).map(|at| self.text(at)).collect::<Vec<_>>().join("\n")
         };
         let result = |failure: String, lack: Option<&&str>| match reason {
             Some(why) if *outcome == Outcome::Void => Some(("error", why.clone())),
@@ -294,27 +347,37 @@ mod tests {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
-        let record = &Record { calls, ..record(Kind::Reset) };
-        let verdict =
-            &decide(record, &Standard { limit: 11_000, tolerated: &[], is_strict: false });
+        let mut record = Record { calls, ..record(Kind::Reset) };
+        record.output = [(10_260, "<b> password".into()), (50_000, "later".into())].into();
+        record.secrets.add("password");
+        let (record, verdict) = (&record, &decide(&record, &Standard::default()));
         for manual in [None, Some("https://example.org/")] {
-            let report = Report { record, verdict, title: "\u{fffe}\u{1b}".to_owned(), manual };
-            let (mut html, mut junit) = (String::new(), String::new());
-            report.html(&mut html).and(report.junit(&mut junit)).unwrap();
+            let (title, repeats) = ("\u{fffe}\u{1b}".into(), vec![("Try:".into(), "a < b".into())]);
+            let [(_, html), (_, junit)] =
+                Report { record, verdict, title, manual, repeats }.files();
             for text in [&html, &junit] {
                 assert!(text.contains(":10.250") && text.contains(" Put &quot;&lt;a&gt;&quot;"));
                 assert!(text.contains(Rule::NeverRecovered.remedy()));
-                assert!(text.contains("Not tested: watch-abandoned: no watch broke."));
-                assert!(!text.contains(['\u{fffe}', '\u{1b}']));
+                assert!(!text.contains(['\u{fffe}', '\u{1b}']) && !text.contains("later"));
+                let parts = [
+                    "Range at node1: answered (9 times)",
+                    "-- fault 1: reset",
+                    "at node1: failed",
+                    "| &lt;b&gt; [redacted]",
+                    "a &lt; b",
+                    "Not tested: watch-abandoned, watches-piled-up: no watch broke.",
+                ];
+                let places = parts.map(|part| text.find(part).expect(part));
+                assert!(places.is_sorted(), "{text}");
             }
             assert_eq!(html.contains("href"), manual.is_some());
-            assert!(junit.contains(r#"failures="1" errors="0" skipped="10""#), "{junit}");
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="16""#), "{junit}");
         }
     }
 
     #[test]
     fn colours_are_those_of_the_page() {
-        let page = include_str!("../../../admin/console/console.css");
+        let page = include_str!("../../../../admin/console/console.css");
         let colours =
             OWN_STYLE.split(['{', ';']).map(str::trim).filter(|one| one.starts_with("--"));
         assert_eq!(colours.filter(|colour| page.contains(colour)).count(), 8);

@@ -1,0 +1,92 @@
+//! Contenders for a lock that wait behind their own key, or never renew their lease.
+
+use super::holdings::{Holding, Holdings};
+use super::leases::of_lease;
+use super::locks::{Tenure, locks};
+use super::{Case, Finding, Judgement, Rule, quoted, seconds};
+use crate::lab::fault::Ms;
+use crate::lab::record::{Call, Ending, Method, directory};
+use std::collections::BTreeMap;
+
+/// A keep-alive that is sent sooner after an error may have been under way.
+const ABANDONED_WITHIN: Ms = 1000;
+
+impl Case<'_> {
+    pub(super) fn judge_contenders(&self, holdings: &Holdings, judgement: &mut Judgement) {
+        // For each key and lease, the first attempt to put it, unless any attempt was answered.
+        let mut unanswered = BTreeMap::<(i64, &[u8]), Option<&Call>>::new();
+        for call in holdings.leases.values().flat_map(|lease| &lease.calls) {
+            let first = unanswered.entry((call.lease, &call.key)).or_insert(Some(call));
+            *first = first.filter(|_| call.ending != Ending::Answered);
+        }
+        for (index, holding) in holdings.all.iter().enumerate() {
+            if let Some(Some(put)) = unanswered.get(&(holding.put.lease, &holding.put.key[..])) {
+                judgement.findings.extend(self.deadlock(holdings, index, put));
+            }
+        }
+        for (_, tenures) in locks(self.record, holdings).filter(|(is_known, _)| *is_known) {
+            let unrenewed = (0..tenures.len()).filter_map(|at| self.unrenewed(&tenures[at..]));
+            judgement.findings.extend(unrenewed);
+        }
+    }
+
+    /// The client never learned that `put` had made the holding at `index`, and queued again.
+    fn deadlock(&self, holdings: &Holdings, index: usize, put: &Call) -> Option<Finding> {
+        let (old, queue) = (&holdings.all[index], directory(&put.key));
+        let end = old.end.map_or(self.record.end, |end| end.at);
+        if self.calm.during(put.ended..end) <= self.limit || queue.is_empty() {
+            return None;
+        }
+        let is_own = |one: &&Holding| {
+            let lease = holdings.leases.get(&one.put.lease);
+            directory(&one.put.key) == queue
+                && one.put.at < end
+                && lease.is_some_and(|lease| lease.renewed.client == put.client)
+        };
+        let mut later = holdings.all[index + 1..].iter().filter(is_own);
+        let soon = put.ended.saturating_sub(ABANDONED_WITHIN)..put.ended + self.limit;
+        let new = later.find(|one| soon.contains(&one.put.at))?;
+        let mut reads = self.calls_of(&put.client).iter().flat_map(|call| &call.reads);
+        let may_be_queue = later.next().is_none() && reads.any(|keys| keys.key == queue);
+        // A correct client lets the old lease expire.
+        let renewed = holdings.leases[&put.lease].renewed;
+        if renewed.sent <= new.put.at + ABANDONED_WITHIN || !old.is_queued && !may_be_queue {
+            return None;
+        }
+        let what = format!(
+            "The client got no reply for this key, and queued behind it as {}. It kept the first \
+             key alive for {}.",
+            quoted(&new.put.key),
+            seconds(end - new.put.at)
+        );
+        let doubt = (!old.is_queued).then_some("these keys may be no lock");
+        let finding = Finding::at_call(Rule::SelfDeadlock, put, what, doubt);
+        Some(Finding { at: put.ended, ..finding })
+    }
+
+    /// The first of the `tenures` has expired, and its holder shows no sign of knowing that.
+    fn unrenewed(&self, tenures: &[Tenure]) -> Option<Finding> {
+        let Tenure { holding, lease, .. } = tenures[0];
+        let (client, end) = (&lease.renewed.client, holding.end.filter(|_| holding.is_lost)?);
+        let is_contested = || tenures.iter().any(|one| one.lease.renewed.client != *client);
+        if lease.is_kept() || self.has_exited(client) || !holding.is_queued && !is_contested() {
+            return None;
+        }
+        let is_aware = self.calls_of(client).iter().any(|call| {
+            let is_for_lock =
+                call.lease != 0 || call.method == Method::Grant || call.key == end.key;
+            call.method == Method::KeepAlive || is_for_lock && call.sent > end.at
+        });
+        if is_aware || self.fair.during(end.at..self.exit_of(lease)) <= self.limit {
+            return None;
+        }
+        let what = format!(
+            "The client held the lock until lease {:x} ({} s) expired. It sent no keep-alive, and \
+             neither released the lock nor asked for it again.",
+            holding.put.lease, lease.renewed.ttl_s
+        );
+        let doubt = Some("it may have finished its work in time");
+        let finding = of_lease(Rule::LeaseNotRenewed, lease, end.at, what, doubt);
+        Some(Finding { key: end.key.clone(), ..finding })
+    }
+}

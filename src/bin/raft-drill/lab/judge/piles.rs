@@ -1,0 +1,47 @@
+//! Watches that pile up, because a client opens one more with each fault.
+
+use super::watches::{finding, has_run};
+use super::{Case, Finding, Rule};
+use crate::lab::fault::Ms;
+use crate::lab::record::Watch;
+
+/// One further watch may be that of a part of the application which has started late.
+const RISES_SUSPECT: usize = 2;
+pub const RISES_PROVED: usize = 3;
+
+impl Case<'_> {
+    /// `watches` are those of one client and the same keys, until the client's `exit`.
+    pub(super) fn pile(&self, watches: &[&Watch], exit: Ms) -> Option<Finding> {
+        let open = |at: Ms| {
+            let is_open =
+                move |one: &&&Watch| one.requested < at && one.ended >= at && has_run(one);
+            watches.iter().filter(is_open)
+        };
+        let (usual, count) = (open(self.first_fault()).count(), open(exit).count());
+        // A number that still grows without a fault has another cause.
+        let is_old = |one: &&Watch| self.served.during(one.requested..exit) > self.limit / 2;
+        if usual == 0 || count < usual + RISES_SUSPECT || !open(exit).all(is_old) {
+            return None;
+        }
+        let (mut level, mut rises) = (usual, Vec::new());
+        for (_, window) in self.windows() {
+            let next = open(window.end.min(exit)).count();
+            if next > level {
+                if !self.has_failed(&watches[0].client, &(window.start..window.end - 1)) {
+                    return None;
+                }
+                rises.push(window.start);
+                level = next;
+            }
+        }
+        let what = format!(
+            "The client had {usual} of these watches before the faults, and {count} after them. \
+             The number rose with {} faults.",
+            rises.len()
+        );
+        let doubt =
+            (rises.len() < RISES_PROVED).then_some("the further watches may have a purpose");
+        (rises.len() >= RISES_SUSPECT)
+            .then(|| finding(Rule::WatchesPiledUp, watches[0], rises[0], what, doubt))
+    }
+}

@@ -1,0 +1,88 @@
+//! Whether the application has recovered from the latest fault. The next fault waits for that, at
+//! most for the patience, because it could heal the harm or miss a client that is away.
+
+use super::clock::Clock;
+use super::holdings::Holdings;
+use super::{Case, Finding, Judgement, Rule, backoff_end};
+use crate::lab::fault::{Fault, Ms};
+use crate::lab::record::Record;
+
+/// The findings that a client averts by coming back in time.
+const ABSENCES: [Rule; 3] = [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::RegistrationLost];
+/// A client that has called this shortly before an outage is expected back.
+const ACTIVE_WITHIN: Ms = 2000;
+/// The lab waits for the end of a lease that nobody renews, if its time to live is at most this.
+const TTL_MAX: Ms = 30_000;
+
+/// Whether waiting longer could change the verdict. `limit` is the time that a client may take.
+pub fn is_pending(record: &Record, limit: Ms) -> bool {
+    let Some(fault) = record.faults.last().filter(|_| record.blind_spot.is_none()) else {
+        return false;
+    };
+    let case = Case::new(record, limit);
+    let holdings = Holdings::new(&case);
+    let has_time =
+        |one: &Finding| is_fresh(record, one) && case.calm.during(one.at..record.end) <= limit;
+    case.backs_off(fault)
+        || case.awaits_lease(&holdings)
+        || case.awaits_work(&holdings)
+        || absences(record, 0).iter().any(has_time)
+}
+
+/// What the latest fault is proved to have done.
+pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
+    absences(record, limit)
+        .into_iter()
+        .filter(|one| is_fresh(record, one) && one.doubt.is_none())
+        .collect()
+}
+
+/// The time since `from` in which the application had no excuse to be unready.
+pub fn unexcused(record: &Record, limit: Ms, from: Ms) -> Ms {
+    let case = Case::new(record, limit);
+    case.idle_time(&(from..record.end), &Holdings::new(&case))
+}
+
+/// Whether the latest fault has caused `finding`.
+pub(super) fn is_fresh(record: &Record, finding: &Finding) -> bool {
+    record.faults.last().is_some_and(|fault| finding.at >= fault.from)
+}
+
+/// The `ABSENCES`. With a `limit` of 0, these are all that are under way.
+pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
+    if record.blind_spot.is_some() {
+        return Vec::new();
+    }
+    let mut case = Case::new(record, limit);
+    if limit == 0 {
+        case.fair = Clock::new(record, []);
+    }
+    let mut judgement = Judgement::default();
+    case.judge_calls(&mut judgement);
+    case.judge_watches(&mut judgement);
+    case.judge_leases(&Holdings::new(&case), &mut judgement);
+    judgement.findings.retain(|one| ABSENCES.contains(&one.rule));
+    judgement.findings
+}
+
+impl Case<'_> {
+    /// Whether a client that was active before an outage may still sleep through its backoff.
+    fn backs_off(&self, fault: &Fault) -> bool {
+        backoff_end(fault).is_some_and(|end| self.record.end < end)
+            && self.calls.iter().any(|(client, calls)| {
+                let last = calls.iter().map(|call| call.ended).max().unwrap_or_default();
+                last + ACTIVE_WITHIN >= fault.from && last < fault.to && !self.has_exited(client)
+            })
+    }
+
+    /// Whether a key is about to go with a lease that was kept alive, and is overdue.
+    fn awaits_lease(&self, holdings: &Holdings) -> bool {
+        let open = holdings.all.iter().filter(|holding| holding.end.is_none());
+        open.filter_map(|holding| holdings.leases.get(&holding.put.lease)).any(|lease| {
+            let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
+            // An election prolongs a lease.
+            let is_lasting = self.calm.during(due..self.record.end) > 2 * TTL_MAX;
+            lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.record.end && !is_lasting
+        })
+    }
+}

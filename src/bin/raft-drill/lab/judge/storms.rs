@@ -1,0 +1,85 @@
+//! Retry storms: attempts that fail, and follow each other without a pause.
+
+use super::watches::has_run;
+use super::{Case, Finding, Judgement, Rule, family};
+use crate::lab::fault::Ms;
+use crate::lab::record::{Ending, Method};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A shorter time between two attempts is what the client needs to make the next.
+const PAUSE_MIN: Ms = 10;
+/// An attempt that fails more slowly has been its own pause.
+const ATTEMPT_MAX: Ms = 100;
+const PER_SECOND_MIN: usize = 80;
+/// Connections cannot be told apart, so each that a process usually has adds to its allowance.
+const PER_SECOND_AND_CONNECTION: usize = 40;
+
+const DOUBT: &str = "many callers may each have paused";
+
+/// The beginning of the first second with at least `minimum` attempts, most of which was spent
+/// without a pause, and the number of those attempts.
+fn storm(mut attempts: Vec<Range<Ms>>, minimum: usize) -> Option<(Ms, usize)> {
+    attempts.retain(|attempt| attempt.end - attempt.start <= ATTEMPT_MAX);
+    attempts.sort_by_key(|attempt| attempt.start);
+    let has_no_pause = |second: &&[Range<Ms>]| {
+        let step = |pair: &[Range<Ms>]| {
+            let is_pause = pair[1].start > pair[0].end + PAUSE_MIN;
+            if is_pause { pair[0].end - pair[0].start } else { pair[1].start - pair[0].start }
+        };
+        second.len() >= minimum && second.windows(2).map(step).sum::<Ms>() > 500
+    };
+    let mut seconds = attempts.chunk_by(|one, next| one.start / 1000 == next.start / 1000);
+    seconds.find(has_no_pause).map(|second| (second[0].start, second.len()))
+}
+
+impl Case<'_> {
+    pub(super) fn judge_storms(&self, Judgement { findings, .. }: &mut Judgement) {
+        let mut series = BTreeMap::<_, (&[u8], Vec<Range<Ms>>)>::new();
+        let calls = self.calls.values().flatten().filter(|call| {
+            let is_lapsed = call.method == Method::KeepAlive && call.ttl_s <= 0;
+            call.method != Method::Watch && (call.ending != Ending::Answered || is_lapsed)
+        });
+        let calls = calls.map(|one| (&one.client, one.method, &one.key, one.sent..one.ended));
+        let watches = self.record.watches.iter().filter(|watch| !has_run(watch));
+        let watches = watches
+            .map(|one| (&one.client, Method::Watch, &one.keys.key, one.requested..one.ended));
+        for (client, method, key, time) in calls.chain(watches) {
+            if (self.first_fault()..self.record.end).contains(&time.start) {
+                let own = series.entry((client, method, family(key)));
+                own.or_insert((key, Vec::new())).1.push(time);
+            }
+        }
+        let mut find = |client: Arc<str>,
+                        method: Option<Method>,
+                        key: &[u8],
+                        (at, count): (Ms, usize)| {
+            let what = if method.is_none() {
+                format!("The process connected {count} times in a second, while no member served.")
+            } else {
+                format!("The call failed {count} times in a second, and was repeated at once.")
+            };
+            let (rule, key, doubt) = (Rule::RetryStorm, key.to_vec(), Some(DOUBT));
+            findings.push(Finding { rule, client, at, method, key, what, doubt });
+        };
+        for ((client, method, _), (key, attempts)) in series {
+            if let Some(storm) = storm(attempts, PER_SECOND_MIN) {
+                find(client.clone(), Some(method), key, storm);
+            }
+        }
+        let mut connections = BTreeMap::<usize, Vec<Range<Ms>>>::new();
+        for (instance, time) in &self.record.turned_away {
+            connections.entry(*instance).or_default().push(time.clone());
+        }
+        for (index, attempts) in connections {
+            let instance = &self.record.instances[index];
+            let usual = PER_SECOND_AND_CONNECTION * instance.connections_peak as usize;
+            if let Some(storm) = storm(attempts, usual.max(PER_SECOND_MIN)) {
+                let mut clients = self.record.clients.iter().filter(|(_, at)| **at == index);
+                let only = clients.next().filter(|_| clients.next().is_none());
+                find(only.map_or(instance.name[..].into(), |one| one.0.clone()), None, &[], storm);
+            }
+        }
+    }
+}

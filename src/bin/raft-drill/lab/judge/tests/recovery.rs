@@ -1,0 +1,101 @@
+//! The wait between two faults, and what the page shows meanwhile.
+
+use super::work::stopped;
+use super::{call, change, process, read, record, watch};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::judge::recovery::{harm, is_pending, unexcused};
+use crate::lab::judge::{Rule, instances, judge};
+use crate::lab::record::{Call, Ending, Method, Record};
+use serde_json::json;
+
+const LIMIT: Ms = 11_000;
+
+/// The record as a review at `now` sees it.
+fn at(now: Ms, mut record: Record) -> Record {
+    record.calls.retain(|call| call.sent < now);
+    record.watches.retain(|watch| watch.requested < now);
+    record.changes.retain(|change| change.at < now);
+    Record { end: now, ..record }
+}
+
+fn broken_watch() -> Record {
+    Record { watches: vec![watch(1, 9, 0, 22_000, Ending::Failed)], ..record(Kind::Reset) }
+}
+
+/// The lease of a key was last renewed at 20 s, and ends with the key at 40 s.
+fn overdue_lease(ttl_s: i64) -> Record {
+    let renewal = call(Method::KeepAlive, 20_000, 20_000, Ending::Answered);
+    Record {
+        calls: vec![Call { lease: 5, ttl_s, ..renewal }],
+        changes: vec![change("s/a", 5, 1000), change("s/a", 0, 40_000)],
+        ..record(Kind::Reset)
+    }
+}
+
+#[test]
+fn next_fault_waits_for_the_application_but_not_beyond_the_patience() {
+    let reader = |kind, seconds: &[Ms]| Record {
+        calls: seconds.iter().map(|s| read(s * 1000)).collect(),
+        ..record(kind)
+    };
+    let mut resumed = broken_watch();
+    resumed.watches.push(watch(10, 59, 26_000, 60_000, Ending::Failed));
+    // The fault ends at 23 s.
+    for (name, record, expected) in [
+        ("an idle client", reader(Kind::Reset, &[9]), [false, false, false]),
+        ("a client that backs off", reader(Kind::Outage, &[9]), [true, true, false]),
+        ("a client that has returned", reader(Kind::Outage, &[9, 26]), [true, false, false]),
+        ("a watch that stays away", broken_watch(), [true, true, false]),
+        ("a watch that is resumed", resumed, [true, false, false]),
+        ("work that has stopped", stopped(), [true, true, false]),
+        ("a lease that runs out", overdue_lease(6), [true, true, true]),
+        ("a lease that is too long to wait for", overdue_lease(31), [false, false, false]),
+    ] {
+        let pending =
+            [24_000, 30_000, 37_000].map(|now| is_pending(&at(now, record.clone()), LIMIT));
+        assert_eq!(pending, expected, "{name}");
+    }
+}
+
+#[test]
+fn harm_counts_although_the_next_fault_heals_it() {
+    assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
+    let mut record = broken_watch();
+    record.course.findings = harm(&at(35_000, record.clone()), LIMIT);
+    assert_eq!(judge(&record, LIMIT).findings.len(), 1, "the same finding counts once");
+    record.watches.push(watch(10, 59, 36_000, 60_000, Ending::Failed));
+    let findings = judge(&record, LIMIT).findings;
+    assert_eq!((findings.len(), findings[0].rule), (1, Rule::WatchAbandoned));
+    assert!(findings[0].what.ends_with("only after the next fault."), "{findings:?}");
+}
+
+#[test]
+fn backoff_and_an_abandoned_lock_excuse_an_unready_application() {
+    let locked = Record { queues: [b"s/".to_vec()].into(), ..overdue_lease(20) };
+    let times =
+        [overdue_lease(20), record(Kind::Outage), locked].map(|r| unexcused(&r, LIMIT, 24_000));
+    assert_eq!(times, [36_000, 24_000, 20_000]);
+}
+
+#[test]
+fn page_shows_each_process_with_what_it_holds() {
+    let mut record =
+        Record { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
+    process(&mut record, "", "app", 0..60_000);
+    process(&mut record, "twin", "app", 0..60_000);
+    process(&mut record, "tool", "etcdctl", 20_000..20_100);
+    record.instances[0].connections = vec![0, 2];
+    record.watches =
+        vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
+    record.watches[1].client = "twin".into();
+    let views = json!(instances::views(&at(30_000, record), LIMIT));
+    let healthy = json!({
+        "name": "", "is_running": true, "connections": {"node2": 2},
+        "watches": {"\"a\"": ["node1"]}, "leases": {"5": 60}, "locks": {"\"s/\"": true},
+        "recovery_ms": null, "is_absent": false,
+    });
+    assert_eq!(
+        (&views[0], &views[1]["is_absent"], &views[2]),
+        (&healthy, &json!(true), &json!(null))
+    );
+}

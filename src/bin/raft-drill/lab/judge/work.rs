@@ -1,0 +1,272 @@
+//! Work that was regular before a fault, and is not after it: writes to a family of keys, or a lock
+//! that changes hands.
+//!
+//! Work may pass from one instance to another, so only its end in the whole application is proof.
+
+use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
+use super::locks::locks;
+use super::{Case, Finding, Judgement, Rule, family, seconds};
+use crate::lab::fault::{Fault, Ms};
+use crate::lab::record::{Call, Ending, Method, directory};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Of a burst, one write counts.
+const BURST: Ms = 50;
+/// The usual pause is that among the latest so many.
+const LATEST_PAUSES: usize = 30;
+/// Work is regular if it was done this often before the first fault, spread over `BUSY_FOR`; or if
+/// it keeps to a timer.
+const BUSY_TIMES: usize = 4;
+const BUSY_FOR: Ms = 900;
+const TIMER_PAUSES: usize = 5;
+/// How long work may wait for an abandoned lock: a default session of etcd's Go client, which an
+/// election prolongs.
+const ABANDONED_LOCK_MAX: Ms = 90_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Puts,
+    Deletions,
+    Lock,
+    /// The attempts of one instance, while others work on the same keys.
+    Share,
+}
+
+#[derive(Clone, Copy)]
+struct Beat<'r> {
+    at: Ms,
+    key: &'r [u8],
+    /// The write, or a call of the lock's holder.
+    call: &'r Call,
+}
+
+pub struct Work<'r> {
+    kind: Kind,
+    /// In order of time.
+    beats: Vec<Beat<'r>>,
+}
+
+/// A time without the work, which began at a fault.
+struct Gap<'r> {
+    last: Beat<'r>,
+    time: Range<Ms>,
+    /// The usual time between two beats.
+    pause: Ms,
+    fault: &'r Fault,
+    is_open: bool,
+}
+
+impl<'r> Case<'r> {
+    /// The usual pause after the last of the `beats`, if they are regular.
+    fn pause(&self, beats: &[Beat]) -> Option<Ms> {
+        // What a client does whenever a lease is starved has a rhythm too.
+        let is_served =
+            |time: &Range<Ms>| 2 * self.served.during(time.clone()) >= time.end - time.start;
+        let latest = beats.windows(2).rev().take(LATEST_PAUSES).map(|pair| pair[0].at..pair[1].at);
+        let mut pauses: Vec<Ms> =
+            latest.filter(is_served).map(|time| time.end - time.start).collect();
+        pauses.sort_unstable();
+        let median = *pauses.get(pauses.len() / 2)?;
+        let early = &beats[..beats.partition_point(|beat| beat.at < self.first_fault())];
+        let is_busy = early.len() >= BUSY_TIMES && early.last()?.at - early[0].at >= BUSY_FOR;
+        let punctual = pauses.iter().filter(|pause| pause.abs_diff(median) <= median / 20).count();
+        let is_timer = !early.is_empty() && punctual >= TIMER_PAUSES.max(pauses.len() / 2);
+        (is_busy || is_timer).then(|| pauses[pauses.len() * 3 / 4])
+    }
+
+    pub(super) fn judge_work(&self, holdings: &Holdings<'r>, judgement: &mut Judgement) {
+        let all = self.work(holdings);
+        for work in &all {
+            let is_regular = self.pause(&work.beats).is_some();
+            judgement.tally.regular_work += usize::from(is_regular && work.kind != Kind::Share);
+            for gap in self.gaps(work) {
+                // The rules for calls have said it.
+                let is_known = judgement.findings.iter().any(|one| {
+                    let is_same = one.rule == Rule::WorkStopped && one.key == gap.last.key
+                        || matches!(one.rule, Rule::Stalled | Rule::NeverRecovered)
+                            && one.doubt.is_none();
+                    is_same
+                        && one.client == gap.last.call.client
+                        && (gap.time.start.saturating_sub(self.limit)..gap.time.end)
+                            .contains(&one.at)
+                });
+                if !is_known {
+                    judgement.findings.extend(self.stoppage(&all, work, &gap, holdings));
+                }
+            }
+        }
+    }
+
+    /// Whether some work is overdue, and still has time to resume.
+    pub(super) fn awaits_work(&self, holdings: &Holdings<'r>) -> bool {
+        let gaps = self.work(holdings).iter().flat_map(|work| self.gaps(work)).collect::<Vec<_>>();
+        gaps.iter()
+            .any(|gap| gap.is_open && self.idle_time(&gap.time, holdings) <= self.allowance(gap))
+    }
+
+    fn work(&self, holdings: &Holdings<'r>) -> Vec<Work<'r>> {
+        // A test suite moves from one kind of work to the next.
+        if self.record.course.restarts.len() > self.record.course.crashes.len() {
+            return Vec::new();
+        }
+        let mut all = BTreeMap::<(Kind, Vec<u8>, &str), Vec<Beat>>::new();
+        let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
+        for (client, calls) in &self.calls {
+            let queues = |call: &Call| self.record.queues.contains(directory(&call.key));
+            // A contender's work rightly ends when another wins.
+            let contends =
+                calls.iter().any(|one| queues(one) || one.method == Method::Txn && one.lease != 0);
+            for call in calls.iter().filter(|call| !call.method.queues() && !queues(call)) {
+                let beat = Beat { at: call.ended, key: &call.key, call };
+                if let Some(write) = call.applied_write() {
+                    let kind = if write.is_delete { Kind::Deletions } else { Kind::Puts };
+                    all.entry((kind, family(&call.key), "")).or_default().push(beat);
+                    writers.entry(family(&call.key)).or_default().insert(client);
+                }
+                let is_attempt = matches!(call.method, Method::Put | Method::Delete | Method::Txn);
+                if is_attempt && !contends && call.ending == Ending::Answered {
+                    all.entry((Kind::Share, family(&call.key), client)).or_default().push(beat);
+                }
+            }
+        }
+        all.retain(|(kind, family, _), _| {
+            *kind != Kind::Share || writers.get(family).is_some_and(|all| all.len() > 1)
+        });
+        for tenure in locks(self.record, holdings).flat_map(|(_, tenures)| tenures) {
+            let (key, call) = (&tenure.holding.put.key[..], tenure.lease.renewed);
+            if tenure.holding.is_queued {
+                let beat = Beat { at: tenure.start.at, key, call };
+                all.entry((Kind::Lock, directory(key).to_vec(), "")).or_default().push(beat);
+            }
+        }
+        let work = |((kind, ..), mut beats): ((Kind, _, _), Vec<Beat<'r>>)| {
+            beats.retain(|beat| beat.at < self.record.end);
+            beats.sort_by_key(|beat| beat.at);
+            beats.dedup_by(|later, kept| later.at - kept.at < BURST);
+            (!beats.is_empty()).then_some(Work { kind, beats })
+        };
+        all.into_iter().filter_map(work).collect()
+    }
+
+    /// The gaps that may be too long, up to the first that no fault has caused: that one shows the
+    /// work to have pauses of its own.
+    fn gaps(&self, work: &Work<'r>) -> Vec<Gap<'r>> {
+        let (first_fault, mut gaps) = (self.first_fault(), Vec::new());
+        for (index, last) in work.beats.iter().enumerate() {
+            let exit = match work.kind {
+                Kind::Share => self.exit_after(&last.call.client, last.at),
+                _ => self.record.end,
+            };
+            let time = last.at..work.beats.get(index + 1).map_or(exit, |next| next.at);
+            let is_open = time.end == self.record.end;
+            if time.end <= first_fault || !is_open && time.end <= time.start + self.limit {
+                continue;
+            }
+            let Some(pause) = self.pause(&work.beats[..=index]) else { continue };
+            let due = last.at + 2 * pause + NOTICED_WITHIN;
+            if time.end <= due {
+                continue;
+            }
+            let fault = super::fault_at(self.record, due);
+            let Some(fault) = fault.filter(|fault| last.at <= fault.to + 1000) else { break };
+            gaps.push(Gap { last: *last, time, pause, fault, is_open });
+        }
+        gaps
+    }
+
+    fn allowance(&self, gap: &Gap) -> Ms {
+        self.limit + 2 * gap.pause
+    }
+
+    /// The calm part of `time` in which no abandoned lock stood in the way. A correct client that
+    /// cannot release its lock lets the lease expire, and all others have to wait for that.
+    pub(super) fn idle_time(&self, time: &Range<Ms>, holdings: &Holdings) -> Ms {
+        let mut queues = BTreeSet::new();
+        let abandonment = |holding: &Holding| {
+            let lease = holdings.leases.get(&holding.put.lease);
+            let renewed = lease.map_or(holding.put.at, |lease| lease.renewed.sent);
+            let ttl = lease.map_or(0, Lease::ttl);
+            if let Some(end) = holding.end.filter(|end| end.at <= time.end) {
+                let has_lapsed = renewed.saturating_add(ttl) <= end.at + 2 * NOTICED_WITHIN;
+                return has_lapsed.then_some(renewed..end.at);
+            }
+            let is_first =
+                !holding.is_queued || queues.insert(directory(&holding.put.key).to_vec());
+            let is_kept = renewed > time.start.max(holding.put.at) + 2 * NOTICED_WITHIN
+                && renewed.saturating_add(ttl / 2) > time.end;
+            (is_first && !is_kept && time.end == self.record.end).then_some(renewed..time.end)
+        };
+        let early = holdings.all.iter().take_while(|one| one.put.at <= time.start + self.limit);
+        let locks = early.filter(|one| one.is_queued || one.is_guarded);
+        let mut blocks: Vec<Range<Ms>> = locks.filter_map(abandonment).collect();
+        blocks.sort_by_key(|block| block.start);
+        // The longest time between two blocks.
+        let (mut free_since, mut longest) = (time.start, 0);
+        for block in blocks {
+            longest = longest.max(self.calm.during(free_since..block.start.min(time.end)));
+            free_since = free_since.max(block.end.min(block.start + ABANDONED_LOCK_MAX));
+        }
+        longest.max(self.calm.during(free_since..time.end))
+    }
+
+    /// For how long the work's own calls waited at one faulty member, while the cluster served.
+    fn stuck_time(&self, gap: &Gap) -> Option<Ms> {
+        let (own, mut stuck) =
+            (family(gap.last.key), self.calls_of(&gap.last.call.client).to_vec());
+        stuck.retain(|call| {
+            let is_bad = call.ended - call.sent > self.limit
+                || !call.is_served() && family(&call.key) == own;
+            call.is_unary() && gap.time.contains(&call.sent) && call.sent < gap.fault.to && is_bad
+        });
+        let end = stuck.iter().map(|call| call.ended).max()?.min(gap.time.end);
+        self.clings(&stuck).then(|| self.served.during(stuck[0].sent..end))
+    }
+
+    fn stoppage(
+        &self,
+        all: &[Work],
+        work: &Work,
+        gap: &Gap,
+        holdings: &Holdings,
+    ) -> Option<Finding> {
+        let Gap { last, time, pause, fault, .. } = gap;
+        let stuck = self.stuck_time(gap).filter(|time| *time > self.limit);
+        let idle =
+            Some(self.idle_time(&gap.time, holdings)).filter(|time| *time > self.allowance(gap));
+        let length = seconds(idle.or(stuck)?);
+        let what = match work.kind {
+            Kind::Puts | Kind::Share => "Such keys were written",
+            Kind::Deletions => "Such keys were deleted",
+            Kind::Lock => "The lock changed hands",
+        };
+        let what = format!(
+            "{what} every {} until the fault, and then not for {length} of service.",
+            seconds(*pause)
+        );
+        let around = fault.from.min(time.start).saturating_sub(2000)..time.start + 2 * pause + 1500;
+        let workers: BTreeSet<_> = work.beats.iter().map(|beat| &beat.call.client).collect();
+        let has_failed = stuck.is_some()
+            || self.may_have_refused(last.call.member, time.start, around.end)
+            || workers.iter().any(|client| self.has_failed(client, &around));
+        let is_next = |other: &Work| {
+            let first = other.beats[0];
+            other.beats.len() >= BUSY_TIMES
+                && first.at + BUSY_FOR > time.start
+                && first.at > self.first_fault()
+                && first.call.client == last.call.client
+        };
+        let doubt = if stuck.is_some() {
+            None
+        } else if work.kind == Kind::Share {
+            Some("another instance went on with such keys")
+        } else if !has_failed {
+            Some("no call was seen to fail, so the work may have been finished")
+        } else {
+            all.iter().any(is_next).then_some("the client went on with other keys")
+        };
+        let finding = Finding::at_call(Rule::WorkStopped, last.call, what, doubt);
+        let method = if work.kind == Kind::Lock { Some(Method::Lock) } else { finding.method };
+        Some(Finding { at: time.start.max(fault.from), method, key: last.key.to_vec(), ..finding })
+    }
+}

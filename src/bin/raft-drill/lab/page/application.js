@@ -1,0 +1,71 @@
+// The user's application on the lab's page: its processes, and the findings.
+
+import { h } from "../../../../admin/console/lib/dom.js";
+import { millis } from "../../../../admin/console/lib/format.js";
+import { problem } from "../../../../admin/console/lib/widgets.js";
+
+/**
+ * @typedef {object} Instance
+ * @property {string} name
+ * @property {boolean} is_running
+ * @property {Record<string, number>} connections by member
+ * @property {Record<string, string[]>} watches by key, the member of each watch
+ * @property {Record<string, number>} leases by id, the time to live
+ * @property {Record<string, boolean>} locks by name, whether the instance holds the lock
+ * @property {number | null} recovery_ms
+ * @property {boolean} is_absent
+ */
+/**
+ * @typedef {{fails: boolean} & Record<"head" | "place" | "what" | "remedy" | "excerpt", string>}
+ *   Finding
+ * @typedef {{instances: Instance[], findings: Finding[], blind_spot: string | null}} Application
+ */
+
+const ROWS_MAX = 6;
+
+/**
+ * @param {string} name
+ * @param {string[]} rows
+ */
+const list = (name, rows) => rows.length > 0 && h("div", {}, h("dt", {}, name),
+  rows.slice(0, ROWS_MAX).map((row) => h("dd", {}, row)),
+  rows.length > ROWS_MAX && h("dd.faint", {}, `and ${rows.length - ROWS_MAX} more`));
+
+/** @param {Instance} instance */
+function recovery({ is_running: isRunning, is_absent: isAbsent, recovery_ms: ms }) {
+  if (!isRunning) return h("span.state.warn", {}, "exited");
+  if (isAbsent) return h("span.state.bad", {}, "not recovered");
+  return ms !== null && h("span.state.good", {}, `recovered in ${millis(ms)}`);
+}
+
+/** @param {Instance} instance */
+function card(instance) {
+  const { name, connections, watches, leases, locks } = instance;
+  /** @param {string[]} members */
+  const where = (members) => (members.length > 1 ? `${members.length} times` : `at ${members[0]}`);
+  return h("li", { key: name },
+    h("header", {}, h("h3", {}, name), recovery(instance)),
+    Object.keys(connections).length === 0 && h("p.faint.small", {}, "No connection is open."),
+    h("dl", {},
+      list("Connections", Object.entries(connections).map(([to, count]) => `${count} to ${to}`)),
+      list("Watches", Object.entries(watches).map(([key, members]) => `${key} ${where(members)}`)),
+      list("Leases", Object.entries(leases).map(([id, ttl]) => `${id}, ${ttl} s`)),
+      list("Locks",
+        Object.entries(locks).map(([key, holds]) => `${holds ? "holds" : "waits for"} ${key}`))));
+}
+
+/** @param {Finding} finding */
+const finding = ({ fails, head, place, what, remedy, excerpt }) =>
+  h("li", { key: place + head.split(":")[0], class: fails ? "bad" : "warn" },
+    h("h3", {}, head), h("p", {}, what), h("p.faint", {}, remedy),
+    h("details", {}, h("summary", {}, place), h("pre", {}, excerpt)));
+
+/** @param {Application} application */
+export const application = ({ instances, findings, blind_spot: blindSpot }) =>
+  h("section.card", { id: "application" },
+    h("header", {}, h("h2", {}, "Your application")),
+    problem(blindSpot ?? ""),
+    instances.length === 0 && !blindSpot
+      && h("p.faint", {}, "No client is connected. Start yours with the endpoints above."),
+    h("ul.instances", {}, instances.map(card)),
+    h("ul.charges", {}, findings.map(finding)));

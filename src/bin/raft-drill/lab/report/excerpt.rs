@@ -1,0 +1,107 @@
+//! What happened around a finding: faults, the client's calls, and the application's output.
+
+use crate::lab::fault::{Ms, member_name};
+use crate::lab::judge::{Finding, fault_at, quoted};
+use crate::lab::record::{Call, Ending, Method, Record, Watch};
+
+/// The time, and the number of calls and of lines of output, before and after a finding.
+const BEFORE: (Ms, usize) = (10_000, 4);
+const AFTER: (Ms, usize) = (15_000, 6);
+
+pub type Line = (Ms, String);
+
+fn outcome(ending: Ending) -> &'static str {
+    match ending {
+        Ending::Answered => "answered",
+        Ending::Refused => "refused",
+        Ending::Denied => "refused for its token",
+        Ending::Failed => "failed",
+        Ending::Cancelled => "cancelled by the client",
+        Ending::ReplyLost => "applied, and the reply lost",
+        Ending::Compacted => "met a compaction",
+    }
+}
+
+fn of_call(call: &Call, end: Ms) -> Line {
+    let key = if call.key.is_empty() { String::new() } else { format!(" {}", quoted(&call.key)) };
+    let lease = if call.lease == 0 { String::new() } else { format!(" lease {:x}", call.lease) };
+    let outcome = match call.ending {
+        _ if call.ended >= end => "no answer until the end",
+        Ending::Answered if call.method == Method::KeepAlive && call.ttl_s <= 0 => "it has expired",
+        ending => outcome(ending),
+    };
+    let seconds = (call.ended.min(end).saturating_sub(call.sent)) / 1000;
+    let late =
+        if seconds > 0 && call.ended < end { format!(" after {seconds} s") } else { String::new() };
+    let (method, member) = (call.method.name(), member_name(call.member));
+    (call.sent, format!("{method}{key}{lease} at {member}: {outcome}{late}"))
+}
+
+fn of_watch(watch: &Watch, end: Ms) -> impl Iterator<Item = Line> {
+    let name = format!("Watch {} at {}", quoted(&watch.keys.key), member_name(watch.member));
+    let from =
+        if watch.names_revision { format!("revision {}", watch.first) } else { "now".into() };
+    let events = match watch.delivered.last() {
+        Some((revision, _)) => format!("its last event was revision {revision}"),
+        None => "it had no event".to_owned(),
+    };
+    let ending = (watch.ended, format!("{name}: {}; {events}", outcome(watch.ending)));
+    [(watch.requested, format!("{name}: from {from}"))]
+        .into_iter()
+        .chain((watch.ended < end).then_some(ending))
+}
+
+/// The lines that are nearest to `at`. Equal lines in a row count as one.
+fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
+    let time = at.saturating_sub(BEFORE.0)..at + AFTER.0;
+    let mut lines: Vec<Line> = lines.filter(|(when, _)| time.contains(when)).collect();
+    lines.sort_by_key(|(when, _)| *when);
+    let (before, after) = lines.split_at(lines.partition_point(|(when, _)| *when < at));
+    let is_same = |one: &Line, next: &Line| one.1 == next.1;
+    let counted = |(when, text): &Line, count: usize| {
+        (*when, if count > 1 { format!("{text} ({count} times)") } else { text.clone() })
+    };
+    let before = before.chunk_by(is_same).rev().take(BEFORE.1);
+    let mut shown: Vec<Line> = before.map(|run| counted(&run[run.len() - 1], run.len())).collect();
+    shown.reverse();
+    shown.extend(after.chunk_by(is_same).take(AFTER.1).map(|run| counted(&run[0], run.len())));
+    shown
+}
+
+/// In order of time.
+pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
+    let is_anyone = record.instance_of(&finding.client).is_none();
+    let is_own = |client: &str| is_anyone || *client == *finding.client;
+    let is_near = |at: Ms| at + BEFORE.0 >= finding.at && at < finding.at + AFTER.0;
+    let concerns = |call: &Call| match (finding.method, call.method) {
+        (_, Method::Watch) => false,
+        (_, Method::Authenticate) => true,
+        (Some(Method::Watch), _) => call.reads.iter().any(|keys| keys.contains(&finding.key)),
+        (Some(Method::KeepAlive), _) => call.lease != 0 || call.key == finding.key,
+        _ => true,
+    };
+    let calls = record.calls.iter().filter(|call| is_near(call.sent) && is_own(&call.client));
+    let calls = calls.filter(|call| concerns(call)).map(|call| of_call(call, record.end));
+    let watches = record.watches.iter().filter(|watch| match finding.method {
+        _ if !is_own(&watch.client) || !is_near(watch.requested) && !is_near(watch.ended) => false,
+        Some(Method::Watch) => watch.keys.key == finding.key,
+        method => method != Some(Method::KeepAlive),
+    });
+    let mut all =
+        around(finding.at, calls.chain(watches.flat_map(|one| of_watch(one, record.end))));
+    let output = record
+        .output
+        .iter()
+        .filter(|(at, line)| is_near(*at) && *at < record.end && !line.is_empty());
+    all.extend(around(finding.at, output.map(|(at, line)| (*at, format!("| {line}")))));
+    let began = fault_at(record, finding.at).map_or(finding.at, |fault| fault.from);
+    let times = || all.iter().map(|(at, _)| *at).chain([began]);
+    let shown = times().min().unwrap_or_default()..=times().max().unwrap_or_default();
+    let faults = record.faults.iter().filter(|fault| shown.contains(&fault.from));
+    all.splice(
+        ..0,
+        faults.map(|one| (one.from, format!("-- fault {}: {}", one.id + 1, one.title()))),
+    );
+    all.sort_by_key(|(at, _)| *at);
+    all
+}

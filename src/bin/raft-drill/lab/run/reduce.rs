@@ -1,0 +1,145 @@
+//! The command that repeats a finding with the fewest faults: a guess, or the result of a search.
+
+use super::schedule::Scenario;
+use crate::lab::fault::{Fault, Kind, member_name};
+use crate::lab::judge::{Finding, Rule, fault_at};
+use crate::lab::record::{Method, Record};
+use crate::lab::shell;
+use crate::lab::verdict::{Charge, Verdict};
+use std::collections::BTreeMap;
+
+/// What a run has failed for: each rule, and the user agent that broke it.
+pub type Failures = Vec<(Rule, String)>;
+
+/// The processes of another run have other ids.
+pub fn failure(charge: &Charge) -> Option<(Rule, String)> {
+    let Finding { rule, client, .. } = &charge.finding;
+    let is_id = |one: char| one.is_ascii_digit() || ".:)".contains(one);
+    charge.fails.then(|| (*rule, client.trim_end_matches(is_id).to_owned()))
+}
+
+/// `fault` in a scenario, aimed at the same client again.
+fn aimed(fault: &Fault, finding: &Finding) -> String {
+    let kind = fault.kind.name();
+    match fault.member {
+        // The schedule aims these at the client by itself.
+        _ if matches!(fault.kind, Kind::Silent | Kind::Partition) => kind,
+        Some(_) if finding.method == Some(Method::Watch) => format!("{kind}:watched"),
+        Some(member) => format!("{kind}:{}", member_name(member)),
+        None => kind,
+    }
+}
+
+/// The scenarios that may repeat `finding`, by the number of their faults, the likeliest first.
+fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
+    let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
+        return Vec::new();
+    };
+    let repeated = |one: String| vec![one; finding.rule.faults_needed()].join(",");
+    let own = aimed(fault, finding);
+    let earlier: Vec<String> =
+        record.faults[..fault.id].iter().map(|one| one.kind.name()).collect();
+    let mut all = vec![repeated(own.clone()), repeated(fault.kind.name())];
+    // The harm may show only during the next fault.
+    all.extend(earlier.last().cloned().map(repeated));
+    all.extend(earlier.iter().rev().map(|first| format!("{first},{own}")));
+    all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), fault.kind.name())));
+    all
+}
+
+/// The lab's command line `words`, with another scenario.
+fn command(words: &[String], scenario: &str) -> String {
+    let (options, application) = words.split_at(words.iter().take_while(|w| *w != "--").count());
+    let is_kept = |(at, word): &(usize, &String)| {
+        let is_value = *at > 0 && options[at - 1] == "--scenario";
+        !is_value && !["--scenario", "--reduce"].contains(&word.split('=').next().unwrap_or(word))
+    };
+    let options = options.iter().enumerate().filter(is_kept).map(|(_, word)| word.as_str());
+    let all = options.chain(["--scenario", scenario]).chain(application.iter().map(String::as_str));
+    all.map(shell::quoted).collect::<Vec<_>>().join(" ")
+}
+
+/// For each charge, a sentence and its command.
+pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
+    let suggestion = |charge: &Charge| {
+        let Some(guess) = candidates(record, &charge.finding).into_iter().next() else {
+            return Default::default();
+        };
+        let hint = if charge.fails { " (--reduce finds out)" } else { "" };
+        (format!("This command probably repeats it{hint}:"), command(words, &guess))
+    };
+    verdict.charges.iter().map(suggestion).collect()
+}
+
+/// As [`suggestions`], but each failure is tried until a scenario repeats it. `try_run` returns
+/// none if the search is to end.
+pub fn search(
+    record: &Record,
+    verdict: &Verdict,
+    words: &[String],
+    mut try_run: impl FnMut(&Scenario) -> Option<Failures>,
+) -> Vec<(String, String)> {
+    let (mut repeats, mut runs) = (suggestions(record, verdict, words), BTreeMap::new());
+    'charges: for (charge, repeat) in verdict.charges.iter().zip(&mut repeats) {
+        let Some(wanted) = failure(charge) else { continue };
+        let all = candidates(record, &charge.finding);
+        for (index, name) in all.iter().enumerate() {
+            // A scenario that stands twice gets a second chance.
+            let run = (name.clone(), all[..index].contains(name));
+            if !runs.contains_key(&run) {
+                let Some(failures) = name.parse().ok().and_then(|one| try_run(&one)) else {
+                    break 'charges;
+                };
+                runs.insert(run.clone(), failures);
+            }
+            if runs[&run].contains(&wanted) {
+                *repeat = ("This command has repeated it:".to_owned(), command(words, name));
+                continue 'charges;
+            }
+        }
+        repeat.0 = format!("None of {} further runs has repeated it. The first was:", all.len());
+    }
+    repeats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::judge::tests::{call, read, record};
+    use crate::lab::record::Ending;
+    use crate::lab::verdict::{Standard, decide};
+
+    #[test]
+    fn search_ends_at_the_fewest_faults_that_repeat_the_finding() {
+        let mut record = record(Kind::Kill);
+        let early = |id: usize, kind| Fault { id, ..Fault::sample(kind, None, 1000, 1001) };
+        record.faults.splice(..0, [early(0, Kind::Compact), early(1, Kind::Reset)]);
+        record.faults[2].id = 2;
+        let failed = call(Method::Put, 10_250, 10_251, Ending::Failed);
+        record.calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
+        let verdict = decide(&record, &Standard::default());
+        let words = "drill run --scenario all --reduce --seed=2 -- sh --scenario a;b".split(' ');
+        let words: Vec<String> = words.map(str::to_owned).collect();
+        for (needed, sentence, scenario, runs) in [
+            (&[Kind::Kill][..], "has repeated", "kill:node1", 1),
+            (&[Kind::Reset], "has repeated", "reset", 3),
+            (&[Kind::Compact, Kind::Kill], "has repeated", "compact,kill:node1", 5),
+            (&[Kind::Compact, Kind::Reset], "has repeated", "compact,reset,kill", 6),
+            (&[Kind::Outage], "None of 6", "kill:node1", 6),
+        ] {
+            let mut count = 0;
+            let repeats = search(&record, &verdict, &words, |tried| {
+                count += 1;
+                let has = |kind: &Kind| tried.faults.iter().any(|(own, _)| own == kind);
+                let rule =
+                    if needed.iter().all(has) { Rule::NeverRecovered } else { Rule::Stalled };
+                Some(vec![(rule, String::new())])
+            });
+            let command =
+                format!("drill run --seed=2 --scenario {scenario} -- sh --scenario 'a;b'");
+            assert!(repeats[0].0.contains(sentence), "{repeats:?}");
+            assert_eq!((&repeats[0].1, count), (&command, runs));
+        }
+        assert!(search(&record, &verdict, &words, |_| None)[0].0.contains("probably"));
+    }
+}

@@ -1,0 +1,241 @@
+//! The options that `lab` and `lab run` share, and the start of a lab.
+
+use super::load::Load;
+use super::login::{self, Passwords};
+use super::members::Members;
+use super::proxy::tls::Tls;
+use super::proxy::{self, Caller, Route, balancer};
+use super::server::Site;
+use super::stage::Stage;
+use super::testbed::Testbed;
+use super::verdict::Standard;
+use crate::drill::member::{Member, System, variable};
+use crate::drill::port::Port;
+use crate::drill::processes::{Processes, temporary_directory};
+use crate::output;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{Args, ValueEnum};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The page's port, and the members' client ports as in the compose file.
+const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
+/// As for etcd's gateway.
+const BALANCER_PORT: u16 = 23790;
+
+/// The variables that tell the application how to reach the lab.
+pub type Environment = Vec<(&'static str, String)>;
+
+pub struct Lab {
+    pub site: Site,
+    /// The page's address.
+    pub url: String,
+    pub environment: Environment,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Ports {
+    /// 2379, 22379, 32379, … for clients, and 2378 for the page
+    Usual,
+    /// Any that are free
+    Free,
+}
+
+#[derive(Args)]
+pub struct Setup {
+    /// The number of members
+    #[arg(long, default_value = "3")]
+    #[arg(value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|n| n.parse::<usize>()))]
+    members: usize,
+    /// Further members that serve clients, and never vote
+    #[arg(long, default_value_t = 0, value_name = "N", conflicts_with = "etcd")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=4))]
+    replicas: u8,
+    /// Demand TLS of clients, with a CA and certificates that the lab makes
+    #[arg(long)]
+    tls: bool,
+    /// Demand a login of clients, as a user that the lab creates
+    #[arg(long)]
+    login: bool,
+    /// Which ports to use [default: the usual ones if they are free; for `run` free ones]
+    #[arg(long, value_enum)]
+    ports: Option<Ports>,
+    /// The address to listen on; whoever reaches it can cause faults
+    #[arg(long, default_value = "127.0.0.1", value_name = "IP")]
+    listen: IpAddr,
+    /// The host under which clients reach the lab [default: the listen address, or loopback]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// The members' binary [default: raft-node beside this program]
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Run this binary of etcd as the members
+    #[arg(long, value_name = "FILE", conflicts_with = "binary")]
+    etcd: Option<PathBuf>,
+    /// A variable for all members
+    #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
+    variables: Vec<(String, String)>,
+}
+
+impl Setup {
+    pub fn stage(&self, is_scheduled: bool) -> Arc<Stage> {
+        Arc::new(Stage::new(self.members, self.replicas.into(), is_scheduled))
+    }
+
+    pub fn system(&self) -> System {
+        if self.etcd.is_some() { System::Etcd } else { System::RaftNode }
+    }
+
+    fn binary(&self) -> Result<PathBuf, String> {
+        if let Some(etcd) = &self.etcd {
+            let path = std::env::var_os("PATH").unwrap_or_default();
+            let installed = std::env::split_paths(&path).map(|folder| folder.join(etcd));
+            let found = [etcd.clone()].into_iter().chain(installed).find(|file| file.is_file());
+            let missing = || format!("--etcd {}: there is no such program", etcd.display());
+            return found.and_then(|file| std::path::absolute(file).ok()).ok_or_else(missing);
+        }
+        let beside = || std::env::current_exe().map(|own| own.with_file_name("raft-node"));
+        let binary = self.binary.clone().map_or_else(beside, Ok).map_err(|why| why.to_string())?;
+        if !binary.is_file() {
+            return Err(format!("{} is missing: build it, or give --binary", binary.display()));
+        }
+        Ok(binary)
+    }
+
+    /// The ports of the page, of the members and of the balancer.
+    fn reserve(&self, stage: &Stage) -> Result<(Port, Vec<Port>, Port), String> {
+        let reserve = |ports: Ports| -> Result<_, String> {
+            let port = |usual: u16| {
+                Port::reserve((self.listen, if ports == Ports::Usual { usual } else { 0 }).into())
+            };
+            // Beyond the usual ports, any will do.
+            let members = USUAL_PORTS.into_iter().skip(1).chain(std::iter::repeat(0));
+            let members = members.take(stage.size).map(port).collect::<Result<_, _>>()?;
+            Ok((port(USUAL_PORTS[0])?, members, port(BALANCER_PORT).or_else(|_| port(0))?))
+        };
+        match self.ports {
+            Some(ports) => reserve(ports),
+            None if stage.is_scheduled => reserve(Ports::Free),
+            None => reserve(Ports::Usual).or_else(|why| {
+                output::progress(&format!("{why}; the lab takes free ports"));
+                reserve(Ports::Free)
+            }),
+        }
+    }
+
+    /// Where this host reaches `port`.
+    fn local(&self, port: &Port) -> SocketAddr {
+        let ip =
+            if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };
+        (ip, port.number()).into()
+    }
+
+    fn advertised(&self, port: &Port) -> String {
+        match &self.advertise {
+            Some(host) => format!("{host}:{}", port.number()),
+            None => self.local(port).to_string(),
+        }
+    }
+
+    fn tls(&self, dir: &Path) -> Result<Tls, String> {
+        let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter();
+        let advertised = self.advertise.iter().map(|host| host.trim_matches(['[', ']']).to_owned());
+        let hosts = hosts.chain([self.listen.to_string()]).chain(advertised).collect();
+        Tls::create(dir, hosts, self.system()).map_err(|why| format!("--tls: {why}"))
+    }
+
+    /// The user's variables come last, and so override the lab's.
+    fn configure(&self, member: &mut Member, stage: &Stage, tls: Option<&Tls>) {
+        let mut set = |name: &str, value: &str| member.variables.push((name.into(), value.into()));
+        let is_own = self.system() == System::RaftNode;
+        let is_timed =
+            |name: &str| name.starts_with("RAFT_ELECTION_") || name.contains("HEARTBEAT");
+        // etcd's timeouts, which a busy CI runner can keep, and whose elections users know.
+        if is_own && stage.is_scheduled && !self.variables.iter().any(|(name, _)| is_timed(name)) {
+            set("RAFT_HEARTBEAT_INTERVAL_MS", "100");
+            set("RAFT_ELECTION_TIMEOUT_MIN_MS", "1000");
+        }
+        if self.login {
+            // Logins must not starve a small host.
+            set(if is_own { "RAFT_BCRYPT_COST" } else { "ETCD_BCRYPT_COST" }, "4");
+        }
+        // A member advertises https:// only if it serves TLS, although the proxy uses none.
+        if let Some(Tls { server: [cert, key], .. }) = tls.filter(|_| is_own) {
+            let address = format!("127.0.0.1:{}", member.client_port);
+            set("RAFT_CLIENT_LISTEN", &format!("http://{address},https://{address}"));
+            set("RAFT_TLS_CERT_FILE", &cert.to_string_lossy());
+            set("RAFT_TLS_KEY_FILE", &key.to_string_lossy());
+        }
+        member.variables.extend(self.variables.iter().cloned());
+    }
+
+    /// `standard` is for the findings on the page.
+    pub async fn start(&self, stage: Arc<Stage>, standard: Standard) -> Result<Lab, String> {
+        let (binary, dir) = (self.binary()?, temporary_directory()?);
+        let (page, ports, balancer) = self.reserve(&stage)?;
+        let listener = page.listen().map_err(|why| format!("{}: {why}", page.address))?;
+        let tls = self.tls.then(|| self.tls(dir.path())).transpose()?;
+        let passwords = self.login.then(Passwords::random);
+        stage.record().course.needs_login = self.login;
+        for password in passwords.iter().flat_map(|both| [&both.user, &both.root]) {
+            stage.record().secrets.add(password);
+        }
+        let endpoints: Vec<String> = ports.iter().map(|port| self.advertised(port)).collect();
+        let environment =
+            environment(&endpoints, self.advertised(&balancer), tls.as_ref(), passwords.as_ref());
+
+        let mut processes = Processes::new(&binary, self.system(), stage.size, dir)?;
+        for (member, endpoint) in processes.members.iter_mut().zip(&endpoints) {
+            member.advertise = Some(url(endpoint, tls.as_ref()));
+            self.configure(member, &stage, tls.as_ref());
+        }
+        let members = Members::connect(&stage, processes)?;
+        let from = Caller::Client(tls.as_ref().map(|tls| tls.acceptor.clone()));
+        let route = |to| Route { from: from.clone(), to, target: members.address(to) };
+        let targets = ports.iter().map(|port| self.local(port).to_string().parse());
+        let targets = targets.collect::<Result<_, _>>()?;
+        for (member, port) in ports.into_iter().enumerate() {
+            tokio::spawn(proxy::serve(port, route(member), stage.clone()));
+        }
+        tokio::spawn(balancer::serve(
+            balancer,
+            (0..stage.size).map(route).collect(),
+            stage.clone(),
+        ));
+        let testbed = Testbed::start(stage.clone(), members, passwords.clone()).await?;
+
+        let dialling = tls.map(|tls| tls.dialling()).transpose()?;
+        let (host, load) = (self.advertise.clone().unwrap_or_default(), Load::default());
+        tokio::spawn(load.clone().run(stage, targets, dialling, passwords));
+        let site = Site { testbed, load, endpoints, host, standard, application: Arc::default() };
+        tokio::spawn(axum::serve(listener, site.clone().router()).into_future());
+        Ok(Lab { site, url: format!("http://{}/", self.advertised(&page)), environment })
+    }
+}
+
+fn url(endpoint: &str, tls: Option<&Tls>) -> String {
+    format!("{}{endpoint}", if tls.is_some() { "https://" } else { "" })
+}
+
+fn environment(
+    endpoints: &[String],
+    balancer: String,
+    tls: Option<&Tls>,
+    passwords: Option<&Passwords>,
+) -> Environment {
+    let urls: Vec<String> = endpoints.iter().map(|endpoint| url(endpoint, tls)).collect();
+    let mut all = vec![
+        ("ETCDCTL_ENDPOINTS", urls.join(",")),
+        ("ETCD_ENDPOINTS", endpoints.join(",")),
+        ("ETCD_BALANCER", balancer),
+    ];
+    if let Some(Tls { ca, client: [cert, key], .. }) = tls {
+        let files = [("ETCDCTL_CACERT", ca), ("ETCDCTL_CERT", cert), ("ETCDCTL_KEY", key)];
+        all.extend(files.map(|(name, file)| (name, file.display().to_string())));
+    }
+    if let Some(Passwords { user, .. }) = passwords {
+        all.extend([("ETCDCTL_USER", login::USER.to_owned()), ("ETCDCTL_PASSWORD", user.clone())]);
+    }
+    all
+}
