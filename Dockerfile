@@ -1,8 +1,12 @@
-# Two static binaries in an empty image: the member, and `raft-drill`, which measures a cluster. It
+# An image without a shell: the member, `raft-drill`, and etcd's own `etcdctl` and `etcdutl`. It
 # builds with BuildKit and with the legacy builder alike, so it uses neither `RUN --mount` nor
 # heredocs.
 
 ARG RUST_IMAGE=rust:1.95-slim-bookworm
+
+FROM ${RUST_IMAGE} AS tools
+COPY deploy/etcd-tools /
+RUN /etcd-tools /tools
 
 FROM ${RUST_IMAGE} AS builder
 WORKDIR /build
@@ -91,11 +95,12 @@ COPY --from=builder --chown=65532:65532 /out/data /data
 COPY --from=builder --chown=65532:65532 /out/data /archive
 # The CA roots, for an archive in a bucket.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=tools /tools /
 COPY --from=builder /out/raft-node /out/raft-drill /
 USER 65532:65532
 VOLUME /data
 
-# `docker exec` finds both binaries by their names.
+# `docker exec` finds the programs by their names.
 ENV PATH=/
 
 # Listening on 127.0.0.1, the defaults, nobody outside the container would reach it.

@@ -11,11 +11,12 @@ FROM ${NODE_IMAGE} AS node
 
 FROM ${DEBIAN_IMAGE}
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends ca-certificates etcd-client \
+ && apt-get install --yes --no-install-recommends ca-certificates \
  && rm -rf /var/lib/apt/lists/* \
- && ln -s /usr/bin/etcdctl /usr/local/bin/etcdctl \
+ && ln -s ../local/bin/etcdctl /usr/bin/etcdctl \
  && ln -s raft-node /usr/local/bin/etcd
-COPY --from=node /raft-node /usr/local/bin/
+COPY --from=node /raft-node /etcdctl /etcdutl /usr/local/bin/
+COPY --from=node /licenses/etcd /usr/share/doc/etcd-client/copyright
 
 ARG VERSION=0.4.0
 ARG REVISION=unknown
