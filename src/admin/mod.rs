@@ -22,7 +22,7 @@ use axum::extract::State;
 use axum::handler::Handler;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, MethodRouter, get, on};
+use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use serde::Serialize;
 
 use crate::server::{Overview, Server};
@@ -85,6 +85,7 @@ pub(crate) fn counting_router(
         .route("/readyz", readable(probes::readyz))
         .route("/readyz/{check}", readable(probes::readyz_one))
         .route("/version", readable(version))
+        .route("/v2/{*path}", any(refuse_v2))
         .route("/metrics", readable(metrics_text))
         .with_state(Admin { server, overview, versions, metrics: Arc::new(metrics), checks })
 }
@@ -103,6 +104,11 @@ where
 /// An endless response is for GET only.
 async fn refuse_stream() -> Response {
     method_not_allowed("GET")
+}
+
+async fn refuse_v2() -> Response {
+    let why = "there is no v2 API: use v3, with ETCDCTL_API=3 or JSON under /v3/\n";
+    text(StatusCode::NOT_FOUND, why.to_owned())
 }
 
 fn method_not_allowed(allowed: &'static str) -> Response {

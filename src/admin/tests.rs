@@ -130,6 +130,12 @@ async fn all_probes_pass_on_a_healthy_member() {
 }
 
 #[tokio::test]
+async fn v2_request_is_pointed_to_v3() {
+    let (status, body) = get(&routes(|_| {}), "/v2/keys/greeting").await;
+    assert!(status == 404 && body.contains("use v3"), "{status} {body}");
+}
+
+#[tokio::test]
 async fn without_a_leader_a_member_is_alive_and_not_ready() {
     let routes = routes(|status| status.leader = None);
     let no_leader = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";

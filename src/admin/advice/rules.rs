@@ -192,8 +192,10 @@ impl Advisor<'_> {
             None => Some("of unknown age".to_owned()),
         };
         if let Some(age) = age {
-            let predicate =
-                format!("has data {age}, and lacks {} or more revisions", lag.revisions);
+            let predicate = match lag.revisions {
+                0 => format!("has data {age}"),
+                revisions => format!("has data {age}, and lacks {revisions} or more revisions"),
+            };
             self.find(&cards::REPLICA, id, &predicate);
         }
         if !is_away && percent(report.data_bytes, report.quota_bytes) >= QUOTA_PERCENT {
