@@ -136,7 +136,7 @@ pictures: status-page lab-page
 
 # Render the man pages from the programs' help
 man:
-    UPDATE_GOLDENFILES=1 cargo test --lib --bins man_page
+    UPDATE_GOLDENFILES=1 cargo test --lib --bins -- man_page docs_
 
 # Take the picture of the console for the docs
 status-page:

@@ -19,23 +19,36 @@ use super::{archive, doctor, health, inspect};
 
 const PROGRAM: &str = "raft-node";
 
+const ETCDCTL_COMMANDS: [&str; 11] = [
+    "get", "put", "del", "txn", "watch", "lease", "member", "endpoint", "snapshot", "user", "role",
+];
+
 /// One member of a Raft cluster: a key-value store with etcd's v3 API
 #[derive(Debug, Parser)]
 #[command(name = PROGRAM, bin_name = PROGRAM, args_conflicts_with_subcommands = true)]
 #[command(override_usage = config::USAGE.trim_start_matches("usage: "))]
-#[command(after_help = config::reference())]
+#[command(after_help = config::USUAL)]
 struct CommandLine {
     #[command(subcommand)]
     command: Option<Command>,
     /// Print the version
     #[arg(short = 'V', long)]
     version: bool,
+    /// Print all commands, variables and exit codes
+    #[arg(long, exclusive = true)]
+    help_all: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a member with etcd's flags; check or revert an import of etcd's data
     Etcd {
+        /// Say what a start would do with etcd's data, and write nothing
+        #[arg(long)]
+        check: bool,
+        /// Turn the data of a stopped member, or a backup, back into etcd's
+        #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true)]
+        revert: Option<OsString>,
         /// `raft-node etcd --help` lists the flags
         #[arg(allow_hyphen_values = true)]
         flags: Vec<OsString>,
@@ -64,10 +77,13 @@ enum Command {
     /// Stop the member that runs here
     Stop,
     /// Kubernetes' preStop hook: wait while the quorum needs this pod
+    #[command(hide = true)]
     Hold(hold::Arguments),
     /// Remove the members of surplus pods, before a scale-down
+    #[command(hide = true)]
     Shrink(shrink::Arguments),
     /// Write, read and delete a key, and run `doctor`; a mere warning is no failure
+    #[command(hide = true)]
     SmokeTest(smoke_test::Arguments),
     /// Print the completions for a shell
     Completions {
@@ -75,7 +91,13 @@ enum Command {
         shell: Shell,
     },
     /// Print the version
+    #[command(hide = true)]
     Version,
+}
+
+/// The command line with the chart's commands and all variables, for `--help-all` and the man page.
+fn whole() -> clap::Command {
+    CommandLine::command().after_help(config::reference()).mut_subcommands(|one| one.hide(false))
 }
 
 /// Runs the command in `arguments`, which are not empty and do not begin with `etcd`.
@@ -85,7 +107,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Err(error) if error.use_stderr() => {
             return complain(exit::CONFIGURATION, &explain(&error, arguments));
         }
-        Err(help) => return answer(help.to_string().trim_end()),
+        Err(help) => return answer(help.to_string().trim_start_matches("error: ").trim_end()),
     };
     match command {
         Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
@@ -123,15 +145,27 @@ fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
     match CommandLine::try_parse_from::<_, OsString>(words)? {
         CommandLine { command: Some(command), .. } => Ok(command),
         CommandLine { version: true, .. } => Ok(Command::Version),
+        CommandLine { help_all: true, .. } => {
+            Err(clap::Error::raw(ErrorKind::DisplayHelp, whole().render_help()))
+        }
         CommandLine { .. } => Err(wrong("a member takes no arguments")),
     }
 }
 
-/// clap's message. For a flag of etcd, the command that takes it.
+/// clap's message. For a flag of etcd or a command of etcdctl, the program that takes it.
 fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
     // Not clap's own word: clap reads `-data-dir`, which etcd accepts, as the flag `-d`.
     let first = arguments.first().map(|word| word.to_string_lossy()).unwrap_or_default();
     let flag = first.split('=').next().unwrap_or_default();
+    if ETCDCTL_COMMANDS.contains(&flag) {
+        return format!("error: '{flag}' is a command of the client: run `etcdctl {flag} …`");
+    }
+    // etcd accepts `-v` and ignores it, so the advice below would start a member.
+    if flag == "-v" {
+        return "error: for the version, run `raft-node --version`; for details in the log, set \
+                RAFT_LOG=debug"
+            .to_owned();
+    }
     if error.kind() != ErrorKind::UnknownArgument
         || !flag.starts_with('-')
         || !compat::is_flag(flag)
@@ -185,6 +219,8 @@ mod tests {
             ("health ready leader", "'leader'"),
             ("--version --help", "stand alone"),
             ("--", "takes no arguments"),
+            ("get key", "`etcdctl get"),
+            ("-v", "`raft-node --version`"),
         ] {
             let error = parsed(line).unwrap_err();
             let text = explain(&error, &words(line));
@@ -204,7 +240,18 @@ mod tests {
     }
 
     #[test]
+    fn help_fits_on_a_screen_and_lists_the_rest_on_request() {
+        let [first, all] = ["--help", "--help-all"].map(|flag| parsed(flag).unwrap_err());
+        assert!(!first.use_stderr() && !all.use_stderr());
+        let [first, all] = [first, all].map(|help| help.to_string());
+        assert!(first.lines().count() <= 36, "{first}");
+        for rare in ["smoke-test", "RAFT_POD_VOLUME", "RAFT_PREFERRED_LEADER", "Exit codes"] {
+            assert!(!first.contains(rare) && all.contains(rare), "{rare}");
+        }
+    }
+
+    #[test]
     fn man_page_is_current() {
-        harness::man_page::assert_current(CommandLine::command());
+        harness::generated::assert_man_page(whole());
     }
 }

@@ -374,7 +374,6 @@ fn docs_contain_the_table() {
         let names: Vec<String> = row.flags().map(|flag| format!("`--{}`", flag.name)).collect();
         format!("| {} | {} |\n", names.join(", "), row.treatment)
     });
-    let table = format!("| flag | becomes |\n|---|---|\n{}", rows.collect::<Vec<_>>().concat());
-    let docs = include_str!("../../docs/etcd-flags.md");
-    assert!(docs.ends_with(&table), "docs/etcd-flags.md must end with:\n{table}");
+    let table = format!("\n| flag | becomes |\n|---|---|\n{}", rows.collect::<Vec<_>>().concat());
+    harness::generated::assert_section("docs/etcd-flags.md", "## All flags", &table);
 }

@@ -69,7 +69,7 @@ pub(crate) use cgroup::SocketMemory;
 pub(crate) use names::{injected_for_a_service, nearest};
 pub(crate) use node::LogOutput;
 pub(crate) use pod::{Pod, PodAddress};
-pub(crate) use usage::reference;
+pub(crate) use usage::{USUAL, reference};
 pub(crate) use value::{parse_duration, switch};
 
 /// Every variable begins with this.

@@ -13,15 +13,34 @@ usage: raft-node                     runs a node, configured by RAFT_* variables
 
 const COLUMNS_MAX: usize = 100;
 
-/// The variables of a member on three hosts.
-const USUAL: [&str; 7] =
-    ["NODE_ID", "PEERS", "JOIN", "PEER_LISTEN", "CLIENT_LISTEN", "DATA_DIR", "LOG"];
+/// The end of `--help`, which has to fit on one screen.
+pub(crate) const USUAL: &str = "\
+Usual variables; without any, the member runs alone on localhost:2379:
+  RAFT_NODE_ID=1                         the id of this member
+  RAFT_PEERS=1=a:5001,2=b:5001,3=c:5001  the initial members, the same on all of them
+  RAFT_JOIN=a:5001,b:5001                for a later member: where to join
+  RAFT_PEER_LISTEN=0.0.0.0:5001          opens the peer port to other hosts
+  RAFT_CLIENT_LISTEN=0.0.0.0:2379        opens the client port to other hosts
+  RAFT_DATA_DIR=/var/lib/raft-node       the directory for the data
+  RAFT_CLUSTER_TOKEN=production          keeps clusters apart
+  RAFT_RESTORE=backup.db                 starts from a backup; with RAFT_RESTORE_BUMP_REVISION";
 
 /// Headings, with the beginnings of their variables' names. The longest match decides.
-const GROUPS: [(&str, &[&str]); 9] = [
+const GROUPS: [(&str, &[&str]); 10] = [
     (
         "Members and addresses",
-        &["NODE_", "ROLE", "REPL", "PEER_", "CLIENT_ADVERTISE", "METRICS_", "CLUSTER_", "POD_"],
+        &[
+            "NODE_",
+            "ROLE",
+            "REPL",
+            "PEER",
+            "JOIN",
+            "DATA_",
+            "CLIENT_ADVERTISE",
+            "CLIENT_LISTEN",
+            "METRICS_",
+            "CLUSTER_",
+        ],
     ),
     ("Backups and recovery", &["BOOTSTRAP", "RESTORE", "ETCD_", "FORCE_", "BACKUP_", "ARCHIVE_"]),
     ("Elections", &["HEARTBEAT_", "ELECTION_", "PREFERRED_", "LEADER_"]),
@@ -40,13 +59,13 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "SCRUB_",
         ],
     ),
-    ("Logs, traces and shutdown", &["LOG_", "SLOW_", "TRACING_", "SHUTDOWN_"]),
+    ("Logs, traces and shutdown", &["LOG", "SLOW_", "TRACING_", "SHUTDOWN_"]),
     ("Users", &["AUTH_", "BCRYPT_", "ROOT_", "AUDIT_"]),
     ("TLS for clients", &["TLS_"]),
     ("TLS and secrets between members", &["PEER_TLS_", "PEER_SECRET_"]),
     ("Connections and browsers", &["CLIENT_", "ALLOWED_", "PLAIN_", "GATEWAY"]),
+    ("Set by the chart and the manifests", &["POD_", "BOOTSTRAP_SHARED"]),
 ];
-const FIRST_GROUP: &str = "Usual variables, with their defaults";
 
 /// The usage, every variable with its default, and the exit codes.
 pub fn help() -> String {
@@ -56,7 +75,7 @@ pub fn help() -> String {
 /// Every variable, by group, and the exit codes.
 pub(crate) fn reference() -> String {
     let mut text = String::new();
-    for heading in [FIRST_GROUP].into_iter().chain(GROUPS.map(|(heading, _)| heading)) {
+    for (heading, _) in GROUPS {
         writeln!(text, "{heading}:").expect("a string takes all");
         for variable in VARIABLES.iter().filter(|one| heading_of(one) == Some(heading)) {
             wrap(&mut text, 2, &format!("{} ({})", variable.name, variable.default));
@@ -69,9 +88,6 @@ pub(crate) fn reference() -> String {
 
 fn heading_of(variable: &Variable) -> Option<&'static str> {
     let name = variable.name.strip_prefix(PREFIX)?;
-    if USUAL.contains(&name) {
-        return Some(FIRST_GROUP);
-    }
     let starts = GROUPS.iter().flat_map(|(heading, all)| all.iter().map(|start| (*heading, start)));
     let matches = starts.filter(|(_, start)| name.starts_with(**start));
     matches.max_by_key(|(_, start)| start.len()).map(|(heading, _)| heading)
@@ -94,7 +110,8 @@ Exit codes:
   0   stopped as asked, or removed from the cluster
   78  the configuration or the command line is wrong
   69  a port is in use, or its address is not on this machine: a later start may go well
-  74  the disk failed, is damaged, or belongs to another member; `inspect`: there is damage
+  74  the disk failed, is damaged, or belongs to another member or cluster, as after a change of
+      RAFT_PEERS; `inspect`: there is damage
   75  the disk is full: with room, a start may go well
   70  a bug
   1   `health`: not serving; `doctor`, `archive`, `etcd --check`: something needs attention;
@@ -115,5 +132,26 @@ mod tests {
             assert!(help.contains(&format!("\n  {code} ")), "{code}");
         }
         assert!(help.lines().all(|line| line.chars().count() <= COLUMNS_MAX), "{help}");
+    }
+
+    #[test]
+    fn usual_variables_exist() {
+        for name in USUAL.split([' ', '=']).filter(|word| word.starts_with(PREFIX)) {
+            assert!(VARIABLES.iter().any(|variable| variable.name == name), "{name}");
+        }
+    }
+
+    #[test]
+    fn docs_end_with_the_variables() {
+        let mut tables = String::new();
+        for (heading, _) in GROUPS {
+            write!(tables, "\n### {heading}\n\n| variable | default | meaning |\n|---|---|---|\n")
+                .unwrap();
+            for one in VARIABLES.iter().filter(|one| heading_of(one) == Some(heading)) {
+                let default = one.fixed.map_or(one.default.to_owned(), |raw| format!("`{raw}`"));
+                writeln!(tables, "| `{}` | {default} | {} |", one.name, one.meaning).unwrap();
+            }
+        }
+        harness::generated::assert_section("docs/configuration.md", "## All variables", &tables);
     }
 }

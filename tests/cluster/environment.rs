@@ -138,9 +138,11 @@ async fn version_and_help_need_no_environment() {
     for (word, same) in [("-V", &version), ("version", &version), ("-h", &help), ("help", &help)] {
         assert_eq!(&asked(cluster.member(1), word), same);
     }
-    for word in ["RAFT_PEERS", "RAFT_CLUSTER_TOKEN", "health [service]", "78"] {
+    for word in ["RAFT_PEERS", "RAFT_CLUSTER_TOKEN", "health [service]"] {
         assert!(help.contains(word), "{word} in {help}");
     }
+    let all = asked(cluster.member(1), "--help-all");
+    assert!(all.starts_with("One member") && all.contains("\n  78 "), "{all}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

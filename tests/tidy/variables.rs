@@ -11,9 +11,6 @@ const TABLE: &str = "src/config/variables.rs";
 /// The document that must list every variable.
 const COMPLETE: &str = "docs/configuration.md";
 
-/// Deliberately wrong names, with which the docs show the node's error message.
-const WRONG_ON_PURPOSE: [&str; 1] = ["RAFT_NODEID"];
-
 const PREFIX: &str = "RAFT_";
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -26,9 +23,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.files().filter(|file| speaks_of_variables(file)) {
         for (at, line) in file.text.lines().enumerate() {
-            let wrong = names(line)
-                .into_iter()
-                .filter(|name| !known.contains(name) && !WRONG_ON_PURPOSE.contains(&name.as_str()));
+            let wrong = names(line).into_iter().filter(|name| !known.contains(name));
             findings.extend(wrong.map(|name| file.finding(at + 1, format!("{name} is not known"))));
         }
     }

@@ -42,13 +42,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The exit code of a wrong command line.
 const USAGE: u8 = 2;
 
-const EXIT_CODES: &str =
-    "Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 void (this host was too busy)";
+const NOTES: &str = "\
+For benchmarks, each with --help: echo, fill, idle, lease, member, summary, watch, watchers
+Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 void (this host was too busy)";
 
 /// Loads, drills and checks a cluster that speaks the etcd v3 API.
 #[derive(Parser)]
 #[command(name = "raft-drill", version, max_term_width = 100)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = NOTES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -75,22 +76,30 @@ enum Command {
     /// A cluster behind a proxy, with faults on demand, and a verdict on your application
     Lab(lab::LabArgs),
     /// Run one member of a new cluster on loopback, of this project or of etcd
+    #[command(hide = true)]
     Member(drill::member::Member),
     /// Write many keys quickly
+    #[command(hide = true)]
     Fill(bulk::FillArgs),
     /// Compare the hash of every member's store at one revision
     Hash(bulk::HashArgs),
     /// Events delivered to watchers: rate, latency, cost
+    #[command(hide = true)]
     Watch(watch::WatchArgs),
     /// Watches as a load for other clients: many, unread, or far in the past
+    #[command(hide = true)]
     Watchers(watchers::WatchersArgs),
     /// Keep-alives of leases, or the end of many at once
+    #[command(hide = true)]
     Lease(leases::LeaseArgs),
     /// CPU time and memory of idle members
+    #[command(hide = true)]
     Idle(idle::IdleArgs),
     /// Answer each call with its request: with `load put`, the cost of HTTP/2 alone
+    #[command(hide = true)]
     Echo(echo::EchoArgs),
     /// Medians and ratios of two systems from the lines of `--json --label`
+    #[command(hide = true)]
     Summary(summary::SummaryArgs),
     /// Print the completions for a shell
     Completions {
@@ -186,7 +195,7 @@ mod tests {
 
     #[test]
     fn man_page_is_current() {
-        harness::man_page::assert_current(Cli::command());
+        harness::generated::assert_man_page(Cli::command());
     }
 
     #[test]

@@ -502,19 +502,3 @@ fn cluster_id_depends_only_on_token_and_ids() {
     assert_ne!(first.cluster_id(), other_token.cluster_id());
     assert_ne!(first.cluster_id(), other_ids.cluster_id());
 }
-
-#[test]
-fn docs_list_every_variable() {
-    let documented = include_str!("../../../docs/configuration.md");
-    for variable in Config::table() {
-        let row = format!(
-            "| `{}` | {} | {} |",
-            variable.name,
-            variable.fixed.map_or_else(|| variable.default.to_owned(), |raw| format!("`{raw}`")),
-            variable.meaning
-        );
-        assert!(documented.contains(&row), "docs/configuration.md lacks the row\n{row}");
-    }
-    let rows = documented.lines().filter(|line| line.starts_with("| `RAFT_")).count();
-    assert_eq!(rows, VARIABLES.len());
-}

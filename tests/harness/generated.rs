@@ -1,4 +1,5 @@
-//! The man pages in `deploy/man`, which `clap_mangen` renders from the programs' own help.
+//! Files that the code's own tables generate: the man pages in `deploy/man`, which `clap_mangen`
+//! renders, and the references of the manual. With `UPDATE_GOLDENFILES=1`, a test writes its file.
 
 use std::fs;
 use std::io::{self, Write};
@@ -6,16 +7,26 @@ use std::io::{self, Write};
 use clap::Command;
 use clap_mangen::Man;
 
-/// Compares the page of `program` with its file. With `UPDATE_GOLDENFILES=1`, writes the file.
-pub fn assert_current(program: Command) {
+/// Compares the man page of `program` with its file.
+pub fn assert_man_page(program: Command) {
     let mut program = program.disable_help_subcommand(true);
     program.build();
     let path = format!("deploy/man/{}.1", program.get_name());
-    let page = render(&program).expect("a vector takes all");
+    assert_current(&path, &render(&program).expect("a vector takes all"));
+}
+
+/// Compares `text` with all that follows the line `heading` in a page.
+pub fn assert_section(path: &str, heading: &str, text: &str) {
+    let page = fs::read_to_string(path).expect("the page can be read");
+    let (before, _) = page.split_once(&format!("\n{heading}\n")).expect("the page has the heading");
+    assert_current(path, &format!("{before}\n{heading}\n{text}"));
+}
+
+fn assert_current(path: &str, text: &str) {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|value| value == "1") {
-        fs::write(&path, &page).expect("the page can be written");
+        fs::write(path, text).expect("the file can be written");
     }
-    let is_current = fs::read_to_string(&path).is_ok_and(|stored| stored == page);
+    let is_current = fs::read_to_string(path).is_ok_and(|stored| stored == text);
     assert!(is_current, "{path} is out of date: run this test with UPDATE_GOLDENFILES=1");
 }
 
