@@ -15,7 +15,7 @@ mod tls;
 
 use harness::compose::{Test, run_suite};
 
-const TESTS: [(&str, Test); 13] = [
+const TESTS: [(&str, Test); 14] = [
     ("stop_of_the_leader", |c| Box::pin(faults::STOP.of_the_leader(c))),
     ("pause_of_the_leader", |c| Box::pin(faults::PAUSE.of_the_leader(c))),
     ("pause_of_a_follower", |c| Box::pin(faults::PAUSE.of_a_follower(c))),
@@ -26,6 +26,7 @@ const TESTS: [(&str, Test); 13] = [
     ("a_game_day_loses_no_write_and_health_is_right", |c| Box::pin(game_day::every_step(c))),
     ("a_member_moves_to_another_address", |c| Box::pin(address::changed(c))),
     ("the_readme_grows_shrinks_and_replaces", |c| Box::pin(manual::grow_shrink_replace(c))),
+    ("the_tutorial_works_as_written", |c| Box::pin(procedures::tutorial(c))),
     ("runbooks_backup_and_recovery_work_as_written", |c| Box::pin(procedures::as_written(c))),
     ("the_archive_restores_as_written", |c| Box::pin(async { procedures::archive_as_written(c) })),
     ("the_manual_starts_a_cluster_with_tls", |c| Box::pin(tls::started_by_the_manual(c))),

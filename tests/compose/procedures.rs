@@ -1,14 +1,15 @@
-//! Every `console` block of the pages for emergencies, in the shell that the README leaves behind.
-//! Commands for Kubernetes and systemd stand in `sh` blocks, which need another cluster.
+//! Every `console` block of the pages for emergencies, in the shell that the tutorial leaves
+//! behind. Commands for Kubernetes and systemd stand in `sh` blocks, which need another cluster.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, has_wait, typed};
+use harness::eventually;
 use harness::launch::compose_tool;
 
-const README: &str = include_str!("../../README.md");
+const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 const BACKUP: &str = include_str!("../../docs/backup.md");
 const PAGES: [&str; 3] =
     [include_str!("../../docs/runbooks.md"), BACKUP, include_str!("../../docs/recovery.md")];
@@ -71,6 +72,31 @@ pub async fn as_written(containers: &mut Containers) {
     assert!(unseen.is_empty(), "the pages no longer have {unseen:?}");
 }
 
+/// Each command must come to print what the page shows. The reader waits between the sections.
+pub async fn tutorial(containers: &mut Containers) {
+    containers.clear().expect("nothing in the way");
+    let root = tempfile::tempdir().expect("a directory");
+    let directory = root.path();
+    std::fs::write(directory.join("docker-compose.yml"), include_str!("../../docker-compose.yml"))
+        .expect("a file");
+    for block in blocks(TUTORIAL, "console") {
+        for step in block.trim_end().split("\n$ ").skip(1) {
+            let Some((command, shown)) = step.split_once('\n') else {
+                run(&format!("$ {}", step.replace("--build", "--no-build")), directory);
+                continue;
+            };
+            eventually(command, async || {
+                let printed = typed(&format!("{command} || true"), directory, &[])?;
+                if printed == shown { Ok(()) } else { Err(printed) }
+            })
+            .await;
+        }
+        if !block.contains(" down ") {
+            containers.settled().await;
+        }
+    }
+}
+
 /// The two blocks of the archive's page, which share one shell.
 pub fn archive_as_written(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
@@ -106,7 +132,7 @@ fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str>
 /// Runs the commands of a block in one shell, which ends at the first failure.
 fn run(block: &str, directory: &Path) -> String {
     let tool = compose_tool().expect("the cluster runs").join(" ");
-    let exports = README.lines().filter(|line| line.starts_with("$ export "));
+    let exports = TUTORIAL.lines().filter(|line| line.starts_with("$ export "));
     let block = block.replace("|\n", "| ").replace("\\\n", " ");
     let mut script = PRELUDE.to_owned();
     for command in exports.chain(block.lines()).filter_map(|line| line.trim().strip_prefix("$ ")) {
@@ -116,7 +142,7 @@ fn run(block: &str, directory: &Path) -> String {
         }
         writeln!(script, "{command}").expect("a string grows");
     }
-    assert!(script.contains("export ETCDCTL_ENDPOINTS="), "the README sets the endpoints");
+    assert!(script.contains("export ETCDCTL_ENDPOINTS="), "the tutorial sets the endpoints");
     let shell = [("COMPOSE_PROJECT_NAME", PROJECT)];
     std::fs::write(directory.join("block.sh"), script).expect("a file");
     typed("bash -e block.sh </dev/null", directory, &shell)

@@ -76,6 +76,12 @@ pub async fn tool_of_the_image(containers: &Containers) {
     assert!(told.ends_with("all members agree"), "{command}: {told}");
     let version = docker(&["exec", &name(1), "raft-drill", "--version"]);
     assert_eq!(version, Ok(format!("raft-drill {}", env!("CARGO_PKG_VERSION"))));
+    // By the cluster's names, which need the image's resolver.
+    let save = "etcdctl --endpoints=node2:2379 snapshot save /dev/shm/saved.db";
+    let status = "etcdutl snapshot status /dev/shm/saved.db";
+    for command in [save, status, "raft-drill put k v", "raft-drill get k", "raft-drill leader"] {
+        typed(&format!("docker exec node1 {command}"), Path::new("/"), &[]).expect(command);
+    }
 }
 
 /// Clients generated from `proto/node.proto` get true answers.

@@ -7,10 +7,10 @@ use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, built_before, has_wait, typed};
 
 const README: &str = include_str!("../../README.md");
+const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
 const IGNORE_FILE: &str = include_str!("../../.dockerignore");
 
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
-const LEADS: &str = " leads in term ";
 
 /// Twice in a row: the second time begins with node1 stopped, and with the data of the first. Then
 /// the teardown, after which the ids of an earlier cluster are gone.
@@ -40,27 +40,17 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         println!("    $ {command}");
         if command.contains(" up ") {
             up(containers, command, directory).await;
-            continue;
+            terms.push(containers.led(&[1, 2, 3]).await.term);
+        } else {
+            assert_eq!(run(command, directory), shown, "{command}");
         }
-        let printed = run(command, directory);
-        let Some((leader, term)) = printed.split_once(LEADS) else {
-            assert_eq!(printed, shown, "{command}");
-            continue;
-        };
-        // Either of the others may win.
-        assert_eq!(leader == "node1", shown.starts_with("node1"), "{printed}, not {shown}");
-        terms.push(term.parse().expect("a term"));
     }
-    let terms: [u64; 2] = terms.try_into().expect("the walk asks twice who leads");
-    // The README shows these lines too.
+    terms.push(containers.led(&[2, 3]).await.term);
+    let terms: [u64; 2] = terms.try_into().expect("the walk starts the cluster once");
     let log = run("docker compose logs", directory);
-    for words in [
-        "ready to serve client requests",
-        "console=\"http://127.0.0.1:22379/\"",
-        "node1 is the leader (term ",
-        "; writes resumed after ",
-    ] {
-        assert!(README.contains(words), "{words}");
+    assert!(log.contains("console=\"http://127.0.0.1:22379/\""), "{log}");
+    for words in [" is the leader (term ", "; writes resumed after "] {
+        assert!(TUTORIAL.contains(words), "{words}");
         assert!(log.contains(words), "{words} in {log}");
     }
     assert!(terms[0] < terms[1], "no election: {terms:?}");

@@ -1,4 +1,4 @@
-//! A benchmark: what replicas cost the leader and its writers (`docs/performance.md`).
+//! A benchmark: what replicas cost the leader and its writers (`docs/internals/measurements.md`).
 //!
 //! Each round measures every case on a new cluster on loopback, at the same rate of puts. So the
 //! leader's CPU time is comparable, and each ratio is between two measurements of one round.

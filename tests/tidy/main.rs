@@ -10,6 +10,7 @@
 mod aliases;
 mod banned;
 mod code;
+mod commands;
 mod cycles;
 mod dependencies;
 mod layout;
@@ -48,6 +49,11 @@ fn modules_have_only_allowed_dependencies() {
 #[test]
 fn files_do_not_import_each_other_in_a_circle() {
     report("circles of imports", &cycles::check(&Tree::read()));
+}
+
+#[test]
+fn commands_in_guides_are_typed_or_excused() {
+    report("commands of the manual (tests/tidy/commands.rs)", &commands::check(&Tree::read()));
 }
 
 #[test]

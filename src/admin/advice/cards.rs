@@ -75,7 +75,7 @@ pub(super) const NOSPACE: Card = Card {
              RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free. A \
              compaction drops the history that an undo needs.",
     command: "etcdctl compact $REVISION",
-    manual: "docs/operations.md#full-quota",
+    manual: "docs/runbooks.md#raftdatanearquota",
 };
 
 /// A second compaction at one revision fails.
@@ -94,7 +94,7 @@ pub(super) const NOSPACE_RAISED: Card = Card {
     remedy: "Disarm the alarm once its reason is gone. An alarm that a client raised never clears \
              itself.",
     command: "etcdctl alarm disarm",
-    manual: "docs/operations.md#full-quota",
+    manual: "docs/runbooks.md#raftdatanearquota",
 };
 
 pub(super) const CORRUPT: Card = Card {
@@ -105,7 +105,7 @@ pub(super) const CORRUPT: Card = Card {
     remedy: "Save a backup of each member, and compare their hashes. Replace the members that are \
              wrong, and then disarm the alarm.",
     command: "etcdctl endpoint hashkv --cluster --rev $REVISION",
-    manual: "docs/operations.md#members-whose-data-differs",
+    manual: "docs/runbooks.md#raftalarm",
 };
 
 pub(super) const DIVERGED: Card = Card {
@@ -116,7 +116,7 @@ pub(super) const DIVERGED: Card = Card {
     remedy: "Keep its data directory for analysis. Remove the member, which clears the alarm, and \
              let a new member join.",
     command: "etcdctl member remove $MEMBER",
-    manual: "docs/operations.md#members-whose-data-differs",
+    manual: "docs/runbooks.md#raftalarm",
 };
 
 pub(super) const FENCED: Card = Card {
@@ -148,7 +148,7 @@ pub(super) const DISK_FULL: Card = Card {
     remedy: "Free space or enlarge the disk, and the member recovers. Never remove files from the \
              data directory.",
     command: "raft-node inspect",
-    manual: "docs/operations.md#full-disk",
+    manual: "docs/runbooks.md#raftdiskfull",
 };
 
 pub(super) const DISK_DAMAGED: Card = Card {

@@ -57,7 +57,10 @@ async fn metrics_format_matches_content_type() {
     let manual = include_str!("../../../docs/metrics.md");
     for line in plain.body.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = line.split(' ').next().expect("a name");
-        assert!(manual.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+        assert!(plain.body.contains(&format!("# HELP {name} ")), "{name} has no explanation");
+        let is_named = |code: &str| code.strip_suffix('*').is_some_and(|all| name.starts_with(all));
+        let is_listed = manual.split('`').skip(1).step_by(2).any(|c| c == name || is_named(c));
+        assert!(is_listed || !name.starts_with("raft_node_"), "{name} is not in docs/metrics.md");
     }
     let value = |name: &str| -> f64 {
         let line = plain.body.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));

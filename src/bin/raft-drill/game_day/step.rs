@@ -60,7 +60,7 @@ pub enum Change {
     Shrink,
 }
 
-/// Maximum write gaps on a quiet machine, named by what ends them; see `docs/drills.md`. A
+/// Maximum write gaps on a quiet machine, named by what ends them. A
 /// hand-over takes a fraction of this limit, but a starting container takes CPU time from the
 /// members.
 const HANDED_OVER_MS: u64 = 150;
